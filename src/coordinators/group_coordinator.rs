@@ -25,7 +25,7 @@ use dohle_group::command::{
     Reply, Request,
 };
 use dohle_group::consumer::{ConsumerGroupConfig, ConsumerRecord};
-use dohle_group::coordinator::{ReplyToken, TransactionEnd};
+use dohle_group::coordinator::{Growth, ReplyToken, TransactionEnd};
 use dohle_group::records::{self, OffsetCommitValue, Record};
 use dohle_group::share::{ShareGroupConfig, ShareRecord};
 use dohle_group::streams::command::{StreamsReply, StreamsRequest};
@@ -87,6 +87,16 @@ impl ShardMachine for GroupCoordinator {
 
     fn failed(reply: Reply, error: ErrorCode) -> Reply {
         reply.failed(error)
+    }
+
+    fn size_bytes(hard: &Self::Hard, soft: &Self::Soft) -> usize {
+        hard.size_bytes()
+            + soft.size_bytes()
+            + hard.group_topic_count() * crate::group_lag::GROUP_TOPIC_BYTES
+    }
+
+    fn growth(hard: &Self::Hard, soft: &Self::Soft, request: &Request) -> Growth {
+        soft.growth(hard, request)
     }
 
     fn next_expiry(soft: &GroupCoordinatorShard) -> Option<Tick> {
@@ -172,7 +182,7 @@ impl ShardMachine for GroupCoordinator {
 
 #[derive(Debug)]
 pub struct GroupCoordinators {
-    shards: Arc<LedShards<GroupCoordinator>>,
+    pub(crate) shards: Arc<LedShards<GroupCoordinator>>,
 }
 
 impl GroupCoordinators {

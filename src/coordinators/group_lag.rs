@@ -15,6 +15,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::ShareContext;
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, PartitionId, TopicPartition};
 use dohle_client::{Client, When};
 use dohle_controller::image::MetadataImage;
@@ -37,6 +38,8 @@ const COST_FACTOR: u32 = 50;
 const NOTES_KEPT_MS: i64 = 3_600_000;
 /// The maximum number of groups, coordinated by other brokers, for which `note` keeps samples.
 const MAX_NOTED_GROUPS: usize = 100;
+/// The memory for sampling one group in one topic: map nodes are half full, and two samples exist at once. The group's shard is charged for it in advance.
+pub(crate) const GROUP_TOPIC_BYTES: usize = 4 * size_of::<(Arc<str>, Arc<str>, Progress)>();
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Offsets = BTreeMap<TopicPartition, i64>;
@@ -50,6 +53,7 @@ pub struct GroupLag {
     /// The end offsets of partitions without an in-sync replica on this node.
     ends: RwLock<Offsets>,
     history: Mutex<History>,
+    memory: Mutex<Option<Lease>>,
     latest: Mutex<Arc<Progresses>>,
     noted: Mutex<BTreeMap<String, VecDeque<(i64, u64)>>>,
 }
@@ -125,7 +129,15 @@ impl GroupLag {
                 .merge(progress.lag);
         }
         *self.latest.lock() = Arc::new(progresses);
-        self.history.lock().add(at_ms, lags);
+        let mut history = self.history.lock();
+        history.add(at_ms, lags);
+        if history.size_bytes() > budget().usage(Purpose::Coordinators).share_bytes / 4 {
+            history.discard_older_samples();
+        }
+        let mut memory = self.memory.lock();
+        memory
+            .get_or_insert_with(|| budget().charge(Purpose::Coordinators, 0))
+            .resize(history.size_bytes());
     }
 
     /// The high watermark, from the local replica or the last sample. `None` if the partition has no leader or was not sampled.
@@ -259,24 +271,29 @@ async fn share_rows(context: &ShareContext, groups: &[Arc<str>]) -> Vec<Row> {
     rows
 }
 
-/// Visits the rows of each group and topic.
+/// Visits the rows of each group and topic. It copies the offsets of one shard at a time.
 fn for_each_topic(context: &ShareContext, shared: &[Row], mut each: impl FnMut(&Row, &[Row])) {
-    let mut rows = shared.to_vec();
-    context
-        .groups
-        .for_each_offset(|group, topic, index, offset| {
-            rows.push(Row {
-                group: Arc::clone(group),
-                topic: Arc::clone(topic),
-                partition: index.0,
-                position: Position::Committed(offset.0),
-            });
-        });
-    rows.sort_by(|a, b| (&a.group, &a.topic).cmp(&(&b.group, &b.topic)));
-    for chunk in rows.chunk_by(|a, b| a.group == b.group && a.topic == b.topic) {
-        if let Some(first) = chunk.first() {
-            each(first, chunk);
+    let mut visit = |rows: &[Row]| {
+        for chunk in rows.chunk_by(|a, b| a.group == b.group && a.topic == b.topic) {
+            if let Some(first) = chunk.first() {
+                each(first, chunk);
+            }
         }
+    };
+    visit(shared);
+    for shard in context.groups.shards.active() {
+        let rows: Vec<Row> = shard.look(|hard, _| {
+            let rows = hard
+                .committed_offsets()
+                .map(|(group, topic, partition, offset)| Row {
+                    group: Arc::clone(group),
+                    topic: Arc::clone(topic),
+                    partition,
+                    position: Position::Committed(offset.value.offset.0),
+                });
+            rows.collect()
+        });
+        visit(&rows);
     }
 }
 

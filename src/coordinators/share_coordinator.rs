@@ -73,6 +73,10 @@ impl ShardMachine for ShareCoordinator {
         Err(append_error_for_clients(error).into())
     }
 
+    fn size_bytes(hard: &Self::Hard, _: &Self::Soft) -> usize {
+        hard.size_bytes()
+    }
+
     /// A tombstone for the all-zero topic id, which no topic has.
     fn nothing() -> Record {
         Record::tombstone(&ShareKey::new("", TopicId::ZERO, 0))

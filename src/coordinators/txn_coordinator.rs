@@ -19,7 +19,7 @@ use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::features::TRANSACTION_VERSION;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::TRANSACTION_STATE;
-use dohle_group::coordinator::ReplyToken;
+use dohle_group::coordinator::{Growth, ReplyToken};
 use dohle_protocol::compression::Compression;
 use dohle_replicas::partitions::Partitions;
 use dohle_txn::command::{Answer, Command, ListedTransaction, Reply, Request, failed};
@@ -76,6 +76,14 @@ impl ShardMachine for TxnCoordinator {
             Ok(Answer::Markers(_)) => reply,
             _ => failed(error),
         }
+    }
+
+    fn size_bytes(hard: &Self::Hard, _: &Self::Soft) -> usize {
+        hard.size_bytes()
+    }
+
+    fn growth(hard: &Self::Hard, _: &Self::Soft, request: &Request) -> Growth {
+        hard.growth(request)
     }
 
     fn next_expiry(soft: &TxnCoordinatorShard) -> Option<Tick> {

@@ -103,6 +103,16 @@ pub enum Outcome {
     NotCommitted(ErrorCode),
 }
 
+/// How a request would enlarge a coordinator's state. While memory is short, the driver uses this to decide which requests to reject.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Growth {
+    None,
+    /// An existing group would grow by about this many bytes.
+    Existing(usize),
+    /// The request would create a group or a transactional id.
+    NewEntry,
+}
+
 /// The state machine of one coordinator partition.
 pub trait Coordinator {
     type Hard;

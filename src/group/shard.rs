@@ -20,6 +20,7 @@ use crate::command::{
 use crate::consumer::metadata_hash::TopicHashes;
 use crate::consumer::{Cluster, PatternCache, Seen};
 use crate::coordinator::{Coordinator, InTransaction, Outcome, Release, ReplyToken};
+use crate::live_groups::LiveGroups;
 use crate::records::Record;
 use crate::server_assigned::{ExpiredTimer, listed};
 use dohle_base::error::ErrorCode;
@@ -30,14 +31,15 @@ use dohle_base::types::{Offset, ProducerId};
 #[derive(Debug, Clone)]
 pub struct GroupCoordinatorShard {
     pub config: Arc<GroupConfig>,
-    /// Boxed, because about half of the slots in a map node are unused.
-    groups: BTreeMap<Arc<str>, Box<ClassicGroup>>,
+    groups: LiveGroups,
     pub timers: Timers<TimerKey>,
     pub cluster: Cluster,
     pub seen: BTreeMap<Arc<str>, Seen>,
     pub(crate) causes: BTreeMap<Arc<str>, consumer::cause::Cause>,
     pub(crate) share_seen: BTreeMap<Arc<str>, share::Seen>,
     pub(crate) streams_seen: BTreeMap<Arc<str>, streams::Seen>,
+    /// The size of the topology descriptions in `streams_seen`, as of the last update or expiry check.
+    pub(crate) description_bytes: usize,
     pub(crate) patterns: Arc<PatternCache>,
     pub(crate) topic_hashes: Arc<TopicHashes>,
 }
@@ -114,13 +116,14 @@ impl GroupCoordinatorShard {
     pub fn new(config: Arc<GroupConfig>) -> Self {
         Self {
             config,
-            groups: BTreeMap::new(),
+            groups: LiveGroups::default(),
             timers: Timers::default(),
             cluster: Cluster::default(),
             seen: BTreeMap::new(),
             causes: BTreeMap::new(),
             share_seen: BTreeMap::new(),
             streams_seen: BTreeMap::new(),
+            description_bytes: 0,
             patterns: Arc::default(),
             topic_hashes: Arc::default(),
         }
@@ -133,12 +136,17 @@ impl GroupCoordinatorShard {
         self.cluster = cluster;
     }
 
+    /// An estimate of the soft state's memory. It visits no groups.
+    pub fn size_bytes(&self) -> usize {
+        self.groups.size_bytes() + self.description_bytes + self.patterns.size_bytes()
+    }
+
     pub fn group(&self, group_id: &str) -> Option<&ClassicGroup> {
-        self.groups.get(group_id).map(Box::as_ref)
+        self.groups.get(group_id)
     }
 
     pub fn groups(&self) -> impl Iterator<Item = &ClassicGroup> {
-        self.groups.values().map(Box::as_ref)
+        self.groups.values()
     }
 
     #[cfg(any(test, feature = "test-hooks"))]
@@ -147,11 +155,12 @@ impl GroupCoordinatorShard {
     }
 
     pub fn insert(&mut self, group: ClassicGroup) {
-        self.groups.insert(group.group_id.clone(), Box::new(group));
+        self.groups.remove(&group.group_id);
+        self.groups.insert_if_absent(group);
     }
 
     pub fn remove(&mut self, group_id: &str) -> Option<ClassicGroup> {
-        self.groups.remove(group_id).map(|group| *group)
+        self.groups.remove(group_id)
     }
 
     /// The live group with this id, if any, and the context for a decision about it.
@@ -167,7 +176,7 @@ impl GroupCoordinatorShard {
             timers: &mut self.timers,
             out,
         };
-        (self.groups.get_mut(group_id).map(Box::as_mut), turn)
+        (self.groups.get_mut(group_id), turn)
     }
 
     fn request(
@@ -279,7 +288,7 @@ impl GroupCoordinatorShard {
         {
             return self.join_consumer_group(hard, token, &join, out, now);
         }
-        let is_new_group = !self.groups.contains_key(&group_id);
+        let is_new_group = self.group(&group_id).is_none();
         if is_new_group {
             if !join.member_id.is_empty() {
                 let unknown = JoinGroupReply::failed(join.member_id, ErrorCode::UnknownMemberId);
@@ -455,9 +464,7 @@ impl GroupCoordinatorShard {
             timers: &mut self.timers,
             out: &mut out,
         };
-        for group in self.groups.values_mut() {
-            action(group, &mut turn);
-        }
+        self.groups.for_each(|group| action(group, &mut turn));
         out
     }
 
@@ -474,8 +481,7 @@ impl GroupCoordinatorShard {
         };
         for id in others.filter(is_classic) {
             self.groups
-                .entry(id.clone())
-                .or_insert_with(|| Box::new(ClassicGroup::new(id.clone(), now.wall)));
+                .insert_if_absent(ClassicGroup::new(id.clone(), now.wall));
         }
         self.load_consumer_groups(hard, now);
         self.load_share_groups(hard, now);
@@ -542,9 +548,7 @@ impl GroupCoordinatorShard {
                     // Pending members must start over.
                     group.forget_pending();
                     let group_id = group.group_id.clone();
-                    self.groups
-                        .entry(group_id.clone())
-                        .or_insert_with(|| Box::new(group));
+                    self.groups.insert_if_absent(group);
                     if let (Some(group), mut turn) = self.parts(&group_id, &mut out, now)
                         && group.size() > 0
                     {
@@ -672,6 +676,7 @@ impl GroupCoordinatorShard {
             .retain(|id, _| hard.share_group(id).is_some());
         self.streams_seen
             .retain(|id, _| hard.streams_group(id).is_some());
+        self.description_bytes = self.description_bytes_except(None);
         self.trim_patterns(hard, None);
         self.topic_hashes = Arc::default();
         self.schedule_expiration(now);

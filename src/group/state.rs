@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use crate::consumer::ConsumerGroup;
+use crate::heap_size::{HeapSize, entry_bytes};
 use crate::offset_store::OffsetStore;
 use crate::records::{GroupMetadataValue, OffsetCommitValue, Record};
 use crate::server_assigned;
@@ -154,9 +155,49 @@ pub struct GroupCoordinatorState {
     pending_transactional_offsets: BTreeMap<ProducerId, Offsets>,
     /// The reverse index: the producers that have a pending offset for each partition.
     open_transactions: Offsets<BTreeSet<ProducerId>>,
+    /// The memory of the groups and of the pending offsets.
+    bytes: usize,
+}
+
+/// The memory of an open transaction's maps, in both indexes.
+const TRANSACTION_BYTES: usize = 3 << 10;
+
+fn pending_bytes(offset: &OffsetAndMetadata) -> usize {
+    const ENTRY_BYTES: usize = 384;
+    ENTRY_BYTES + offset.value.metadata.heap_bytes()
 }
 
 impl GroupCoordinatorState {
+    /// An estimate of the state's memory, from running totals.
+    pub fn size_bytes(&self) -> usize {
+        self.bytes
+            + self.offsets.size_bytes()
+            + self.pending_transactional_offsets.len() * TRANSACTION_BYTES
+    }
+
+    /// The number of pairs of a group and a topic in which it has offsets.
+    pub fn group_topic_count(&self) -> usize {
+        self.offsets.pair_count
+    }
+
+    /// Panics if a running total differs from the sum over the entries.
+    #[cfg(test)]
+    pub(crate) fn check_size(&self) {
+        fn sum<T>(groups: &BTreeMap<Arc<str>, T>, size: fn(&Arc<str>, &T) -> usize) -> usize {
+            groups.iter().map(|(id, group)| size(id, group)).sum()
+        }
+        let pending = self
+            .pending_transactional_offsets
+            .values()
+            .flat_map(Offsets::iter);
+        let bytes = pending.map(|entry| pending_bytes(entry.3)).sum::<usize>()
+            + sum(&self.groups, entry_bytes)
+            + sum(&self.consumer_groups, server_assigned::size_bytes)
+            + sum(&self.share_groups, server_assigned::size_bytes)
+            + sum(&self.streams_groups, server_assigned::size_bytes);
+        assert_eq!(bytes, self.bytes);
+    }
+
     pub fn consumer_groups(&self) -> &BTreeMap<Arc<str>, ConsumerGroup> {
         &self.consumer_groups
     }
@@ -251,14 +292,14 @@ impl GroupCoordinatorState {
 
     pub fn replay(&mut self, record: &Record, record_offset: Offset, producer: ProducerId) {
         match record {
-            Record::GroupMetadata { group, value } => match value {
-                Some(value) => {
-                    self.groups.insert(group.clone(), value.clone());
-                }
-                None => {
-                    self.groups.remove(group);
-                }
-            },
+            Record::GroupMetadata { group, value } => {
+                let previous = match value {
+                    Some(value) => self.groups.insert(group.clone(), value.clone()),
+                    None => self.groups.remove(group),
+                };
+                self.bytes += value.as_ref().map_or(0, |value| entry_bytes(group, value));
+                self.bytes -= previous.map_or(0, |value| entry_bytes(group, &value));
+            }
             Record::OffsetCommit {
                 group,
                 topic,
@@ -282,13 +323,13 @@ impl GroupCoordinatorState {
                 value: None,
             } => self.replay_tombstone(group, topic, *partition),
             Record::Consumer { group, record } => {
-                server_assigned::replay(&mut self.consumer_groups, group, record)
+                server_assigned::replay(&mut self.consumer_groups, group, record, &mut self.bytes)
             }
             Record::Share { group, record } => {
-                server_assigned::replay(&mut self.share_groups, group, record)
+                server_assigned::replay(&mut self.share_groups, group, record, &mut self.bytes)
             }
             Record::Streams { group, record } => {
-                server_assigned::replay(&mut self.streams_groups, group, record)
+                server_assigned::replay(&mut self.streams_groups, group, record, &mut self.bytes)
             }
         }
     }
@@ -314,10 +355,15 @@ impl GroupCoordinatorState {
         producer: ProducerId,
         entry: OffsetAndMetadata,
     ) {
-        self.pending_transactional_offsets
+        let pending = self
+            .pending_transactional_offsets
             .entry(producer)
-            .or_default()
-            .put(group, topic, partition, entry);
+            .or_default();
+        self.bytes += pending_bytes(&entry);
+        self.bytes -= pending
+            .get(group, topic, partition)
+            .map_or(0, pending_bytes);
+        pending.put(group, topic, partition, entry);
         let partitions = self.open_transactions.partitions_mut(group, topic);
         partitions.entry(partition).or_default().insert(producer);
     }
@@ -333,7 +379,8 @@ impl GroupCoordinatorState {
             .unwrap_or_default();
         for producer in producers {
             if let Some(pending) = self.pending_transactional_offsets.get_mut(&producer) {
-                pending.remove(group, topic, partition);
+                let removed = pending.remove(group, topic, partition);
+                self.bytes -= removed.as_ref().map_or(0, pending_bytes);
             }
         }
     }
@@ -344,6 +391,7 @@ impl GroupCoordinatorState {
             return;
         };
         for (group, topic, partition, entry) in pending.iter() {
+            self.bytes -= pending_bytes(entry);
             self.close_transaction(group, topic, partition, producer);
             if !committed {
                 continue;

@@ -3,12 +3,22 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::command::Request;
 use crate::metadata::TransactionMetadata;
 use crate::records::Record;
+use dohle_group::coordinator::Growth;
+use dohle_group::heap_size::{HeapSize, entry_bytes};
+
+impl HeapSize for TransactionMetadata {
+    fn heap_bytes(&self) -> usize {
+        self.partitions.heap_bytes()
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TxnCoordinatorState {
     transactions: BTreeMap<Arc<str>, TransactionMetadata>,
+    size_bytes: usize,
 }
 
 impl TxnCoordinatorState {
@@ -21,15 +31,31 @@ impl TxnCoordinatorState {
         self.transactions.iter()
     }
 
+    /// An estimate of the state's memory.
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
+    }
+
+    /// The partitions of a transaction do not count as growth, because they are removed when it ends.
+    pub fn growth(&self, request: &Request) -> Growth {
+        match request {
+            Request::InitProducerId(init) if self.get(&init.transactional_id).is_none() => {
+                Growth::NewEntry
+            }
+            _ => Growth::None,
+        }
+    }
+
     pub fn replay(&mut self, record: &Record) {
         let id = &record.transactional_id;
-        match &record.value {
-            Some(value) => {
-                self.transactions.insert(id.clone(), value.clone());
-            }
-            None => {
-                self.transactions.remove(id);
-            }
-        }
+        let previous = match &record.value {
+            Some(value) => self.transactions.insert(id.clone(), value.clone()),
+            None => self.transactions.remove(id),
+        };
+        self.size_bytes += record
+            .value
+            .as_ref()
+            .map_or(0, |value| entry_bytes(id, value));
+        self.size_bytes -= previous.map_or(0, |value| entry_bytes(id, &value));
     }
 }

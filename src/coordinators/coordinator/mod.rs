@@ -5,6 +5,7 @@
 //! additional operations that these modules need from a state machine.
 
 pub mod loader;
+mod memory;
 mod reachability;
 pub mod shard;
 pub mod shards;
@@ -15,7 +16,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::LeaderEpoch;
-use dohle_group::coordinator::{Coordinator, ReplyToken};
+use dohle_group::coordinator::{Coordinator, Growth, ReplyToken};
 
 pub use shard::{RunningShard, ShardOptions};
 pub use shards::LedShards;
@@ -71,6 +72,16 @@ pub trait ShardMachine:
     /// The time of the next full scan for expired entries.
     fn next_expiry(_soft: &Self::Soft) -> Option<Tick> {
         None
+    }
+
+    /// An estimate of the state's memory. The driver calls this after every decision, so it must use running totals.
+    fn size_bytes(_hard: &Self::Hard, _soft: &Self::Soft) -> usize {
+        0
+    }
+
+    /// Called only while the coordinators are at their memory limit.
+    fn growth(_hard: &Self::Hard, _soft: &Self::Soft, _request: &Self::Request) -> Growth {
+        Growth::None
     }
 
     /// Logs noteworthy details of a stored record.

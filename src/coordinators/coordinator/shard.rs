@@ -22,8 +22,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::ShardMachine;
+use super::memory::ShardMemory;
 use super::reachability::Reachability;
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::budget;
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{AppendOrigin, Offset, ProducerId, TimestampMs};
 use dohle_group::coordinator::{
@@ -101,6 +103,7 @@ struct State<M: ShardMachine> {
     waiting: HashMap<ReplyToken, oneshot::Sender<M::Reply>>,
     next_token: u64,
     reachability: Reachability,
+    memory: ShardMemory,
     unloaded: bool,
 }
 
@@ -134,6 +137,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 waiting: HashMap::new(),
                 next_token: 0,
                 reachability: Reachability::default(),
+                memory: ShardMemory::new(budget()),
                 unloaded: false,
             }),
             options,
@@ -162,6 +166,16 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         state.next_token += 1;
         let (sender, receiver) = oneshot::channel();
         state.waiting.insert(token, sender);
+        let State {
+            hard, soft, memory, ..
+        } = &mut *state;
+        if !memory.admits(M::TOPIC, || M::growth(hard, soft, &request)) {
+            state.answer(
+                token,
+                M::refuse(&request, ErrorCode::CoordinatorNotAvailable),
+            );
+            return Some(receiver);
+        }
         self.decide(&mut state, M::ask(token, request));
         Some(receiver)
     }
@@ -270,6 +284,9 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 work.extend(state.release_head(Outcome::Committed, now));
             }
         }
+        state
+            .memory
+            .set_size(M::size_bytes(&state.hard, &state.soft));
     }
 
     /// Appends a no-op record, whose commit confirms that this node is still the coordinator.

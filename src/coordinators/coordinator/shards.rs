@@ -23,6 +23,7 @@ use super::shard::{CoordinatorLog, LogAppend, RunningShard};
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, TimestampMs};
 use dohle_controller::topic_image::TopicImage;
 use dohle_group::partition_for;
@@ -419,7 +420,7 @@ impl<M: ShardMachine> Slot<M> {
 
 /// Reads the whole partition, from its first offset to its end.
 pub fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Hard, LoadError> {
-    const CHUNK_BYTES: usize = 5 << 20;
+    const CHUNK_BYTES: usize = 1 << 20;
     let started = std::time::Instant::now();
     let mut loader = Loader::<M>::default();
     let (mut next, end) = partition.with_log(|log| {
@@ -428,6 +429,7 @@ pub fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Hard, Loa
         (log.log_start_offset(), log.log_end_offset())
     });
     let mut bytes = Vec::new();
+    let _buffer = budget().charge(Purpose::Storage, CHUNK_BYTES);
     while next < end {
         let slice = partition
             .with_log(|log| log.read(next, CHUNK_BYTES, end, true))

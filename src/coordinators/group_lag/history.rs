@@ -62,6 +62,24 @@ impl History {
         push_bounded(&mut self.times, at_ms);
     }
 
+    pub(super) fn size_bytes(&self) -> usize {
+        let samples: usize = self
+            .groups
+            .values()
+            .map(|series| series.later.capacity())
+            .sum();
+        samples * size_of::<Sample>() + self.groups.len() * 2 * size_of::<(Arc<str>, Series)>()
+    }
+
+    /// Keeps only the latest lag of each group.
+    pub(super) fn discard_older_samples(&mut self) {
+        for series in self.groups.values_mut() {
+            if let Some(latest) = std::mem::take(&mut series.later).pop_back() {
+                (series.first, series.first_count) = (latest, 1);
+            }
+        }
+    }
+
     pub(super) fn of(&self, group: &str) -> Vec<(i64, Sample)> {
         let samples = self.groups.get(group).into_iter();
         let times = self.times.iter().rev().copied();

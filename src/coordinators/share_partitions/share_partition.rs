@@ -14,6 +14,7 @@ use super::SharePartitions;
 use super::dead_letters::Dead;
 use crate::ShareContext;
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_group::share::coordinator::{
@@ -23,6 +24,9 @@ use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Wri
 use dohle_host::wall_clock;
 use dohle_replicas::fetch_waiter::FetchWaiter;
 use dohle_replicas::partition::Partition;
+
+/// The task of a share partition, and a typical number of in-flight batches.
+const SHARE_PARTITION_BYTES: usize = 8 << 10;
 
 /// The backoff after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -212,6 +216,7 @@ impl LedShare {
         shares: Arc<SharePartitions>,
         context: Arc<ShareContext>,
     ) {
+        let _memory = budget().charge(Purpose::Coordinators, SHARE_PARTITION_BYTES);
         match self.load(&context).await {
             Ok((machine, state_epoch, stored)) => {
                 let mut state = self.state.lock();

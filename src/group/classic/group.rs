@@ -11,9 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::member::ClassicGroupMember;
+use super::member::{ClassicGroupMember, id_bytes};
 use crate::command::{JoinGroupReply, JoinedMember, Protocol, SyncGroupReply};
 use crate::coordinator::ReplyToken;
+use crate::heap_size::{HeapSize, allocation, tree_bytes};
 use crate::records::{GroupMetadataValue, Record};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TimestampMs;
@@ -67,6 +68,9 @@ pub struct ClassicGroup {
     /// Set for a group of consumers whose subscriptions could be parsed.
     pub subscribed_topics: Option<BTreeSet<Arc<str>>>,
     awaiting_join_count: usize,
+    /// The memory of the members, including pending ones.
+    member_bytes: usize,
+    subscribed_topics_bytes: usize,
     supported_protocols: BTreeMap<Arc<str>, usize>,
     pub(super) new_member_added: bool,
     pub(super) initial_rebalance: Option<InitialRebalance>,
@@ -92,6 +96,8 @@ impl ClassicGroup {
             pending_sync: BTreeSet::new(),
             subscribed_topics: None,
             awaiting_join_count: 0,
+            member_bytes: 0,
+            subscribed_topics_bytes: 0,
             supported_protocols: BTreeMap::new(),
             new_member_added: false,
             initial_rebalance: None,
@@ -132,7 +138,7 @@ impl ClassicGroup {
         {
             group.leader = Some(leader.clone());
         }
-        group.subscribed_topics = group.compute_subscribed_topics();
+        group.update_subscribed_topics();
         group
     }
 
@@ -211,6 +217,42 @@ impl ClassicGroup {
             .max(0)
     }
 
+    /// An estimate of the group's memory. It visits no members.
+    pub(crate) fn size_bytes(&self) -> usize {
+        const MAP_ENTRY_BYTES: usize = 40;
+        let name_bytes = size_of::<Arc<str>>();
+        MAP_ENTRY_BYTES
+            + allocation(size_of::<Self>())
+            + self.group_id.heap_bytes()
+            + self
+                .change
+                .as_ref()
+                .map_or(0, |(_, cause)| cause.heap_bytes())
+            + tree_bytes(
+                self.members.len(),
+                name_bytes + size_of::<ClassicGroupMember>(),
+            )
+            + tree_bytes(self.static_members.len(), 2 * name_bytes)
+            + tree_bytes(self.supported_protocols.len(), 2 * name_bytes)
+            + tree_bytes(self.members.len() + self.pending_join.len(), name_bytes)
+            + self.member_bytes
+            + self.subscribed_topics_bytes
+    }
+
+    pub(super) fn add_pending(&mut self, member_id: &Arc<str>) {
+        if self.pending_join.insert(member_id.clone()) {
+            self.member_bytes += id_bytes(member_id);
+        }
+    }
+
+    fn remove_pending(&mut self, member_id: &str) {
+        self.member_bytes -= self
+            .pending_join
+            .take(member_id)
+            .as_ref()
+            .map_or(0, id_bytes);
+    }
+
     /// Adds a member. The first member sets the protocol type and becomes the leader.
     pub fn add(&mut self, member: ClassicGroupMember) {
         if let Some(instance_id) = &member.group_instance_id {
@@ -225,15 +267,17 @@ impl ClassicGroup {
         }
         self.count_protocols(&member.protocols, true);
         self.awaiting_join_count += usize::from(member.is_awaiting_join());
-        self.pending_join.remove(&member.member_id);
+        self.remove_pending(&member.member_id);
+        self.member_bytes += member.size_bytes();
         self.members.insert(member.member_id.clone(), member);
     }
 
     /// Removes a member, pending or not. The returned member holds its waiting requests.
     pub fn remove(&mut self, member_id: &str) -> Option<ClassicGroupMember> {
-        self.pending_join.remove(member_id);
+        self.remove_pending(member_id);
         self.pending_sync.remove(member_id);
         let member = self.members.remove(member_id)?;
+        self.member_bytes -= member.size_bytes();
         self.count_protocols(&member.protocols, false);
         self.awaiting_join_count -= usize::from(member.is_awaiting_join());
         if let Some(instance_id) = &member.group_instance_id {
@@ -258,7 +302,9 @@ impl ClassicGroup {
         };
         self.awaiting_join_count -= usize::from(member.is_awaiting_join());
         let fenced = (member.awaiting_join.take(), member.awaiting_sync.take());
+        self.member_bytes -= member.size_bytes();
         member.member_id = new_member_id.clone();
+        self.member_bytes += member.size_bytes();
         member.is_new = false;
         self.members.insert(new_member_id.clone(), member);
         if self.pending_sync.remove(old_member_id) {
@@ -286,6 +332,7 @@ impl ClassicGroup {
         member.rebalance_timeout_ms = rebalance_timeout_ms;
         member.session_timeout_ms = session_timeout_ms;
         let before = std::mem::replace(&mut member.protocols, protocols.clone());
+        self.member_bytes = self.member_bytes + protocols.heap_bytes() - before.heap_bytes();
         self.count_protocols(&before, false);
         self.count_protocols(&protocols, true);
     }
@@ -444,13 +491,22 @@ impl ClassicGroup {
         self.generation += 1;
         self.pending_sync.clear();
         if self.members.is_empty() {
+            // An emptied map keeps its first node, and an empty group can stay for days.
+            self.members = BTreeMap::new();
+            self.static_members = BTreeMap::new();
+            self.supported_protocols = BTreeMap::new();
             self.protocol_name = None;
             self.transition_to(ClassicGroupState::Empty, now);
         } else {
             self.protocol_name = self.select_protocol();
             self.transition_to(ClassicGroupState::CompletingRebalance, now);
         }
+        self.update_subscribed_topics();
+    }
+
+    fn update_subscribed_topics(&mut self) {
         self.subscribed_topics = self.compute_subscribed_topics();
+        self.subscribed_topics_bytes = self.subscribed_topics.heap_bytes();
     }
 
     fn compute_subscribed_topics(&self) -> Option<BTreeSet<Arc<str>>> {
@@ -547,6 +603,7 @@ impl ClassicGroup {
 
     /// Invalidates the ids issued to pending members.
     pub(crate) fn forget_pending(&mut self) {
+        self.member_bytes -= self.pending_join.iter().map(id_bytes).sum::<usize>();
         self.pending_join.clear();
     }
 
@@ -565,6 +622,9 @@ impl ClassicGroup {
                 "the group has members but no leader"
             );
         }
+        let sizes = self.members().map(ClassicGroupMember::size_bytes);
+        let sizes = sizes.chain(self.pending_join.iter().map(id_bytes));
+        assert_eq!(sizes.sum::<usize>(), self.member_bytes);
         let waiting = self.members().filter(|member| member.is_awaiting_join());
         assert_eq!(waiting.count(), self.awaiting_join_count);
         for (instance_id, member_id) in &self.static_members {

@@ -77,7 +77,7 @@ fn join_new_member(
             None => add_member(group, turn, token, request, member_id),
         }
     } else if request.requires_known_member_id {
-        group.pending_join.insert(member_id.clone());
+        group.add_pending(&member_id);
         let timeout_ms = i64::from(request.session_timeout_ms);
         turn.schedule(TimerKey::session(group, &member_id), timeout_ms);
         let retry = JoinGroupReply::failed(member_id, ErrorCode::MemberIdRequired);

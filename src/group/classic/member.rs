@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use crate::command::{DescribedMember, JoinedMember, Protocol};
 use crate::coordinator::ReplyToken;
+use crate::heap_size::{HeapSize, TIMER_BYTES};
 use crate::records::MemberMetadata;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,7 +35,21 @@ pub struct ClassicGroupMember {
     pub epoch_before: Option<(i32, i32)>,
 }
 
+/// The memory of a member id and its session timer. The timer has its own copy of the id.
+pub(super) fn id_bytes(member_id: &Arc<str>) -> usize {
+    2 * member_id.heap_bytes() + TIMER_BYTES
+}
+
 impl ClassicGroupMember {
+    /// Excludes the assignment, which the stored group shares and counts.
+    pub(super) fn size_bytes(&self) -> usize {
+        let names = [&self.client_id, &self.client_host, &self.protocol_type];
+        names.into_iter().map(HeapSize::heap_bytes).sum::<usize>()
+            + id_bytes(&self.member_id)
+            + self.group_instance_id.heap_bytes()
+            + self.protocols.heap_bytes()
+    }
+
     /// A human-readable description.
     pub(super) fn shown(&self) -> String {
         format!(

@@ -14,7 +14,10 @@ use super::records::{
 };
 use super::{GroupSettings, MemberTimer, Seen, cause};
 use crate::TimerKey;
-use crate::server_assigned::{self, DELETED_TARGET, INITIAL_TARGET, Membership, impl_group};
+use crate::heap_size::HeapSize;
+use crate::server_assigned::{
+    self, DELETED_TARGET, INITIAL_TARGET, Membership, impl_group, map_bytes,
+};
 use dohle_base::types::TopicId;
 
 pub type Member = server_assigned::Member<MemberMetadata, CurrentAssignment>;
@@ -58,6 +61,7 @@ pub struct ConsumerGroup {
     static_members: OrdMap<Arc<str>, Arc<str>>,
     owners: OrdMap<(TopicId, i32), i32>,
     regexes: OrdMap<Arc<str>, Arc<ResolvedRegex>>,
+    regex_bytes: usize,
     /// A Kafka broker older than 4.1 wrote a partition metadata record, which the hash has since replaced.
     pub has_partition_metadata: bool,
 }
@@ -73,6 +77,7 @@ impl Default for ConsumerGroup {
             static_members: OrdMap::new(),
             owners: OrdMap::new(),
             regexes: OrdMap::new(),
+            regex_bytes: 0,
             has_partition_metadata: false,
         }
     }
@@ -93,6 +98,17 @@ impl_group!(
 
         fn epoch(&self) -> i32 {
             self.epoch
+        }
+
+        fn other_bytes(&self) -> usize {
+            let maps = [
+                self.owners.len(),
+                self.static_members.len(),
+                self.regexes.len(),
+                self.index.topics.len(),
+                self.index.regexes.len(),
+            ];
+            self.regex_bytes + maps.into_iter().map(map_bytes).sum::<usize>()
         }
 
         fn timer_key(timer: MemberTimer, group_id: Arc<str>, member_id: Arc<str>) -> TimerKey {
@@ -206,10 +222,14 @@ impl ConsumerGroup {
             ConsumerRecord::Target(id, target) => self.membership.set_target(id, target.clone()),
             ConsumerRecord::Current(id, current) => self.set_current(id, current.clone()),
             ConsumerRecord::Regex(regex, Some(resolved)) => {
-                self.regexes.insert(regex.clone(), resolved.clone());
+                self.regex_bytes += resolved.heap_bytes();
+                self.regex_bytes -= self
+                    .regexes
+                    .insert(regex.clone(), resolved.clone())
+                    .heap_bytes();
             }
             ConsumerRecord::Regex(regex, None) => {
-                self.regexes.remove(regex);
+                self.regex_bytes -= self.regexes.remove(regex).heap_bytes();
             }
         }
     }
@@ -235,7 +255,7 @@ impl ConsumerGroup {
     }
 
     fn remove(&mut self, member_id: &str) {
-        let Some(member) = self.membership.members.remove(member_id) else {
+        let Some(member) = self.membership.remove(member_id) else {
             return;
         };
         self.disown(&member.current);

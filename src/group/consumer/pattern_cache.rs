@@ -122,6 +122,10 @@ pub(crate) struct PatternCache {
 }
 
 impl PatternCache {
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.state().entries.len() * ESTIMATED_ENTRY_BYTES
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -12,15 +12,15 @@ mod sorted_list;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::heap_size::HeapSize;
 use crate::records::OffsetCommitValue;
 use crate::state::OffsetAndMetadata;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 use name_table::NameTable;
 use sorted_list::SortedList;
 
-/// The two reference counts of an `Arc`.
-#[cfg(test)]
-const ARC_HEADER_BYTES: usize = 16;
+/// An entry, with its share of the spare capacity and of `groups_by_topic`.
+pub(crate) const ENTRY_BYTES: usize = 64;
 
 #[derive(Debug, Clone)]
 struct Entry {
@@ -34,7 +34,18 @@ struct Entry {
     details: Option<Arc<Details>>,
 }
 
+impl HeapSize for Details {
+    fn heap_bytes(&self) -> usize {
+        self.metadata.heap_bytes()
+    }
+}
+
 impl Entry {
+    /// Shared details count for every entry, because a later commit can end the sharing.
+    fn size_bytes(&self) -> usize {
+        ENTRY_BYTES + self.details.heap_bytes()
+    }
+
     fn key(&self) -> (u32, u32, i32) {
         (self.group, self.topic, self.partition)
     }
@@ -60,6 +71,9 @@ pub(crate) struct OffsetStore {
     groups_by_topic: SortedList<(u32, u32)>,
     /// Some clients send the same metadata for every partition of a commit. Those entries share one allocation.
     last_details: Option<Arc<Details>>,
+    entry_bytes: usize,
+    /// The length of `groups_by_topic`.
+    pub pair_count: usize,
 }
 
 /// The offsets of one group in one topic.
@@ -100,6 +114,10 @@ fn expand(entry: &Entry, topic_id: TopicId) -> OffsetAndMetadata {
 }
 
 impl OffsetStore {
+    pub fn size_bytes(&self) -> usize {
+        self.entry_bytes + self.groups.size_bytes + self.topics.size_bytes
+    }
+
     pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<OffsetAndMetadata> {
         let (group, topic) = (self.groups.index_of(group)?, self.topics.index_of(topic)?);
         let key = (group, topic, partition);
@@ -191,9 +209,13 @@ impl OffsetStore {
             details: self.details(topic, value),
         };
         let key = entry.key();
-        if self.entries.put(|other| other.key().cmp(&key), entry) {
+        self.entry_bytes += entry.size_bytes();
+        if let Some(previous) = self.entries.put(|other| other.key().cmp(&key), entry) {
+            self.entry_bytes -= previous.size_bytes();
+        } else {
             let pair = (topic, group);
-            self.groups_by_topic.put(|other| other.cmp(&pair), pair);
+            let previous = self.groups_by_topic.put(|other| other.cmp(&pair), pair);
+            self.pair_count += usize::from(previous.is_none());
         }
     }
 
@@ -220,13 +242,16 @@ impl OffsetStore {
             return;
         };
         let key = (group, topic, partition);
-        self.entries.remove(|entry| entry.key().cmp(&key));
+        let removed = self.entries.remove(|entry| entry.key().cmp(&key));
+        self.entry_bytes -= removed.as_ref().map_or(0, Entry::size_bytes);
         let in_topic = |entry: &Entry| (entry.group, entry.topic).cmp(&(group, topic));
         if self.entries.get(in_topic).is_some() {
             return;
         }
-        self.groups_by_topic
+        let pair = self
+            .groups_by_topic
             .remove(|pair| pair.cmp(&(topic, group)));
+        self.pair_count -= usize::from(pair.is_some());
         if self.entries.get(|entry| entry.group.cmp(&group)).is_none() {
             self.groups.remove(group_id);
         }

@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::sorted_list::{SortedList, reserve_one};
+use crate::heap_size::{ARC_HEADER_BYTES, allocation};
 
 type Slot<T> = Option<(Arc<str>, T)>;
 
@@ -13,6 +14,7 @@ pub(super) struct NameTable<T> {
     slots: Vec<Slot<T>>,
     by_name: SortedList<u32>,
     free: Vec<u32>,
+    pub size_bytes: usize,
 }
 
 impl<T> Default for NameTable<T> {
@@ -21,6 +23,7 @@ impl<T> Default for NameTable<T> {
             slots: Vec::new(),
             by_name: SortedList::default(),
             free: Vec::new(),
+            size_bytes: 0,
         }
     }
 }
@@ -31,6 +34,10 @@ fn compare<T>(slots: &[Slot<T>], index: u32, name: &str) -> Ordering {
 }
 
 impl<T> NameTable<T> {
+    fn name_bytes(name: &str) -> usize {
+        size_of::<(Slot<T>, u32)>() + allocation(ARC_HEADER_BYTES + name.len())
+    }
+
     pub fn index_of(&self, name: &str) -> Option<u32> {
         let found = self.by_name.get(|index| compare(&self.slots, *index, name));
         found.copied()
@@ -50,6 +57,7 @@ impl<T> NameTable<T> {
         if let Some(index) = self.index_of(name) {
             return index;
         }
+        self.size_bytes += Self::name_bytes(name);
         let index = self.free.pop().unwrap_or_else(|| {
             // Memory runs out long before there are four billion names.
             let next = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
@@ -73,6 +81,7 @@ impl<T> NameTable<T> {
         if let Some(slot) = self.slots.get_mut(index as usize) {
             *slot = None;
         }
+        self.size_bytes -= Self::name_bytes(name);
         self.free.push(index);
         if self.free.len() == self.slots.len() {
             *self = Self::default();
@@ -83,7 +92,7 @@ impl<T> NameTable<T> {
     #[cfg(test)]
     pub fn allocations(&self) -> impl Iterator<Item = usize> {
         let names = self.slots.iter().flatten();
-        let names = names.map(|(name, _)| super::ARC_HEADER_BYTES + name.len());
+        let names = names.map(|(name, _)| ARC_HEADER_BYTES + name.len());
         names.chain(self.by_name.allocations()).chain([
             self.slots.capacity() * size_of::<Slot<T>>(),
             self.free.capacity() * size_of::<u32>(),

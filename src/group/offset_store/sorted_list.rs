@@ -69,18 +69,17 @@ impl<T> SortedList<T> {
         compare(element).is_eq().then_some(element)
     }
 
-    /// Inserts the element or replaces an equal one. Returns whether it is new.
-    pub fn put(&mut self, compare: impl Fn(&T) -> Ordering, element: T) -> bool {
+    /// Inserts the element or replaces an equal one. Returns the replaced element.
+    pub fn put(&mut self, compare: impl Fn(&T) -> Ordering, element: T) -> Option<T> {
         let (chunk, index) = self.position(&compare);
         let Some(elements) = self.chunks.get_mut(chunk) else {
             self.chunks = vec![vec![element]];
-            return true;
+            return None;
         };
         if let Some(stored) = elements.get_mut(index)
             && compare(stored).is_eq()
         {
-            *stored = element;
-            return false;
+            return Some(std::mem::replace(stored, element));
         }
         reserve_one(elements);
         elements.insert(index, element);
@@ -90,7 +89,7 @@ impl<T> SortedList<T> {
             reserve_one(&mut self.chunks);
             self.chunks.insert(chunk + 1, upper);
         }
-        true
+        None
     }
 
     pub fn remove(&mut self, compare: impl Fn(&T) -> Ordering) -> Option<T> {

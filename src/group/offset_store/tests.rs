@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::GroupCoordinatorState;
+use crate::heap_size::ARC_HEADER_BYTES;
 use crate::records::{Decoded, Record};
 use dohle_base::types::ProducerId;
 
@@ -90,6 +91,11 @@ fn an_offset_takes_at_most_150_bytes() {
             let bytes = heap_bytes(hard.offset_store()) / count;
             println!("{shape:?} {metadata:?} {producer:?}: {bytes} bytes");
             assert!(bytes <= limit, "{shape:?}: {bytes} bytes per offset");
+            let estimate = hard.size_bytes() / count;
+            assert!(
+                estimate * 10 >= bytes * 9 && (estimate < 2 * bytes || !metadata.is_empty()),
+                "{shape:?}: estimated {estimate} bytes"
+            );
             assert_eq!(hard.open_transactions().groups().count(), 0);
         }
     }
@@ -110,6 +116,7 @@ fn deleting_offsets_releases_their_memory() {
         store.remove(group, topic, *partition);
     }
     assert!(heap_bytes(&store) <= 64);
+    assert_eq!(store.size_bytes(), 0);
 }
 
 proptest! {

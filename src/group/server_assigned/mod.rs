@@ -12,12 +12,13 @@ use std::sync::Arc;
 use crate::TimerKey;
 use crate::command::ListedGroup;
 use crate::consumer::{GroupSettings, TargetMetadata};
+use crate::heap_size::HeapSize;
 use crate::records::Record;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TimestampMs;
 
 pub use draft::Draft;
-pub use membership::{Member, MemberOf, Membership};
+pub use membership::{Member, MemberOf, Membership, map_bytes};
 
 /// The epoch of a member that has left.
 pub const LEAVE_EPOCH: i32 = -1;
@@ -43,9 +44,9 @@ pub trait Group: Clone + Default {
     const TITLE: &'static str;
     const SESSION_TIMER: Self::Timer;
 
-    type Metadata: Clone;
-    type Current: Clone + Default;
-    type Target: Default + PartialEq;
+    type Metadata: Clone + HeapSize;
+    type Current: Clone + Default + HeapSize;
+    type Target: Default + PartialEq + HeapSize;
     type Record;
     /// The group's soft state.
     type Seen;
@@ -54,6 +55,8 @@ pub trait Group: Clone + Default {
 
     /// The group epoch.
     fn epoch(&self) -> i32;
+    /// An estimate of the group's memory apart from its membership. It visits no members.
+    fn other_bytes(&self) -> usize;
     /// The shard's key for a member's timer.
     fn timer_key(timer: Self::Timer, group_id: Arc<str>, member_id: Arc<str>) -> TimerKey;
     /// Describes the change that `record` is about to make to a member, for `dohle explain`.
@@ -134,15 +137,30 @@ macro_rules! impl_group {
 pub(crate) use impl_group;
 
 /// Applies a record to a group. Any record creates the group, because compaction determines which record comes first. The group exists until its own
-/// tombstone.
-pub fn replay<G: Group>(groups: &mut BTreeMap<Arc<str>, G>, id: &Arc<str>, record: &G::Record) {
+/// tombstone. Keeps `total_bytes` up to date with the group's size.
+pub fn replay<G: Group>(
+    groups: &mut BTreeMap<Arc<str>, G>,
+    id: &Arc<str>,
+    record: &G::Record,
+    total_bytes: &mut usize,
+) {
+    *total_bytes -= groups.get(id).map_or(0, |group| size_bytes(id, group));
     if G::is_group_tombstone(record) {
         groups.remove(id);
-    } else if let Some(group) = groups.get_mut(id) {
+    } else if !G::is_tombstone(record) || groups.contains_key(id) {
+        let group = groups.entry(id.clone()).or_default();
         group.replay(record);
-    } else if !G::is_tombstone(record) {
-        groups.entry(id.clone()).or_default().replay(record);
+        *total_bytes += size_bytes(id, group);
     }
+}
+
+/// Includes the group's soft state. Each member's timer has its own copy of the group id.
+pub fn size_bytes<G: Group>(id: &Arc<str>, group: &G) -> usize {
+    let membership = group.membership();
+    2 * (size_of::<G>() + size_of::<G::Seen>())
+        + (2 + membership.members.len()) * id.heap_bytes()
+        + membership.size_bytes()
+        + group.other_bytes()
 }
 
 /// Adds the group ID to a group's records.

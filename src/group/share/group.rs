@@ -8,6 +8,7 @@ use super::{Seen, ShareSettings};
 use crate::TimerKey;
 use crate::consumer::TopicPartitions;
 use crate::consumer::records::TargetMetadata;
+use crate::heap_size::HeapSize;
 use crate::server_assigned::{self, DELETED_TARGET, INITIAL_TARGET, Membership, impl_group};
 
 pub type Member = server_assigned::Member<MemberMetadata, CurrentAssignment>;
@@ -33,6 +34,7 @@ pub struct ShareGroup {
     pub target_metadata: TargetMetadata,
     membership: Membership<Self>,
     pub state_topics: Arc<StateTopics>,
+    state_topics_bytes: usize,
 }
 
 impl Default for ShareGroup {
@@ -43,6 +45,7 @@ impl Default for ShareGroup {
             target_metadata: INITIAL_TARGET,
             membership: Membership::default(),
             state_topics: Arc::default(),
+            state_topics_bytes: 0,
         }
     }
 }
@@ -58,6 +61,10 @@ impl_group!(ShareGroup, Record::Share(ShareRecord), TopicPartitions, {
 
     fn epoch(&self) -> i32 {
         self.epoch
+    }
+
+    fn other_bytes(&self) -> usize {
+        self.state_topics_bytes
     }
 
     fn timer_key((): (), group_id: Arc<str>, member_id: Arc<str>) -> TimerKey {
@@ -96,7 +103,10 @@ impl ShareGroup {
             }
             ShareRecord::Target(id, target) => self.membership.set_target(id, target.clone()),
             ShareRecord::Current(id, current) => self.membership.set_current(id, current.clone()),
-            ShareRecord::State(state) => self.state_topics = state.clone().unwrap_or_default(),
+            ShareRecord::State(state) => {
+                self.state_topics = state.clone().unwrap_or_default();
+                self.state_topics_bytes = StateTopics::heap_bytes(&self.state_topics);
+            }
         }
     }
 }

@@ -29,6 +29,10 @@ impl<T: Clone + PartialEq> Runs<T> {
         self.iter().next()
     }
 
+    pub(crate) fn heap_bytes(&self) -> usize {
+        crate::heap_size::tree_bytes(self.0.len(), size_of::<(i64, Run<T>)>())
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

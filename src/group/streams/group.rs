@@ -13,6 +13,7 @@ use super::topology::Topology;
 use super::{MemberTimer, Seen};
 use crate::TimerKey;
 use crate::consumer::records::TargetMetadata;
+use crate::heap_size::HeapSize;
 use crate::server_assigned::{self, DELETED_TARGET, INITIAL_TARGET, Membership, impl_group};
 
 pub type Member = server_assigned::Member<MemberMetadata, CurrentAssignment>;
@@ -47,6 +48,7 @@ pub struct StreamsGroup {
     pub value: Arc<GroupValue>,
     pub target_metadata: TargetMetadata,
     pub topology: Option<Arc<Topology>>,
+    topology_bytes: usize,
     membership: Membership<Self>,
     /// The members' tasks, ordered by task. While a compacted log is replayed, two members may briefly have the same task, so entries do not
     /// replace each other.
@@ -64,6 +66,7 @@ impl Default for StreamsGroup {
             }),
             target_metadata: INITIAL_TARGET,
             topology: None,
+            topology_bytes: 0,
             membership: Membership::default(),
             holdings: OrdSet::new(),
         }
@@ -81,6 +84,12 @@ impl_group!(StreamsGroup, Record::Streams(StreamsRecord), Duties, {
 
     fn epoch(&self) -> i32 {
         self.value.epoch
+    }
+
+    fn other_bytes(&self) -> usize {
+        // The soft state has a plan of about the topology's size, and the progress of each task.
+        const TASK_BYTES: usize = 256;
+        2 * self.topology_bytes + self.holdings.len() * TASK_BYTES
     }
 
     fn timer_key(timer: MemberTimer, group_id: Arc<str>, member_id: Arc<str>) -> TimerKey {
@@ -138,7 +147,10 @@ impl StreamsGroup {
             StreamsRecord::Group(Some(value)) => self.value = value.clone(),
             // The caller removes the group itself.
             StreamsRecord::Group(None) => {}
-            StreamsRecord::Topology(topology) => self.topology = topology.clone(),
+            StreamsRecord::Topology(topology) => {
+                self.topology = topology.clone();
+                self.topology_bytes = topology.heap_bytes();
+            }
             StreamsRecord::Member(id, metadata) => {
                 if metadata.is_none() {
                     self.release(id);

@@ -115,6 +115,16 @@ impl GroupCoordinatorShard {
         Ok(reply)
     }
 
+    pub(crate) fn description_bytes_except(&self, group_id: Option<&Arc<str>>) -> usize {
+        let others = self
+            .streams_seen
+            .iter()
+            .filter(|(id, _)| Some(*id) != group_id);
+        others
+            .filter_map(|(_, seen)| Some(seen.description.as_ref()?.size()))
+            .sum()
+    }
+
     fn update_description(
         &mut self,
         hard: &GroupCoordinatorState,
@@ -140,13 +150,13 @@ impl GroupCoordinatorShard {
             return Err(Refusal::new(ErrorCode::InvalidRequest, reason));
         }
         let size = update.description.size();
-        let others = self.streams_seen.iter().filter(|(id, _)| **id != group_id);
-        let others = others.filter_map(|(_, seen)| Some(seen.description.as_ref()?.size()));
-        if size > description::MAX_BYTES || size + others.sum::<usize>() > MAX_DESCRIPTIONS_BYTES {
+        let total = size + self.description_bytes_except(Some(&group_id));
+        if size > description::MAX_BYTES || total > MAX_DESCRIPTIONS_BYTES {
             let reason = "The topology description is too large for the coordinator to store.";
             let error = ErrorCode::StreamsTopologyDescriptionUpdateFailed;
             return Err(Refusal::new(error, reason));
         }
+        self.description_bytes = total;
         draft.seen.description = Some(update.description);
         self.streams_seen.insert(group_id, draft.seen);
         Ok(())

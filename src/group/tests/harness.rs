@@ -296,6 +296,12 @@ impl Harness {
     }
 
     pub fn check(&mut self) {
+        self.hard.check_size();
+        let live: usize = self.soft.groups().map(|group| group.size_bytes()).sum();
+        assert_eq!(
+            self.soft.size_bytes(),
+            live + self.soft.description_bytes + self.soft.patterns.size_bytes()
+        );
         for group in self.soft.groups() {
             group.check();
             let before = self

@@ -2,15 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Instant;
 
 use crate::node::Node;
 use crate::replicas::partition::Partition;
 use dohle_base::disk::Refused;
+use dohle_base::memory::budget;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::balance::steps;
 use dohle_controller::image::MetadataImage;
+use dohle_host::log_limit::LogLimit;
 use dohle_replication::quota::Side;
 use dohle_txn::TransactionState;
 use dohle_zab::Role;
@@ -262,11 +265,22 @@ fn groups(node: &Node, samples: &mut Samples) {
     if !node.config().metrics_group_offsets_enable {
         return;
     }
+    let (limit_bytes, mut bytes) = (budget().limit_bytes() / 8, 0);
+    // Both series of an offset, each with its name, its other labels and its value.
+    let mut fits = |group: &str, topic: &str| {
+        bytes += 2 * (72 + group.len() + topic.len());
+        bytes <= limit_bytes
+    };
     node.group_lag.for_each_unknown(|group, topic, count| {
-        samples.push(table::GROUP_LAG_UNKNOWN, &[group, topic], f64::from(count));
+        if fits(group, topic) {
+            samples.push(table::GROUP_LAG_UNKNOWN, &[group, topic], f64::from(count));
+        }
     });
     let mut committing = std::collections::BTreeSet::new();
     node.groups.for_each_offset(|group, topic, index, offset| {
+        if !fits(group, topic) {
+            return;
+        }
         committing.insert(Arc::clone(group));
         let labels: [&str; 3] = [group, topic, &index.to_string()];
         samples.push(table::GROUP_OFFSET, &labels, offset.0 as f64);
@@ -278,12 +292,21 @@ fn groups(node: &Node, samples: &mut Samples) {
         .for_each_share_offset(|group, topic, index, done| {
             // Skip the share group if a group of another type now has the same id, because the metric series belongs to that group.
             if !committing.contains(group)
+                && fits(group, topic)
                 && let Some(lag) = node.lag_of(topic, index, done)
             {
                 let labels: [&str; 3] = [group, topic, &index.to_string()];
                 samples.push(table::GROUP_LAG, &labels, lag as f64);
             }
         });
+    static OMISSIONS: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+    if bytes > limit_bytes && OMISSIONS.admit(Instant::now()).is_some() {
+        dohle_base::warn!(
+            bytes,
+            limit_bytes,
+            "group offset metrics are incomplete; delete unused groups, or raise memory.budget.bytes"
+        );
+    }
 }
 
 #[cfg(test)]

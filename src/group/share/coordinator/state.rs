@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::records::{Change, Record, Snapshot, Update, batch_of, span_of};
 use super::{ShareKey, Span, Status};
+use crate::heap_size::{HeapSize, entry_bytes};
 use crate::share::partition::StateBatch;
 use crate::share::runs::Runs;
 use dohle_base::types::{Offset, TimestampMs};
@@ -27,6 +28,12 @@ pub struct ShareState {
     pub updates: i32,
     /// The offset of the last snapshot. Earlier records are not needed.
     pub snapshot_at: Offset,
+}
+
+impl HeapSize for ShareState {
+    fn heap_bytes(&self) -> usize {
+        self.records.heap_bytes()
+    }
 }
 
 impl ShareState {
@@ -109,34 +116,55 @@ pub fn merged(batches: &[StateBatch]) -> Vec<StateBatch> {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ShareCoordinatorState(BTreeMap<ShareKey, ShareState>);
+pub struct ShareCoordinatorState {
+    partitions: BTreeMap<ShareKey, ShareState>,
+    size_bytes: usize,
+}
 
 impl ShareCoordinatorState {
     pub fn get(&self, key: &ShareKey) -> Option<&ShareState> {
-        self.0.get(key)
+        self.partitions.get(key)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&ShareKey, &ShareState)> {
-        self.0.iter()
+        self.partitions.iter()
     }
 
     /// The offset of the first record that is still needed, or `None` if none is.
     pub fn needed_from(&self) -> Option<Offset> {
-        self.0.values().map(|state| state.snapshot_at).min()
+        self.partitions
+            .values()
+            .map(|state| state.snapshot_at)
+            .min()
+    }
+
+    /// An estimate of the state's memory.
+    pub fn size_bytes(&self) -> usize {
+        self.size_bytes
     }
 
     pub(super) fn replay(&mut self, record: &Record, offset: Offset) {
+        let size = |all: &Self| {
+            all.get(&record.key)
+                .map_or(0, |state| entry_bytes(&record.key, state))
+        };
+        self.size_bytes -= size(self);
+        self.apply(record, offset);
+        self.size_bytes += size(self);
+    }
+
+    fn apply(&mut self, record: &Record, offset: Offset) {
         match &record.change {
             Change::Snapshot(Some(snapshot)) => {
                 let state = ShareState::of(snapshot, offset);
-                self.0.insert(record.key.clone(), state);
+                self.partitions.insert(record.key.clone(), state);
             }
             Change::Snapshot(None) => {
-                self.0.remove(&record.key);
+                self.partitions.remove(&record.key);
             }
             // An update without a snapshot belongs to a deleted share partition.
             Change::Update(update) => {
-                if let Some(state) = self.0.get_mut(&record.key) {
+                if let Some(state) = self.partitions.get_mut(&record.key) {
                     state.update(update);
                 }
             }
