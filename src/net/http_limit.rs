@@ -93,6 +93,19 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Admitted<S> {
         self.get_mut().kept(cx)?.poll_write(cx, buf)
     }
 
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().kept(cx)?.poll_write_vectored(cx, bufs)
+    }
+
+    /// Without vectored writes, the server copies each response into a buffer that no lease covers, and that the connection keeps.
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.get_mut().kept(cx)?.poll_flush(cx)
     }

@@ -5,19 +5,21 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
 use serde_json::json;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::access::Rights;
+use crate::memory::{BodyLease, BodySlots};
 use crate::peer::{self, RETRY_TIMEOUT};
 use crate::replica::Snapshot;
-use crate::{Registry, blocking, owner, starting};
+use crate::{Registry, blocking, memory, owner, starting};
 use dohle_audit_events::Via;
 use dohle_net::http::{HttpState, is_registry_client};
 use dohle_net::http_access::Visitor;
@@ -32,12 +34,14 @@ use dohle_subjects::{
 };
 
 const MAX_BODY_BYTES: usize = 4 << 20;
-const MAX_REQUESTS_WITH_BODY: usize = 256;
+/// A submitted schema is in memory as a parsed request, and again while it is forwarded to the leader.
+const BODY_COPIES: usize = 2;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
 pub(crate) struct Limits {
-    bodies: Semaphore,
+    requests: BodySlots,
+    responses: BodySlots,
     /// Limits the number of threads that parse schemas or scan the registry. Lookups by id need no permit.
     workers: Arc<Semaphore>,
 }
@@ -46,7 +50,8 @@ impl Default for Limits {
     fn default() -> Self {
         const WORKERS: usize = 4;
         Self {
-            bodies: Semaphore::new(MAX_REQUESTS_WITH_BODY),
+            requests: BodySlots::default(),
+            responses: BodySlots::default(),
             workers: Arc::new(Semaphore::new(WORKERS)),
         }
     }
@@ -95,7 +100,13 @@ async fn handle(
     http_audit::note_via(Via::Registry);
     let (parts, body) = request.into_parts();
     let media_type = [(header::CONTENT_TYPE, media_type(&parts.headers))];
-    let error = match serve(&registry, &http, &parts, body).await {
+    let served = serve(&registry, &http, &parts, body).await;
+    // The response to a change is never rejected, because the change has already been applied.
+    let served = served.and_then(|body| match parts.method.is_safe() {
+        true => registry.limits.responses.hold(body),
+        false => Ok(body.into()),
+    });
+    let error = match served {
         Ok(body) if body.is_empty() => return StatusCode::NO_CONTENT.into_response(),
         Ok(body) => return (media_type, body).into_response(),
         Err(error) => error,
@@ -158,9 +169,9 @@ async fn dispatch(
         .map_err(login_error)?;
     let is_anonymous = caller.visitor() == Some(&Visitor::Unrestricted);
     reject_cross_site(node, parts, is_anonymous)?;
-    let (_permit, body) = match parts.method.is_safe() {
-        true => (None, bytes::Bytes::new()),
-        false => read_body(registry, body).await?,
+    let (_lease, body) = match parts.method.is_safe() {
+        true => (None, Vec::new()),
+        false => read_body(&registry.limits.requests, body).await?,
     };
     let request = route(
         parts.method.as_str(),
@@ -168,6 +179,7 @@ async fn dispatch(
         parts.uri.query().unwrap_or_default(),
         &body,
     )?;
+    drop(body);
     let is_change = matches!(request, Request::Write(_) | Request::Owner(Some(_)));
     if !is_change {
         // Lookups and compatibility checks use POST, which the audit log would otherwise record as a change.
@@ -193,36 +205,29 @@ async fn dispatch(
     execute(registry, node, &rights, request, is_stable).await
 }
 
-/// Reads the request body. The returned permit counts the request toward `MAX_REQUESTS_WITH_BODY`.
-async fn read_body(
-    registry: &Registry,
-    body: Body,
-) -> Result<(Option<tokio::sync::SemaphorePermit<'_>>, bytes::Bytes), Error> {
-    let busy = |_| {
-        Error::new(
-            Error::TOO_MANY_REQUESTS,
-            format!(
-                "The broker is at its limit of {MAX_REQUESTS_WITH_BODY} concurrent registry requests. Retry later."
-            ),
-        )
-    };
-    let permit = registry.limits.bodies.try_acquire().map_err(busy)?;
-    let body = timeout(BODY_TIMEOUT, to_bytes(body, MAX_BODY_BYTES)).await;
-    let body = body.map_err(|_| {
+async fn read_body(slots: &BodySlots, body: Body) -> Result<(Option<BodyLease>, Vec<u8>), Error> {
+    let (mut lease, mut bytes) = (slots.lease()?, Vec::new());
+    let (mut chunks, deadline) = (body.into_data_stream(), Instant::now() + BODY_TIMEOUT);
+    let late = |_| {
         Error::new(
             408,
             format!("The request body did not arrive within {BODY_TIMEOUT:?}."),
         )
-    })?;
-    let too_large = |_| {
-        Error::new(
-            Error::BODY_TOO_LARGE,
-            format!(
-                "The request body is incomplete, or exceeds the limit of {MAX_BODY_BYTES} bytes."
-            ),
-        )
     };
-    Ok((Some(permit), body.map_err(too_large)?))
+    let (mut size, mut admission) = (0, Ok(()));
+    while let Some(chunk) = timeout_at(deadline, chunks.next()).await.map_err(late)? {
+        let chunk = chunk
+            .ok()
+            .filter(|chunk| size + chunk.len() <= MAX_BODY_BYTES);
+        let chunk = chunk.ok_or_else(|| Error::new(Error::BODY_TOO_LARGE, format!("The request body is incomplete, or exceeds the limit of {MAX_BODY_BYTES} bytes.")))?;
+        size += chunk.len();
+        // Read a rejected body to its end, so that the client receives the error instead of a connection reset.
+        admission = admission.and_then(|()| slots.grow(&mut lease, BODY_COPIES * size));
+        if admission.is_ok() {
+            bytes.extend_from_slice(&chunk);
+        }
+    }
+    admission.map(|()| (Some(lease), bytes))
 }
 
 /// Executes a request. `is_stable` means that only a deletion can invalidate a successful response. Such a request may be served from the last known
@@ -289,10 +294,12 @@ async fn serve_locally(
         .map(Local::Served);
     }
     let permit = Arc::clone(&registry.limits.workers).acquire_owned().await;
+    memory::require_affordable(request.submitted_bytes(&snapshot.state))?;
+    let lease = memory::lease_work(request.working_bytes(&snapshot.state)).await?;
     let (registry, rights) = (Arc::clone(registry), rights.clone());
     blocking(move || {
-        let (_permit, state, cache) = (permit, &snapshot.state, &registry.cache);
-        match request {
+        let (_held, state, cache) = ((permit, lease), &snapshot.state, &registry.cache);
+        let outcome = match request {
             Request::Read(query) => {
                 answer(state, cache, &query, &|subject| rights.may_read(subject)).map(Local::Served)
             }
@@ -319,7 +326,9 @@ async fn serve_locally(
                 500,
                 "Internal error: the request does not concern a subject",
             )),
-        }
+        };
+        registry.charge_cache();
+        outcome
     })
     .await
 }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::options::RegistryOptions;
 use crate::peer::{Failure, RETRY_TIMEOUT};
-use crate::{Registry, TOPIC, blocking, owner, unavailable};
+use crate::{Registry, TOPIC, blocking, memory, owner, unavailable};
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
@@ -113,10 +113,14 @@ pub(crate) async fn write(
     let epoch = partition.leader_epoch().map_err(Failure::retriable)?;
     let topic_id = partition.topic_id;
     let (term, end) = ((topic_id, epoch), partition.offsets().log_end);
+    // Prefer the committed state when it is current. Otherwise, the leader would keep a second copy of every schema that it has registered.
+    let known = registry.replica.snapshot();
+    let is_current = known.topic_id == Some(topic_id) && known.state.next_offset == end.0;
     let mut state = match tip
         .take()
         .filter(|tip| tip.term == term && tip.state.next_offset == end.0)
     {
+        Some(_) if is_current => known.state.clone(),
         Some(tip) => tip.state,
         None => {
             committed(partition.committed_in(term_epoch))
@@ -133,20 +137,28 @@ pub(crate) async fn write(
             snapshot.state.clone()
         }
     };
-    let (decider, host, before) = (Arc::clone(registry), Arc::clone(node), state.clone());
+    let lease = memory::lease_work(change.working_bytes(&state))
+        .await
+        .map_err(Failure::Final)?;
+    let (decider, host, mut after) = (Arc::clone(registry), Arc::clone(node), state.clone());
     let decided = blocking(move || {
-        decide(
-            &before,
+        let (_lease, bytes_before) = (lease, after.size_bytes());
+        let decision = decide(
+            &after,
             &decider.cache,
             &change,
             &environment(&host, topic_id, epoch, end),
-        )
+        );
+        decider.charge_cache();
+        let decision = decision?;
+        after.replay_batch(epoch.0, &decision.records);
+        memory::require_room(bytes_before, after.size_bytes()).map(|()| (decision, after))
     })
     .await;
     let commit = match &decided {
-        Ok(decision) if !decision.records.is_empty() => {
+        Ok((decision, after)) if !decision.records.is_empty() => {
             let commit = append(node, &partition, epoch, end, &decision.records)?;
-            state.replay_batch(epoch.0, &decision.records);
+            state = after.clone();
             commit
         }
         _ => partition.committed_in(term_epoch),
@@ -157,7 +169,7 @@ pub(crate) async fn write(
         .await
         .map_err(|code| Failure::Uncertain(format!("{TOPIC} was not replicated ({code})")))?;
     decided
-        .map(|decision| decision.response)
+        .map(|(decision, _)| decision.response)
         .map_err(Failure::Final)
 }
 

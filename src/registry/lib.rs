@@ -5,6 +5,7 @@
 mod access;
 mod http;
 mod leader;
+mod memory;
 pub mod options;
 mod owner;
 mod peer;
@@ -37,6 +38,7 @@ struct Registry {
     /// The leader's state including its uncommitted records. The lock orders decisions.
     tip: tokio::sync::Mutex<Option<leader::PendingState>>,
     cache: SchemaCache,
+    leases: memory::Leases,
     limits: http::Limits,
     requests: AtomicU64,
     errors: AtomicU64,

@@ -172,8 +172,11 @@ impl Registry {
             let seen = self.replica.rounds_started.load(Ordering::SeqCst);
             let (registry, node) = (Arc::clone(self), Arc::clone(node));
             // Use a separate task, so that a long load continues after this caller's deadline.
-            let round =
-                tokio::spawn(async move { registry.replica.round_after(&node, seen).await });
+            let round = tokio::spawn(async move {
+                let outcome = registry.replica.round_after(&node, seen).await;
+                registry.charge_state();
+                outcome
+            });
             match timeout_at(deadline, round).await {
                 Ok(Ok(Ok(()))) => return Ok(self.replica.snapshot()),
                 Ok(Ok(Err(cause))) => error = cause,

@@ -10,12 +10,12 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
-use crate::Registry;
-use crate::replica::{MAX_DECOMPRESSED_BYTES, Snapshot};
+use crate::replica::Snapshot;
+use crate::{Registry, memory};
 use dohle_base::config::ConfigOverrides;
 use dohle_base::config::schema_options::{SchemaOptions, SubjectStrategy};
 use dohle_base::error::ErrorCode;
-use dohle_protocol::record::{Record, Records};
+use dohle_protocol::record::Record;
 use dohle_protocol::record_batch::{BatchError, ensure_crc};
 use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::hooks::{self, AppendHook, Rejection, Verdict};
@@ -118,7 +118,10 @@ async fn inspect(
         true => {
             let (registry, batch) = (Arc::clone(registry), Arc::clone(batch));
             long_work::run(async move {
-                check_batch(&snapshot.state, &registry.cache, &batch, Some(Pacer::new())).await
+                let findings =
+                    check_batch(&snapshot.state, &registry.cache, &batch, Some(Pacer::new())).await;
+                registry.charge_cache();
+                findings
             })
             .await
         }
@@ -167,7 +170,7 @@ async fn check_batch(
 ) -> Result<Findings, BatchError> {
     let mut keys = Checker::new(state, cache, batch, true);
     let mut values = Checker::new(state, cache, batch, false);
-    let records = Records::new(&batch.records, MAX_DECOMPRESSED_BYTES)?;
+    let (records, _lease) = memory::decompress(&batch.records).await?;
     let mut findings = Findings {
         records: Vec::new(),
         has_unknown_id: false,

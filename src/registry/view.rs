@@ -139,6 +139,7 @@ impl View {
         self.registry
             .cache
             .get(state, found.ok_or_else(Error::schema_not_found)?)
+            .inspect(|_| self.registry.charge_cache())
     }
 
     /// May parse the schema, so call it from a blocking thread.
@@ -150,5 +151,6 @@ impl View {
         self.registry
             .cache
             .get(state, state.version(subject, Some(version), true)?)
+            .inspect(|_| self.registry.charge_cache())
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dohle_schema::wire::{self, Framed, SchemaId};
-use dohle_schema::{Schema, Strictness};
+use dohle_schema::{Schema, Strictness, memory};
 use parking_lot::Mutex;
 
 use crate::client::guid_text;
@@ -16,7 +16,7 @@ use crate::{IdSource, RegistryError};
 
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 const MAX_ENTRIES: usize = 2_000;
-/// The combined size of the cached schemas' texts.
+/// The memory of the cached schemas.
 const MAX_BYTES: usize = 32 << 20;
 /// The maximum number of failed lookups for one subject within `RETRY_AFTER`.
 pub(crate) const MAX_FAILURES: usize = 50;
@@ -131,6 +131,14 @@ pub fn decode(schema: Lookup, framed: Framed<'_>) -> Result<String, DecodeError>
 }
 
 impl Decoder {
+    pub fn size_bytes(&self) -> usize {
+        self.0.lock().bytes
+    }
+
+    pub fn clear(&self) {
+        *self.0.lock() = Cache::default();
+    }
+
     /// Returns the key or value as compact JSON.
     pub fn decode(
         &self,
@@ -150,9 +158,14 @@ impl Decoder {
         let mut bytes = 0;
         let lookup = source.by_id(id, subject).and_then(|stored| {
             let dependencies = stored.dependencies(source)?;
-            let sizes = dependencies.iter().map(|dependency| dependency.text.len());
-            bytes = stored.schema.len() + sizes.sum::<usize>();
             let schema = stored.parse_with(&dependencies, Strictness::Stored)?;
+            let texts = dependencies
+                .iter()
+                .map(|dependency| &*dependency.text)
+                .chain([&*stored.schema]);
+            bytes = texts
+                .map(|text| memory::parsed_bytes(schema.format(), text))
+                .sum();
             Ok(Arc::new(schema))
         });
         let mut cache = self.0.lock();

@@ -201,6 +201,7 @@ impl Builder<'_> {
         while self.has_next() {
             items.push(self.value(levels_left)?);
         }
+        items.shrink_to_fit();
         Ok(Kind::Array(items))
     }
 
@@ -216,6 +217,7 @@ impl Builder<'_> {
                 None => members.push((name, value)),
             }
         }
+        members.shrink_to_fit();
         Ok(Kind::Object(members))
     }
 

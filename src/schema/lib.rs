@@ -8,6 +8,7 @@ mod comparison;
 mod json;
 mod json_schema;
 pub mod limits;
+pub mod memory;
 mod protobuf;
 pub mod wire;
 

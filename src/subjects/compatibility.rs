@@ -60,7 +60,7 @@ impl Verdict {
         let mut problems = Vec::new();
         for old in against.iter().filter(|_| level != Level::None) {
             let mut found = Vec::new();
-            match cache.get(state, old) {
+            match cache.get_in_scan(state, old) {
                 Ok(schema) => {
                     if level.is_backward() {
                         found.extend(candidate.schema.incompatibilities(&schema, Direction::Backward));

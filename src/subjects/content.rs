@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
 use crate::names;
+use crate::parsed::Memo;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reference {
@@ -100,6 +101,7 @@ pub struct Content {
     /// Rules exist only in schemas that another registry stored. They are served unchanged, because clients use them to encrypt fields.
     pub(crate) rule_set: Option<Box<Value>>,
     pub guid: [u8; 16],
+    pub(crate) memo: Memo,
 }
 
 impl Content {
@@ -128,6 +130,7 @@ impl Content {
             references,
             metadata: metadata.map(Box::new),
             rule_set: None,
+            memo: Memo::default(),
             guid: hash.finalize().into(),
         }
     }
@@ -150,10 +153,10 @@ impl Content {
 
     /// An estimate of the memory of one version with this content, including its index entries.
     pub(crate) fn size_bytes(&self) -> usize {
-        const OVERHEAD: usize = 512;
+        const OVERHEAD: usize = 1024;
         let references = self.references.iter();
         let references: usize = references
-            .map(|reference| reference.name.len() + reference.subject.len() + OVERHEAD / 2)
+            .map(|reference| reference.name.len() + reference.subject.len() + OVERHEAD / 4)
             .sum();
         OVERHEAD
             + self.text.len()

@@ -19,6 +19,7 @@ mod request;
 mod response;
 mod route;
 mod state;
+mod working_memory;
 
 pub use access::Permission;
 pub use content::{Content, Reference, Version};

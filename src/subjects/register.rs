@@ -9,7 +9,7 @@ use crate::config::{Config, Mode};
 use crate::content::{Content, Metadata, Version};
 use crate::decide::{Decision, MAX_SETTINGS_BYTES, require_writable};
 use crate::ids::retire;
-use crate::parsed::{Resolved, missing};
+use crate::parsed::{Resolved, missing, print};
 use crate::record::{Key, Record};
 use crate::request::Submission;
 use crate::response::{SchemaResponse, json};
@@ -149,23 +149,10 @@ impl Candidate {
             });
         }
         // Another registry may have stored the same schema with different formatting.
-        let equivalent = versions().find(|version| {
-            let stored = &version.content;
-            (stored.format, &stored.references, &stored.metadata)
-                == (wanted.format, &wanted.references, &wanted.metadata)
-                && cache
-                    .get(state, version)
-                    .is_ok_and(|schema| print(&schema, self.normalize) == *wanted.text)
-        })?;
+        let is_equivalent =
+            cache.equivalence(state, names::context_of(subject), wanted, self.normalize);
+        let equivalent = versions().find(|version| is_equivalent(&version.content))?;
         Some(SchemaResponse::of(equivalent))
-    }
-}
-
-fn print(schema: &Schema, normalize: bool) -> String {
-    if normalize {
-        schema.normalized()
-    } else {
-        schema.canonical()
     }
 }
 
@@ -292,15 +279,9 @@ fn require_importable(
     id: i32,
     content: &Content,
 ) -> Result<(), Error> {
-    let is_same = |version: &Version| {
-        let stored = &version.content;
-        **stored == *content
-            || (stored.format, &stored.references, &stored.metadata)
-                == (content.format, &content.references, &content.metadata)
-                && cache
-                    .get(state, version)
-                    .is_ok_and(|schema| schema.canonical() == *content.text)
-    };
+    let is_equivalent = cache.equivalence(state, context, content, false);
+    let is_same =
+        |version: &Version| *version.content == *content || is_equivalent(&version.content);
     let cause = if state
         .with_id(id)
         .any(|schema_version| schema_version.context() == context && !is_same(schema_version))

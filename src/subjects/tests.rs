@@ -9,6 +9,7 @@ struct Registry {
     state: State,
     log: Vec<Record>,
     origin: Origin,
+    cache: SchemaCache,
 }
 
 impl Registry {
@@ -17,15 +18,15 @@ impl Registry {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut request = route(method, path, query, body.to_string().as_bytes())?;
         request.resolve_alias(&self.state);
-        let cache = SchemaCache::default();
+        let cache = &self.cache;
         match request {
-            Request::Read(query) => answer(&self.state, &cache, &query, &|_| true),
+            Request::Read(query) => answer(&self.state, cache, &query, &|_| true),
             Request::Write(change) => {
                 let environment = Environment {
                     origin: self.origin.clone(),
                     max_bytes: 1 << 16,
                 };
-                let decision = decide(&self.state, &cache, &change, &environment)?;
+                let decision = decide(&self.state, cache, &change, &environment)?;
                 self.state.replay_batch(0, &decision.records);
                 self.log.extend(decision.records);
                 Ok(decision.response)
@@ -401,4 +402,58 @@ fn ids_are_skipped_once_if_only_the_metadata_shows_a_restore() {
             r#""id":1048579"#,
         ),
     ]);
+}
+
+#[test]
+fn a_long_history_is_parsed_once_and_stays_out_of_the_cache() {
+    const CAPACITY_BYTES: usize = 40_000;
+    for (format, template) in [
+        (
+            "AVRO",
+            r#"{"type":"record","name":"R","doc":"@","fields":[]}"#,
+        ),
+        ("JSON", r#"{"type":"object","title":"@"}"#),
+        (
+            "PROTOBUF",
+            r#"syntax = "proto3"; message R { int32 f@ = 1; }"#,
+        ),
+    ] {
+        let text = |number: i32| template.replace('@', &number.to_string());
+        let body = |number| json!({"schemaType": format, "schema": text(number)});
+        let mut registry = Registry::default();
+        registry.cache.set_capacity(CAPACITY_BYTES);
+        for number in 1..=50 {
+            // The leading space stands for another registry's formatting.
+            let key = json!({"keytype": "SCHEMA", "subject": "s", "version": number, "magic": 1});
+            let value = json!({"subject": "s", "version": number, "id": number, "schemaType": format, "schema": format!(" {}", text(number))});
+            registry.state.replay(
+                0,
+                key.to_string().as_bytes(),
+                Some(value.to_string().as_bytes()),
+            );
+        }
+        registry.expect(&[("POST /subjects/s/versions", body(51), r#""id":51"#)]);
+        let before = registry.cache.parses();
+        registry.expect(&[
+            ("POST /subjects/s/versions", body(52), r#""id":52"#),
+            ("POST /subjects/s", body(3), r#""id":3,"#),
+            ("POST /subjects/s", body(99), "40403"),
+        ]);
+        assert!(registry.cache.parses() - before <= 4, "{format}");
+
+        registry.expect(&[
+            (
+                "PUT /config/s",
+                json!({"compatibility": "FULL_TRANSITIVE"}),
+                "FULL",
+            ),
+            ("POST /subjects/s/versions", body(53), r#""id":53"#),
+        ]);
+        assert!(
+            (CAPACITY_BYTES / 2..=CAPACITY_BYTES).contains(&registry.cache.size_bytes()),
+            "{format}"
+        );
+        registry.cache.shrink(usize::MAX);
+        assert!(registry.cache.size_bytes() < CAPACITY_BYTES / 2, "{format}");
+    }
 }

@@ -27,6 +27,7 @@ mod registry;
 mod secrets;
 mod share_groups;
 mod single_sign_on;
+mod state_memory;
 mod tier_commands;
 mod token_endpoint;
 mod topic_policy;
