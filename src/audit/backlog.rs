@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::hooks::SharedQueue;
 use dohle_audit_events::Event;
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_runtime::wall_clock;
 
 /// How often a writer polls its queue. Polling saves requests the cost of waking the writer, and lets one flush cover many events.
@@ -19,6 +20,7 @@ const MAX_RESCUED_BYTES: usize = 1 << 20;
 pub(crate) struct Backlog {
     destination: &'static str,
     queue: SharedQueue,
+    lease: Lease,
     logged_drops: u64,
     last_drop_warning: Option<Instant>,
     /// `None` while writes succeed.
@@ -34,14 +36,20 @@ impl Backlog {
         Self {
             destination,
             queue: Arc::clone(queue),
+            lease: budget().charge(Purpose::Audit, 0),
             logged_drops: 0,
             last_drop_warning: None,
             last_failure_warning: None,
         }
     }
 
-    /// Queues the summaries that are due, and logs new losses.
+    /// Queues the summaries that are due, logs new losses, and charges the queue to the memory budget.
     pub fn maintain(&mut self) {
+        let mut queue = self.queue.lock();
+        // The file and the topic each have a queue.
+        queue.set_capacity(budget().usage(Purpose::Audit).share_bytes / 2);
+        self.lease.resize(queue.statistics().queued_bytes);
+        drop(queue);
         let is_window_over = self.queue.lock().is_window_over(wall_clock());
         if is_window_over {
             self.summarize();

@@ -58,10 +58,11 @@ impl Class {
         }
     }
 
-    fn max_queued_bytes(self) -> usize {
+    fn max_queued_bytes(self, capacity_bytes: usize) -> usize {
+        let bytes = (capacity_bytes / 12).min(8 << 20);
         match self {
-            Self::Change => 32 << 20,
-            _ => 8 << 20,
+            Self::Change => 4 * bytes,
+            _ => bytes,
         }
     }
 }
@@ -184,6 +185,7 @@ pub struct Queue {
     window_start: TimestampMs,
     window: Window,
     lines: VecDeque<(Class, Arc<str>)>,
+    capacity_bytes: usize,
     bytes_by_class: BTreeMap<Class, usize>,
     /// The sequence number. A dropped line also consumes a number, so a reader can see the gap.
     sequence: u64,
@@ -199,6 +201,7 @@ impl Queue {
             window_start: now,
             window: Window::default(),
             lines: VecDeque::new(),
+            capacity_bytes: usize::MAX,
             bytes_by_class: BTreeMap::new(),
             sequence: 0,
             unreported_drops: BTreeMap::new(),
@@ -214,7 +217,7 @@ impl Queue {
         }
         self.sequence += 1;
         let bytes = self.bytes_by_class.entry(class).or_default();
-        if *bytes >= class.max_queued_bytes() {
+        if *bytes >= class.max_queued_bytes(self.capacity_bytes) {
             *self.unreported_drops.entry(event.kind).or_default() += event.count();
             self.statistics.dropped_events += event.count();
             return;
@@ -225,6 +228,11 @@ impl Queue {
     }
 
     /// A clock that was set back also ends the window.
+    /// Lowers the limits of the classes in proportion, so that they add up to about `bytes`.
+    pub fn set_capacity(&mut self, bytes: usize) {
+        self.capacity_bytes = bytes;
+    }
+
     pub fn is_window_over(&self, now: TimestampMs) -> bool {
         now.0.abs_diff(self.window_start.0) >= self.window_ms
     }

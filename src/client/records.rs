@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use dohle_base::memory::budget;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::messages::fetch_response::AbortedTransaction;
@@ -62,6 +63,8 @@ fn visit(
 ) -> Result<i64, BatchError> {
     let mut rest: &[u8] = &fetched.records;
     let mut next = fetched.from;
+    // The console and cluster links run this inside a broker, which one batch must not exhaust.
+    let max_bytes = LARGEST_BATCH.min(budget().limit_bytes() / 4);
     let mut aborted = Aborted::of(fetched);
     // The last batch may be truncated. The next response contains all of it.
     while let Some(batch) = next_batch(rest)? {
@@ -83,7 +86,7 @@ fn visit(
                 false if header.is_transactional() && !fetched.committed => Outcome::Pending,
                 false => Outcome::Committed,
             };
-            let records = Records::new(batch, LARGEST_BATCH)?;
+            let records = Records::new(batch, max_bytes)?;
             for record in &records {
                 let record = record?;
                 if record.offset.0 < next {

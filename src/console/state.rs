@@ -7,17 +7,17 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::Console;
+use crate::records::memory::ExternalSchemas;
 use crate::render::response::PageError;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_client::{Client, ClientError};
 use dohle_controller::image::MetadataImage;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
-use dohle_registry_client::Decoder;
 use dohle_runtime::Node;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 
-/// Limits concurrent record reads, because each buffers records in memory. Further reads wait.
+/// Limits concurrent record reads, because each can keep a thread busy. Further reads wait.
 const READERS: usize = 4;
 /// The maximum number of concurrent live tails. Additional ones are rejected.
 pub(crate) const MAX_TAILS: usize = 8;
@@ -35,8 +35,7 @@ pub(crate) struct ConsoleState {
     pub(crate) spreads: bool,
     pub(crate) readers: Arc<Semaphore>,
     pub(crate) tails: Arc<Semaphore>,
-    /// Caches the schemas of the registry in `schema.registry.url`.
-    pub(crate) decoder: Arc<Decoder>,
+    pub(crate) external_schemas: Arc<ExternalSchemas>,
     pub(crate) traffic: Arc<crate::traffic::Caches>,
     client: Arc<Mutex<Option<CachedClient>>>,
 }
@@ -63,7 +62,7 @@ impl ConsoleState {
             spreads: http.spreads,
             readers: Arc::new(Semaphore::new(READERS)),
             tails: Arc::new(Semaphore::new(MAX_TAILS)),
-            decoder: Arc::default(),
+            external_schemas: Arc::default(),
             traffic: Arc::default(),
             client: Arc::default(),
         }

@@ -40,8 +40,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
 const REFRESH_BACKOFF: Duration = Duration::from_millis(200);
 /// How often this cluster's metadata is checked.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The size of one fetch response.
-const MAX_BYTES: i32 = 10 << 20;
 const MAX_CONCURRENT_COMMANDS: usize = 200;
 /// From this version, Fetch uses topic ids, so a response cannot belong to a recreated topic.
 const BY_IDS: i16 = 13;
@@ -319,7 +317,8 @@ impl Copying {
         let Some(granted) = self.allowance.grant(rate, now) else {
             return;
         };
-        let max_bytes = i32::try_from(granted).map_or(MAX_BYTES, |bytes| bytes.min(MAX_BYTES));
+        let limit = crate::memory::fetch_bytes(&self.node, self.brokers.len());
+        let max_bytes = i32::try_from(granted).map_or(limit, |bytes| bytes.min(limit));
         let mut fetches = Vec::new();
         for (id, broker) in &mut self.brokers {
             if !broker.is_fetching
@@ -338,10 +337,8 @@ impl Copying {
         for (id, next, client) in fetches {
             let request = self.request(next).with_max_bytes(max_bytes);
             self.answers.push(Box::pin(async move {
-                (
-                    id,
-                    client.call_with_topic_ids(To::Broker(id), &request).await,
-                )
+                let response = client.call_with_topic_ids(To::Broker(id), &request);
+                (id, response.await)
             }));
         }
     }
@@ -355,6 +352,7 @@ impl Copying {
     }
 
     async fn take(&mut self, broker: i32, version: i16, response: FetchResponse) {
+        let _lease = crate::memory::charge_response(&response);
         let all = response
             .responses
             .iter()

@@ -15,6 +15,7 @@ mod groups;
 mod http;
 mod imported;
 mod lifecycle;
+mod memory;
 mod offset_lookup;
 mod promotion;
 mod reverse_groups;

@@ -37,8 +37,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How often all checkpoints are committed again, so that they do not expire.
 const NOTE_AGAIN_AFTER: Duration = Duration::from_secs(3600);
-/// The size of one local fetch, before decompression.
-const MAX_BYTES: i32 = 8 << 20;
 /// The uncompressed bytes that one call of `digests` hashes.
 const MAX_DIGEST_BYTES: usize = 32 << 20;
 /// How long a produce request is retried before its error appears in the status.
@@ -205,7 +203,8 @@ impl<'a> Writing<'a> {
             };
             positions.insert(partition.clone(), position);
         }
-        let mut reader = Reader::new(&local_client, positions, true).with_max_bytes(MAX_BYTES);
+        let max_bytes = crate::memory::fetch_bytes(self.node, 1);
+        let mut reader = Reader::new(&local_client, positions, true).with_max_bytes(max_bytes);
         let mut producers = BTreeMap::new();
         loop {
             self.report_notes();
@@ -228,6 +227,7 @@ impl<'a> Writing<'a> {
                 continue;
             }
             let reads = reader.next().await?;
+            let _lease = crate::memory::charge_reads(&reads);
             // Records written after the reverse link has ended are not copied.
             if !current(self.node, self.link).is_some_and(|link| link.writes_back()) {
                 return Ok(());

@@ -9,7 +9,9 @@ use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::memory;
 use crate::store::{Store, blocking};
+use dohle_base::memory::Lease;
 use dohle_runtime::Node;
 use dohle_tiering::adoption::inventory;
 use dohle_tiering::adoption::source::{Piece, Source};
@@ -22,7 +24,7 @@ const SHARED_PIECES_BYTES: usize = 64 << 20;
 struct SharedPiece {
     /// The segment, and the piece's position in its object.
     key: (ObjectId, u64),
-    bytes: usize,
+    lease: Lease,
     remaining_uses: usize,
     data: Arc<OnceCell<Bytes>>,
 }
@@ -39,18 +41,22 @@ impl SharedPieces {
         let found = found.and_then(|at| pieces.remove(at));
         let mut shared = found.unwrap_or_else(|| SharedPiece {
             key,
-            bytes: piece.bytes(),
+            lease: memory::charge(piece.bytes()),
             remaining_uses: piece.chunks.len(),
             data: Arc::default(),
         });
         let data = Arc::clone(&shared.data);
         shared.remaining_uses = shared.remaining_uses.saturating_sub(1);
         if shared.remaining_uses > 0 {
-            let mut bytes = shared.bytes + pieces.iter().map(|entry| entry.bytes).sum::<usize>();
-            while bytes > SHARED_PIECES_BYTES
+            let mut bytes = shared.lease.bytes()
+                + pieces
+                    .iter()
+                    .map(|entry| entry.lease.bytes())
+                    .sum::<usize>();
+            while bytes > SHARED_PIECES_BYTES.min(memory::cache_bytes())
                 && let Some(oldest) = pieces.pop_front()
             {
-                bytes -= oldest.bytes;
+                bytes -= oldest.lease.bytes();
             }
             pieces.push_back(shared);
         }

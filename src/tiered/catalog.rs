@@ -8,7 +8,9 @@ use futures_util::TryFutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use crate::memory;
 use crate::store::Store;
+use dohle_base::memory::Lease;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
 use dohle_runtime::monotonic_clock;
@@ -16,7 +18,7 @@ use dohle_tiering::list::{self, Root, Segment};
 use dohle_tiering::table::SegmentTable;
 use dohle_tiering::{ErrorKind, ObjectId, TierError, TierHead, succession};
 
-const CAPACITY_BYTES: usize = 16 << 20;
+const MAX_CAPACITY_BYTES: usize = 16 << 20;
 /// The minimum size that is charged for an entry.
 const MIN_ENTRY_BYTES: usize = 2 << 10;
 /// An entry is not evicted for this long after its use, so a fetch finds what was downloaded for it.
@@ -34,7 +36,7 @@ type Cell = Arc<OnceCell<Object>>;
 #[derive(Debug)]
 struct Entry {
     cell: Cell,
-    bytes: usize,
+    lease: Lease,
     used_at: Tick,
 }
 
@@ -51,7 +53,10 @@ pub(crate) struct Catalog(Mutex<Entries>);
 
 impl Entries {
     fn remove(&mut self, id: ObjectId) {
-        self.bytes -= self.by_id.remove(&id).map_or(0, |entry| entry.bytes);
+        self.bytes -= self
+            .by_id
+            .remove(&id)
+            .map_or(0, |entry| entry.lease.bytes());
     }
 
     /// Every upload publishes a new root, so the replaced ones would fill the cache. Each stays only briefly, for fetches that still use the previous
@@ -66,9 +71,9 @@ impl Entries {
         self.replaced.push_back((now, root));
     }
 
-    /// Evicts a quarter of the capacity at a time, because each eviction has to sort all entries.
-    fn evict_if_full(&mut self, now: Tick) {
-        if self.bytes <= CAPACITY_BYTES {
+    /// Evicts down to three quarters of the limit, because each eviction has to sort all entries.
+    fn evict_if_above(&mut self, limit: usize, now: Tick) {
+        if self.bytes <= limit {
             return;
         }
         let idle = self
@@ -78,7 +83,7 @@ impl Entries {
         let mut idle: Vec<(Tick, ObjectId)> =
             idle.map(|(id, entry)| (entry.used_at, *id)).collect();
         idle.sort_unstable_by(|a, b| b.cmp(a));
-        while self.bytes > CAPACITY_BYTES / 4 * 3
+        while self.bytes > limit / 4 * 3
             && let Some((_, id)) = idle.pop()
         {
             self.remove(id);
@@ -86,21 +91,35 @@ impl Entries {
     }
 }
 
+fn capacity_bytes() -> usize {
+    MAX_CAPACITY_BYTES.min(memory::cache_bytes())
+}
+
 impl Catalog {
+    /// Keeps part of the capacity, so that fetches still find their lists after a slow download.
+    pub(crate) fn shrink(&self, bytes: usize) {
+        let mut entries = self.0.lock();
+        let limit = entries
+            .bytes
+            .saturating_sub(bytes)
+            .max(capacity_bytes() / 4);
+        entries.evict_if_above(limit, monotonic_clock());
+    }
+
     fn cell(&self, id: ObjectId, bytes: usize) -> Cell {
         let (mut entries, now) = (self.0.lock(), monotonic_clock());
         if let Some(entry) = entries.by_id.get_mut(&id) {
             entry.used_at = now;
             return Arc::clone(&entry.cell);
         }
-        entries.evict_if_full(now);
+        entries.evict_if_above(capacity_bytes(), now);
         let (cell, bytes) = (Cell::default(), bytes.max(MIN_ENTRY_BYTES));
         entries.bytes += bytes;
         entries.by_id.insert(
             id,
             Entry {
                 cell: Arc::clone(&cell),
-                bytes,
+                lease: memory::charge(bytes),
                 used_at: now,
             },
         );

@@ -17,9 +17,11 @@ use parking_lot::Mutex;
 
 use self::disks::{Disks, Medium};
 use crate::limiter::Limiter;
+use crate::memory::{self, Buffer};
 use crate::store::{Store, blocking};
 use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::File;
+use dohle_base::memory::Lease;
 use dohle_runtime::monotonic_clock;
 use dohle_tiering::cache::{CachePolicy, Demand, MEMORY_BYTES};
 use dohle_tiering::list::Segment;
@@ -28,7 +30,7 @@ use dohle_tiering::{ErrorKind, ObjectId, TierError};
 
 /// The minimum size that is charged for a chunk. It bounds the number of open files and of concurrent requests.
 const MIN_CHUNK_BYTES: u64 = 1 << 20;
-/// A byte of memory is charged as this many bytes of the cache's capacity.
+/// A byte of memory is charged as at least this many bytes of the cache's capacity.
 const MEMORY_WEIGHT: u64 = 16;
 const IDLE_MS: i64 = 300_000;
 const ADMISSION_RETRY: Duration = Duration::from_millis(20);
@@ -63,6 +65,7 @@ pub(crate) struct CachedChunk {
     pub(crate) demand: Demand,
     /// Set by the first fetch, which starts the read-ahead.
     pub(crate) was_read: AtomicBool,
+    _lease: Lease,
 }
 
 #[derive(Debug)]
@@ -107,6 +110,8 @@ pub(crate) struct Chunks {
     store: Arc<Store>,
     disks: Disks,
     downloads: Limiter,
+    /// Chosen so that the batch indexes of a full cache fit into `memory::cache_bytes`.
+    memory_weight: u64,
     state: Mutex<State>,
 }
 
@@ -129,6 +134,8 @@ impl Chunks {
             disks: Disks::new(&store.config.load(), log_dirs),
             store,
             downloads: Limiter::default(),
+            memory_weight: MEMORY_WEIGHT
+                .max(capacity.unsigned_abs() / memory::cache_bytes() as u64),
             state: Mutex::new(State {
                 policy: CachePolicy::new(capacity.unsigned_abs()),
                 slots: HashMap::new(),
@@ -266,15 +273,35 @@ impl Chunks {
                 (state.bytes_on(Medium::Memory) + chunk.bytes).saturating_sub(MEMORY_BYTES);
             state.release(Medium::Memory, excess)
         });
-        let cost = place
-            .cost()
-            .max(chunk.batches.memory_bytes() * MEMORY_WEIGHT);
+        let cost = place.cost().max(
+            chunk
+                .batches
+                .memory_bytes()
+                .saturating_mul(self.memory_weight),
+        );
         state.policy.on_loaded(place.key(), cost, monotonic_clock());
         state
             .slots
             .insert(place.key(), Slot::Ready(Arc::clone(chunk)));
         drop(state);
         drop(evicted);
+    }
+
+    /// Waits until another chunk may be held in memory.
+    pub(crate) async fn buffer(&self, place: &ChunkLocation, demand: Demand) -> Buffer<'_> {
+        let threads = self.store.options().remote_log_reader_threads;
+        let limit = memory::download_bytes()
+            .min(2 * u64::from(threads.unsigned_abs()) * u64::from(CHUNK_BYTES));
+        // Read-ahead leaves room for the downloads that fetches are waiting for.
+        let limit = if demand == Demand::Fetch {
+            limit
+        } else {
+            limit / 2
+        };
+        (
+            self.downloads.acquire(place.cost(), limit).await,
+            memory::charge(place.chunk.bytes as usize),
+        )
     }
 
     async fn download(
@@ -285,11 +312,7 @@ impl Chunks {
         demand: Demand,
     ) -> Result<Arc<CachedChunk>, TierError> {
         self.store.wait_for_fetch_quota(place.chunk.bytes).await;
-        let threads = self.store.options().remote_log_reader_threads;
-        // Read-ahead leaves room for the downloads that fetches are waiting for.
-        let share = if demand == Demand::Fetch { 2 } else { 1 };
-        let limit = u64::from(threads.unsigned_abs()) * u64::from(CHUNK_BYTES) * share;
-        let _permit = self.downloads.acquire(place.cost(), limit).await;
+        let _buffer = self.buffer(&place, demand).await;
         let data = self
             .store
             .get_chunk(directory, &place.segment, table, place.chunk)
@@ -303,11 +326,18 @@ impl Chunks {
                     format!("cannot cache downloaded data: {error}"),
                 )
             })?;
+            let batches = BatchIndex::of(&data);
+            let data_bytes = if medium == Medium::Memory {
+                data.len()
+            } else {
+                0
+            };
             Ok(Arc::new(CachedChunk {
+                _lease: memory::charge(batches.memory_bytes() as usize + data_bytes),
                 file,
                 medium,
                 bytes: data.len() as u64,
-                batches: BatchIndex::of(&data),
+                batches,
                 demand,
                 was_read: AtomicBool::new(false),
             }))

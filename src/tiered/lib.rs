@@ -9,6 +9,7 @@ mod catalog;
 mod chunks;
 mod limiter;
 mod location;
+mod memory;
 mod monitor;
 pub mod options;
 pub mod ownership;
@@ -142,6 +143,7 @@ impl Service for TieredStorage {
         let reader = self
             .reader
             .get_or_init(|| Reader::new(store, log_dirs, runtime.handle().clone()));
+        dohle_base::memory::budget().register_cache(reader);
         context.serve_remote_reads(Arc::<Reader>::clone(reader));
         supervisor.reader = Some(Arc::clone(reader));
         runtime.spawn(supervisor.run());

@@ -21,6 +21,7 @@ use crate::store::{Store, blocking};
 use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::Cache;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_log::{AbortedTxn, FetchedSlice, TimestampOffset};
 use dohle_runtime::monitoring::log_limit::Repeated;
@@ -305,6 +306,7 @@ impl Reader {
                 .load(&range.head.directory, place, &table)
                 .await?;
             self.chunks.on_read(&place, true);
+            let _buffer = self.chunks.buffer(&place, Demand::Fetch).await;
             let found = blocking(move || {
                 let found = cached.file.len().and_then(|bytes| {
                     let mut data = vec![0; bytes as usize];
@@ -359,6 +361,12 @@ async fn load_backup(
     match piece {
         Some(piece) => piece.load(store, &found.prefix).await,
         None => Ok(Bytes::new()),
+    }
+}
+
+impl Cache for Reader {
+    fn shrink(&self, bytes: usize) {
+        self.catalog.shrink(bytes);
     }
 }
 

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use crate::adopted::{self, SharedPieces};
 use crate::limiter::{Limiter, Permit};
 use crate::location;
+use crate::memory::UploadBuffers;
 use crate::options::TieredOptions;
 use crate::ownership::Gate;
 use dohle_base::config::BrokerConfig;
@@ -61,6 +62,7 @@ pub(crate) struct Store {
     pub(crate) gate: Option<Arc<Gate>>,
     counters: Counters,
     copies: Limiter,
+    pub(crate) upload_buffers: UploadBuffers,
     copy_pace: Mutex<Pace>,
     fetch_pace: Mutex<Pace>,
 }
@@ -94,6 +96,7 @@ impl Store {
             gate: None,
             counters: Counters::default(),
             copies: Limiter::default(),
+            upload_buffers: UploadBuffers::default(),
             copy_pace: Mutex::default(),
             fetch_pace: Mutex::default(),
         }

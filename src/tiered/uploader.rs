@@ -22,12 +22,14 @@ use dohle_tiering::leader::Environment;
 use dohle_tiering::list::Segment;
 use dohle_tiering::objects::Objects;
 use dohle_tiering::policy::LocalSegment;
-use dohle_tiering::table::Aborted;
+use dohle_tiering::table::{Aborted, CHUNK_BYTES};
 use dohle_tiering::{ErrorKind, ObjectId, TierChange, TierError, TierHead, layout, succession};
 
 /// A replaced list stays for this many times `remote.log.manager.task.interval.ms`.
 const LIST_GRACE_INTERVALS: i64 = 2;
 const READ_BYTES: usize = 2 << 20;
+/// The buffer that is being filled, and those of three parts in flight.
+const UPLOAD_BYTES: u64 = 4 * (PART_BYTES + READ_BYTES) as u64;
 /// The number of chunks of a segment that are verified at the same time.
 const VERIFY_CHUNKS: usize = 4;
 /// After this many cache misses, a read waits for the disk while it holds the partition's lock.
@@ -142,6 +144,10 @@ impl Uploader {
         upload: &mut Option<Upload>,
     ) -> Result<SegmentBuilder, TierError> {
         let (store, bucket) = (&self.store, &self.store.bucket);
+        let _buffer = store
+            .upload_buffers
+            .acquire(local.bytes.min(UPLOAD_BYTES))
+            .await;
         let mut progress = Progress {
             builder: SegmentBuilder::new(local.start..local.end),
             buffer: BytesMut::with_capacity((local.bytes as usize).min(PART_BYTES + READ_BYTES)),
@@ -295,6 +301,10 @@ impl Environment for Uploader {
         let Some(&chunk) = table.chunks_after(offset).first() else {
             return Ok(false);
         };
+        let _buffer = store
+            .upload_buffers
+            .acquire(u64::from(chunk.bytes) + READ_BYTES as u64)
+            .await;
         let remote = store.get_chunk(directory, &segment, &table, chunk).await?;
         blocking(move || {
             let Some(slice) = uploader.read_local(offset)? else {
@@ -333,6 +343,10 @@ impl Environment for Uploader {
     async fn verify(&self, directory: &str, segment: Segment) -> Result<(), TierError> {
         let _permit = self.store.copy_permit().await;
         let table = self.store.get_table(directory, &segment).await?;
+        let bytes = segment
+            .bytes
+            .min(VERIFY_CHUNKS as u64 * u64::from(CHUNK_BYTES));
+        let _buffer = self.store.upload_buffers.acquire(bytes).await;
         for chunks in table.chunks.chunks(VERIFY_CHUNKS) {
             let mut downloads = Vec::new();
             for chunk in chunks {

@@ -9,12 +9,13 @@ use dohle_base::config::BrokerConfig;
 use dohle_client::record_format::Format;
 use dohle_http_client::ClientTls;
 use dohle_registry::View;
-use dohle_registry_client::{DecodeError, Decoder, Field, RegistryClient, RegistryError, decode};
+use dohle_registry_client::{DecodeError, Field, RegistryClient, RegistryError, decode};
 use dohle_schema::Schema;
 use dohle_schema::wire::{Framed, SchemaId};
 use dohle_security::http_login;
 
 use crate::admission::viewer::Viewer;
+use crate::records::memory::{ExternalSchemas, max_page_bytes};
 use crate::records::record::{
     Encoding, Formats, ListedRecord, ShownField, ShownFields, StoredRecord,
 };
@@ -22,13 +23,13 @@ use crate::state::ConsoleState;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const PAGE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Limits the decoded text of one page, because decoded values can be much larger than stored ones.
-const MAX_PAGE_TEXT_BYTES: usize = 64 << 20;
+/// Limits the decoded text of one page to this multiple of its maximum size, because decoded values can be much larger than stored ones.
+const TEXT_FACTOR: usize = 4;
 const UNKNOWN_SCHEMA: u32 = 40403;
 
 pub(crate) enum Registry {
     BuiltIn(View),
-    External(Box<RegistryClient>, Arc<Decoder>),
+    External(Box<RegistryClient>, Arc<ExternalSchemas>),
     /// The registry is unavailable for the given reason.
     Unavailable(String),
 }
@@ -40,7 +41,7 @@ impl Registry {
         };
         if !node.config().schema_registry_url.trim().is_empty() {
             let client = Box::new(external(&node.config()));
-            return Self::External(client, Arc::clone(&state.decoder));
+            return Self::External(client, Arc::clone(&state.external_schemas));
         }
         match state.services.registry.view(node, viewer.caller()).await {
             Ok(view) => Self::BuiltIn(view),
@@ -50,7 +51,10 @@ impl Registry {
 
     fn schema(&self, subject: &str, id: SchemaId) -> Result<Arc<Schema>, RegistryError> {
         match self {
-            Self::External(client, decoder) => decoder.schema(&**client, subject, id),
+            Self::External(client, schemas) => schemas
+                .decoder
+                .schema(&**client, subject, id)
+                .inspect(|_| schemas.charge()),
             Self::BuiltIn(view) => view.schema(id).map_err(|error| match error.code {
                 UNKNOWN_SCHEMA => RegistryError::NotFound(error.message),
                 _ => RegistryError::Invalid(error.message),
@@ -163,9 +167,10 @@ pub(crate) fn show_page(
     let over_limit = Registry::Unavailable(
         "the page's decoding limit was reached; open the record to decode it".to_owned(),
     );
+    let max_text_bytes = TEXT_FACTOR * max_page_bytes();
     let mut text_bytes = 0_usize;
     let listed = records.into_iter().map(|stored| {
-        let is_within_limits = text_bytes < MAX_PAGE_TEXT_BYTES && Instant::now() < deadline;
+        let is_within_limits = text_bytes < max_text_bytes && Instant::now() < deadline;
         let shown = match registry {
             Some(registry) if is_within_limits => registry.show(topic, &stored, formats),
             Some(_) => over_limit.show(topic, &stored, formats),

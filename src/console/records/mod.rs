@@ -2,6 +2,7 @@
 
 pub(crate) mod cursor;
 pub(crate) mod decoding;
+pub(crate) mod memory;
 pub(crate) mod pager;
 pub(crate) mod produce;
 pub(crate) mod record;

@@ -11,9 +11,6 @@ use std::ops::{ControlFlow, Range};
 
 use crate::records::record::StoredRecord;
 
-const MAX_PAGE_BYTES: usize = 16 << 20;
-/// The total size of the records that the windows of one round may hold. Each window can still hold at least one record.
-const MAX_ROUND_BYTES: usize = 16 << 20;
 const MAX_WINDOWS: usize = 256;
 /// A window that has fetched more than this stops growing, because an interrupted window may have to be discarded.
 const LARGE_WINDOW_BYTES: usize = 2 << 20;
@@ -107,6 +104,9 @@ struct Lane {
 pub(crate) struct Pager {
     direction: Direction,
     count: usize,
+    /// Limits the records of the page, and those of one round of windows. Each window can still hold one record of any size.
+    max_bytes: usize,
+    max_windows: usize,
     lanes: BTreeMap<i32, Lane>,
     /// The partition of each record on the page.
     order: Vec<i32>,
@@ -119,6 +119,7 @@ impl Pager {
     pub(crate) fn new(
         direction: Direction,
         count: usize,
+        max_bytes: usize,
         first_width: i64,
         spans: &BTreeMap<i32, Range<i64>>,
     ) -> Self {
@@ -141,6 +142,8 @@ impl Pager {
         Self {
             direction,
             count,
+            max_bytes,
+            max_windows: MAX_WINDOWS,
             lanes: lanes.collect(),
             order: Vec::new(),
             cutoff: None,
@@ -161,8 +164,8 @@ impl Pager {
         let mut open: Vec<(&i32, &Lane)> =
             lanes.filter(|entry| self.can_contribute(entry.1)).collect();
         open.sort_by_key(|entry| entry.1.windows_read);
-        open.truncate(MAX_WINDOWS);
-        let max_bytes = MAX_ROUND_BYTES / open.len().max(1);
+        open.truncate(self.max_windows);
+        let max_bytes = self.max_bytes / open.len().max(1);
         let windows = open.into_iter().map(|(partition, lane)| {
             let Range { start, end } = lane.covered;
             let range = match self.direction {
@@ -183,6 +186,20 @@ impl Pager {
             (*partition, window)
         });
         windows.collect()
+    }
+
+    /// Whether large records have overfilled the windows. If so, the caller must end the round, and later rounds have fewer windows.
+    pub(crate) fn narrow_if_overfilled(&mut self, windows: &BTreeMap<i32, Window>) -> bool {
+        let sizes = windows
+            .values()
+            .map(|window| window.bytes)
+            .filter(|bytes| *bytes > 0);
+        let (filled, bytes) = (sizes.clone().count(), sizes.sum::<usize>());
+        let is_overfilled = filled > 1 && bytes > 2 * self.max_bytes;
+        if is_overfilled {
+            self.max_windows = filled / 2;
+        }
+        is_overfilled
     }
 
     /// Adds the results of one round of windows, including unfinished windows.
@@ -233,7 +250,7 @@ impl Pager {
             order.push(partition);
             bytes += size;
             heads.extend(entry(partition, index + 1));
-            if order.len() >= self.count || bytes >= MAX_PAGE_BYTES {
+            if order.len() >= self.count || bytes >= self.max_bytes {
                 cutoff = Some(rank);
             }
         }
@@ -274,7 +291,7 @@ mod tests {
         let mut spans: BTreeMap<i32, Range<i64>> = (0..3).map(|index| (index, 0..400)).collect();
         let mut all = Vec::new();
         while spans.values().any(|span| !span.is_empty()) {
-            let mut pager = Pager::new(direction, 7, 2, &spans);
+            let mut pager = Pager::new(direction, 7, 1 << 20, 2, &spans);
             for _ in 0..rounds {
                 let mut windows = pager.windows();
                 for (partition, window) in &mut windows {
@@ -312,6 +329,39 @@ mod tests {
             StoredRecord::example(partition, offset, timestamp(offset))
         };
         offsets.map(record).collect()
+    }
+
+    #[test]
+    fn large_records_in_many_partitions_are_read_in_narrow_rounds() {
+        let spans = (0..100).map(|index| (index, 0..1)).collect();
+        let mut pager = Pager::new(Direction::Older, 50, 3_000, 4, &spans);
+        while !pager.windows().is_empty() {
+            let mut windows = pager.windows();
+            for partition in Vec::from_iter(windows.keys().copied()) {
+                let record = StoredRecord {
+                    key: None,
+                    value: Some(vec![0; 1_000]),
+                    ..StoredRecord::example(partition, 0, partition.into())
+                };
+                let window = windows.get_mut(&partition).unwrap();
+                window.observe(record.timestamp);
+                let _ = window.keep(record);
+                window.next = 1;
+                if pager.narrow_if_overfilled(&windows) {
+                    break;
+                }
+            }
+            assert!(windows.values().map(|window| window.bytes).sum::<usize>() <= 7_000);
+            pager.add(windows);
+        }
+        assert!(
+            pager
+                .finish()
+                .0
+                .iter()
+                .map(|record| record.partition)
+                .eq([99, 98, 97])
+        );
     }
 
     #[test]

@@ -15,6 +15,7 @@ use axum::{Extension, Json, Router};
 use serde_json::json;
 
 use crate::admission::viewer::Viewer;
+use crate::records::memory::leased_body;
 use crate::records::pager::Direction;
 use crate::records::record::{Formats, ListedRecord};
 use crate::records::record_query::{self, RecordQuery, param};
@@ -186,7 +187,7 @@ async fn list_json(
     Path(topic): Path<String>,
     params: Params,
 ) -> Response {
-    let page = match read(open(&state, &viewer, &topic, &params), PAGE_TIME).await {
+    let mut page = match read(open(&state, &viewer, &topic, &params), PAGE_TIME).await {
         Ok((_, page)) => page,
         Err(error) => return json_response::<()>(Err(error)),
     };
@@ -203,7 +204,10 @@ async fn list_json(
         lines += &format!("{cursors}\n");
     }
     let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
-    flag_incomplete((headers, lines).into_response(), &page)
+    flag_incomplete(
+        (headers, leased_body(lines, page.lease.take())).into_response(),
+        &page,
+    )
 }
 
 async fn list_csv(
@@ -212,7 +216,7 @@ async fn list_csv(
     Path(topic): Path<String>,
     params: Params,
 ) -> Response {
-    let page = match read(open(&state, &viewer, &topic, &params), EXPORT_TIME).await {
+    let mut page = match read(open(&state, &viewer, &topic, &params), EXPORT_TIME).await {
         Ok((_, page)) => page,
         Err(error) => return json_response::<()>(Err(error)),
     };
@@ -228,7 +232,11 @@ async fn list_csv(
         (header::CONTENT_DISPOSITION, disposition),
     ];
     flag_incomplete(
-        (headers, spreadsheet::csv(&page.records)).into_response(),
+        (
+            headers,
+            leased_body(spreadsheet::csv(&page.records), page.lease.take()),
+        )
+            .into_response(),
         &page,
     )
 }

@@ -14,6 +14,7 @@ use crate::admission::quota;
 use crate::admission::viewer::Viewer;
 use crate::records::cursor::Cursor;
 use crate::records::decoding::{self, Registry};
+use crate::records::memory;
 use crate::records::pager::{Direction, Pager, Window};
 use crate::records::record::{ListedRecord, ShownFields, StoredRecord};
 use crate::records::record_query::RecordQuery;
@@ -21,6 +22,7 @@ use crate::render::response::PageError;
 use crate::state::ConsoleState;
 use crate::topics::log_offsets::{self, LogOffsets};
 use crate::topics::topic_routes::require_topic;
+use dohle_base::memory::Lease;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::Moment;
 use dohle_client::{
@@ -95,6 +97,7 @@ pub(crate) struct Page {
     pub(crate) held_back: i64,
     /// The delay that the user's consume quota requires after a search.
     throttle: Duration,
+    pub(crate) lease: Option<Lease>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -179,6 +182,7 @@ impl RecordSource {
         let client = self.state.client()?;
         let mut page = Page::default();
         let logs = self.logs(&client, &mut page).await?;
+        let mut lease = memory::lease_page().await?;
         // This needs a timeout, because finding the last N records requires reading all of them.
         let after = self.lower_bound(&client, request, &logs);
         let after = timeout(budget.time + FIRST_WINDOW_TIMEOUT, after).await;
@@ -189,7 +193,13 @@ impl RecordSource {
         }
         let width = (budget.first_offsets / spans.len().max(1)).max(4);
         let width = i64::try_from(width).unwrap_or(i64::MAX);
-        let mut pager = Pager::new(request.direction, request.count, width, &spans);
+        let mut pager = Pager::new(
+            request.direction,
+            request.count,
+            memory::max_page_bytes(),
+            width,
+            &spans,
+        );
         let fetched_bytes = self.fill(&client, &mut pager, &logs, budget).await?;
         if self.query.is_search() {
             page.throttle = quota::charge_search(&self.state, &self.viewer, fetched_bytes);
@@ -221,6 +231,15 @@ impl RecordSource {
             }
         }
         page.records = self.decode(records).await?;
+        let sizes = page.records.iter().map(|record| {
+            let fields = record.shown.key.iter().chain(&record.shown.value);
+            record
+                .stored
+                .size()
+                .max(fields.map(|field| field.text.len()).sum())
+        });
+        memory::fit(&mut lease, sizes.sum());
+        page.lease = Some(lease);
         Ok(page)
     }
 
@@ -360,7 +379,7 @@ impl RecordSource {
                 return Ok(fetched_bytes);
             }
             let mut reader = self.reader(client, &windows, logs);
-            while !reader.is_done() {
+            while !reader.is_done() && !pager.narrow_if_overfilled(&windows) {
                 let deadline = match has_progressed {
                     true => soft_deadline,
                     false => soft_deadline + FIRST_WINDOW_TIMEOUT,

@@ -7,12 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::body::{Body, Bytes};
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::stream;
 use serde_json::{Value, json};
 
+use crate::records::memory::leased_body;
 use crate::records::pager::Direction;
 use crate::records::record_source::{Page, PageRequest, RecordSource};
 
@@ -47,30 +48,32 @@ pub(crate) fn run(source: Arc<RecordSource>) -> Response {
             return None;
         }
         let lines = search.step().await;
-        Some((Ok::<String, std::io::Error>(lines), search))
+        Some((Ok::<Bytes, std::io::Error>(lines), search))
     });
     let headers = [(header::CONTENT_TYPE, "application/x-ndjson")];
     (headers, Body::from_stream(chunks)).into_response()
 }
 
 impl Search {
-    async fn step(&mut self) -> String {
+    async fn step(&mut self) -> Bytes {
         let result = self.source.read(&self.request, PROGRESS_INTERVAL).await;
         let error = match result {
             Ok(page) if page.is_interrupted && page.covered == 0 => {
                 "timed out while fetching records".to_owned()
             }
-            Ok(page) => {
+            Ok(mut page) => {
                 let records = page.records.iter();
-                let lines: String = records
+                let mut lines: String = records
                     .map(|record| record.to_json(&self.source.topic))
                     .collect();
-                return format!("{lines}{}\n", self.advance(page));
+                let lease = page.lease.take();
+                lines += &format!("{}\n", self.advance(page));
+                return leased_body(lines, lease);
             }
             Err(error) => error.status_and_message().1,
         };
         self.is_done = true;
-        format!("{}\n", json!({"error": error}))
+        format!("{}\n", json!({"error": error})).into()
     }
 
     /// Returns the progress line.

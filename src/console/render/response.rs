@@ -30,6 +30,8 @@ pub(crate) enum PageError {
     /// The state of the cluster does not allow the change.
     Conflict(String),
     Cluster(ClientError),
+    /// The wait for memory timed out.
+    OutOfMemory,
     /// A bug.
     Internal,
 }
@@ -53,6 +55,10 @@ impl PageError {
             Self::Disabled(reason) => (StatusCode::FORBIDDEN, reason),
             Self::Conflict(reason) => (StatusCode::CONFLICT, reason),
             Self::Cluster(error) => (StatusCode::BAD_GATEWAY, error.to_string()),
+            Self::OutOfMemory => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "the console's share of memory.budget.bytes is in use; retry later".to_owned(),
+            ),
             Self::Internal => (
                 StatusCode::INTERNAL_SERVER_ERROR,
                 "internal error; see the broker's log for details".to_owned(),

@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use dohle_base::config::{ConfigOverrides, ConfigText};
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::metrics::{Samples, table};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TopicId;
@@ -25,6 +26,9 @@ const MAX_VALUES_OF_A_CLIENT: usize = 1_000;
 const MAX_VALUES: usize = 50_000;
 /// Limits the combined size of a value's name and attributes.
 const MAX_VALUE_BYTES: usize = 512;
+/// The map entries of a value, and of a client.
+const VALUE_OVERHEAD_BYTES: usize = 160;
+const CLIENT_BYTES: usize = 512;
 const MAX_CLIENT_ID_CHARS: usize = 128;
 /// A client expires after three push intervals without contact, but no sooner than this.
 const KEPT_MS: i64 = 60_000;
@@ -131,6 +135,7 @@ struct ClientInstance {
     has_ended: bool,
     forgotten_at: Tick,
     values: Arc<Values>,
+    lease: Option<Lease>,
 }
 
 #[derive(Debug, Default)]
@@ -195,6 +200,9 @@ impl State {
         let is_new = !self.clients.contains_key(&client.id);
         self.forget(now, MAX_CLIENTS - usize::from(is_new));
         let known = self.clients.entry(client.id).or_default();
+        known
+            .lease
+            .get_or_insert_with(|| budget().charge(Purpose::ClientMetrics, CLIENT_BYTES));
         self.by_end.remove(&(known.forgotten_at, client.id));
         known.forgotten_at = now.plus_ms(KEPT_MS.max(3 * i64::from(subscription.interval_ms)));
         self.by_end.insert((known.forgotten_at, client.id));
@@ -269,12 +277,19 @@ impl ClientMetrics {
             return;
         };
         let of_others = state.values - known.values.kept.len();
-        while of_others + values.kept.len() > MAX_VALUES {
-            values.kept.pop_last();
+        let max_bytes = budget().usage(Purpose::ClientMetrics).share_bytes / 2;
+        let max_values = MAX_VALUES.min(max_bytes / (MAX_VALUE_BYTES + VALUE_OVERHEAD_BYTES));
+        while of_others + values.kept.len() > max_values && values.kept.pop_last().is_some() {
             values.left_out += 1;
         }
         state.values = of_others + values.kept.len();
         state.left_out += values.left_out;
+        let sizes = values
+            .kept
+            .keys()
+            .map(|(name, attributes)| VALUE_OVERHEAD_BYTES + name.len() + attributes.len());
+        known.lease =
+            Some(budget().charge(Purpose::ClientMetrics, CLIENT_BYTES + sizes.sum::<usize>()));
         known.values = Arc::new(values);
     }
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::rate_windows::Windows;
 use dohle_base::state_machine::Tick;
 use dohle_controller::image::MetadataImage;
@@ -21,15 +22,69 @@ struct Meters {
     of: HashMap<(QuotaEntity, QuotaKey), Meter>,
     /// The number of meters that remained after idle meters were last removed.
     left: usize,
+    bytes: usize,
+    lease: Option<Lease>,
+    /// The earliest time at which a lack of memory causes another scan.
+    next_scan: Tick,
+}
+
+fn meter_bytes(entity: &QuotaEntity) -> usize {
+    const OVERHEAD_BYTES: usize = 448;
+    let names = [&entity.user, &entity.client_id, &entity.ip];
+    let lengths = names.map(|name| match name {
+        Some(EntityName::Named(name)) => name.len(),
+        _ => 0,
+    });
+    OVERHEAD_BYTES + lengths.into_iter().sum::<usize>()
+}
+
+fn max_bytes() -> usize {
+    budget().usage(Purpose::ClientMetrics).share_bytes / 2
 }
 
 impl Meters {
+    /// While active meters take `max_bytes`, the new client ids of a user share one meter. They may be throttled early, but never escape their quota.
+    fn meter(
+        &mut self,
+        mut key: (QuotaEntity, QuotaKey),
+        windows: Windows,
+        now: Tick,
+        max_bytes: fn() -> usize,
+    ) -> &mut Meter {
+        if !self.of.contains_key(&key) {
+            let max_bytes = max_bytes();
+            if self.bytes >= max_bytes && now >= self.next_scan {
+                self.remove_idle(windows, now);
+            }
+            if self.bytes >= max_bytes && key.0.client_id.is_some() {
+                key.0.client_id = Some(EntityName::Default);
+            }
+            if !self.of.contains_key(&key) {
+                self.set_bytes(self.bytes + meter_bytes(&key.0));
+            }
+        }
+        self.of.entry(key).or_default()
+    }
+
+    fn set_bytes(&mut self, bytes: usize) {
+        self.bytes = bytes;
+        self.lease
+            .get_or_insert_with(|| budget().charge(Purpose::ClientMetrics, 0))
+            .resize(bytes);
+    }
+
+    fn remove_idle(&mut self, windows: Windows, now: Tick) {
+        self.of.retain(|_, meter| !meter.is_idle(windows, now.0));
+        self.left = self.of.len();
+        self.next_scan = Tick(now.0 + windows.size_ms);
+        self.set_bytes(self.of.keys().map(|key| meter_bytes(&key.0)).sum());
+    }
+
     /// Scans only when the number of meters has doubled since the last scan. Returns whether it scanned.
     fn forget_silent(&mut self, windows: Windows, now: Tick) -> bool {
         let is_due = self.of.len() >= KEPT.max(self.left * 2);
         if is_due {
-            self.of.retain(|_, meter| !meter.is_idle(windows, now.0));
-            self.left = self.of.len();
+            self.remove_idle(windows, now);
         }
         is_due
     }
@@ -74,7 +129,7 @@ impl ClientQuotas {
             return 0;
         };
         let mut meters = self.meters(now);
-        let meter = meters.of.entry((shared, used.key)).or_default();
+        let meter = meters.meter((shared, used.key), self.windows, now, max_bytes);
         match used.key {
             // Capped at one window, as in Kafka.
             QuotaKey::RequestPercentage => self.measure(meter, now, used.amount, limit),
@@ -109,10 +164,12 @@ impl ClientQuotas {
             ..QuotaEntity::default()
         };
         let mut meters = self.meters(now);
-        let meter = meters
-            .of
-            .entry((entity, QuotaKey::ConnectionCreationRate))
-            .or_default();
+        let meter = meters.meter(
+            (entity, QuotaKey::ConnectionCreationRate),
+            self.windows,
+            now,
+            max_bytes,
+        );
         match self.measure(meter, now, 1.0, limit) {
             0 => Ok(()),
             wait_ms => {
@@ -143,6 +200,25 @@ impl ClientQuotas {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn client_ids_beyond_the_memory_limit_share_a_meter() {
+        let (mut meters, windows) = (Meters::default(), Windows::default());
+        let mut add = |client: usize, now: Tick| {
+            let entity = QuotaEntity {
+                client_id: Some(EntityName::Named(format!("{client:10000}"))),
+                ..QuotaEntity::default()
+            };
+            meters
+                .meter((entity, QuotaKey::ProducerByteRate), windows, now, || {
+                    100_000
+                })
+                .record(windows, now.0, 1.0, 1.0);
+            meters.of.len()
+        };
+        assert_eq!((0..100).map(|client| add(client, Tick(0))).max(), Some(11));
+        assert_eq!(add(100, Tick(60_000)), 1);
+    }
 
     #[test]
     fn many_that_are_busy_are_not_looked_through_for_each_request() {

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::Backup;
+use crate::memory;
 use crate::store::{Store, blocking};
 use crate::uploader::Uploader;
 use dohle_base::disk::storage::read_exact_at;
@@ -35,6 +36,7 @@ pub(super) struct RoundSource {
 impl Objects for RoundSource {
     async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
         self.store.wait_for_copy_quota(data.len()).await;
+        let _lease = memory::charge(data.len());
         self.store.put(key, data).await
     }
 
@@ -85,6 +87,10 @@ impl Source for RoundSource {
             }
         })
         .await
+    }
+
+    fn max_buffered_bytes(&self) -> usize {
+        memory::backup_bytes()
     }
 
     fn is_round_expired(&self) -> bool {

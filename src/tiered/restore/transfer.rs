@@ -253,7 +253,10 @@ impl Archive {
         }
         let _memory = self
             .copy_memory
-            .acquire(segment.bytes.min(BUFFER_BYTES), COPY_BYTES)
+            .acquire(
+                segment.bytes.min(BUFFER_BYTES),
+                COPY_BYTES.min(dohle_base::memory::budget().limit_bytes() as u64 / 2),
+            )
             .await;
         let copy = self
             .copy_segment(original.topic, original.index, directories, segment)

@@ -171,7 +171,9 @@ impl<'a, S: Source> Packer<'a, S> {
             if self.data.len() >= PACK_BYTES {
                 self.close_pack();
             }
-            if self.full.len() >= CONCURRENT_PACKS {
+            if self.full.len()
+                >= (self.source.max_buffered_bytes() / PACK_BYTES).clamp(1, CONCURRENT_PACKS)
+            {
                 self.upload().await;
             }
         }

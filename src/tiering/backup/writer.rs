@@ -38,6 +38,11 @@ pub trait Source: BackupStore {
 
     /// Whether the round has used up its time. A large upload then pauses, so that it does not delay the backup of the other partitions.
     fn is_round_expired(&self) -> bool;
+
+    /// The memory for packs that are uploaded together. One pack is always allowed.
+    fn max_buffered_bytes(&self) -> usize {
+        usize::MAX
+    }
 }
 
 /// A partition that the backup covers and that this broker leads.

@@ -1,0 +1,88 @@
+//! Sizes pages of records by the memory budget, and charges them to it from the first fetch until the client has received the response.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Bytes;
+use parking_lot::Mutex;
+
+use crate::render::response::PageError;
+use dohle_base::memory::{Cache, Lease, Purpose, budget};
+use dohle_registry_client::Decoder;
+
+/// A page is in memory as fetched records, as decoded text and as a response. Together, they take up to this multiple of the records' size.
+const COPIES: usize = 8;
+const MAX_WAIT: Duration = Duration::from_secs(15);
+
+/// The size of the records at which a page ends. Two pages fit into the console's share.
+pub(crate) fn max_page_bytes() -> usize {
+    (budget().usage(Purpose::Console).share_bytes / (2 * COPIES)).clamp(1 << 20, 16 << 20)
+}
+
+pub(crate) async fn lease_page() -> Result<Lease, PageError> {
+    let lease = budget().acquire(Purpose::Console, COPIES * max_page_bytes());
+    tokio::time::timeout(MAX_WAIT, lease)
+        .await
+        .map_err(|_| PageError::OutOfMemory)
+}
+
+/// Returns the part of a page's lease that its records do not need.
+pub(crate) fn fit(lease: &mut Lease, record_bytes: usize) {
+    lease.resize(lease.bytes().min(COPIES * record_bytes));
+}
+
+struct LeasedText {
+    text: String,
+    _lease: Option<Lease>,
+}
+
+impl AsRef<[u8]> for LeasedText {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
+}
+
+/// A response body that keeps a page's lease until it is sent.
+pub(crate) fn leased_body(mut text: String, mut lease: Option<Lease>) -> Bytes {
+    text.shrink_to_fit();
+    if let Some(lease) = &mut lease {
+        lease.resize(text.len());
+    }
+    Bytes::from_owner(LeasedText {
+        text,
+        _lease: lease,
+    })
+}
+
+/// The cached schemas of the registry in `schema.registry.url`.
+#[derive(Default)]
+pub(crate) struct ExternalSchemas {
+    pub(crate) decoder: Decoder,
+    lease: Mutex<Option<Lease>>,
+}
+
+impl ExternalSchemas {
+    /// Call this after a lookup.
+    pub(crate) fn charge(self: &Arc<Self>) {
+        let first_lease = || {
+            budget().register_cache(self);
+            budget().charge(Purpose::Schemas, 0)
+        };
+        self.lease
+            .lock()
+            .get_or_insert_with(first_lease)
+            .resize(self.decoder.size_bytes());
+    }
+}
+
+impl Cache for ExternalSchemas {
+    fn shrink(&self, _: usize) {
+        // A small cache stays, so that a search does not download the same schema again and again.
+        if let Some(lease) = &mut *self.lease.lock()
+            && lease.bytes() > max_page_bytes()
+        {
+            self.decoder.clear();
+            lease.resize(0);
+        }
+    }
+}
