@@ -15,6 +15,7 @@ use crate::{BoundListener, BrokerError, access_warnings, certificate_names, secu
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, ReplicaSelector};
 use dohle_base::disk::storage::{RealStorage, Storage};
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, TopicId};
@@ -71,6 +72,7 @@ pub(crate) async fn start_node(
     http.readiness.show_log_dirs(&partitions);
     partitions.cordon(&live.load());
     let node = new_node(config, &live, metadata, partitions, listeners, http);
+    budget().register_cache(&node);
     enable_http_logins(config, &node, listeners, http);
 
     let bound = listeners.settle(config, &live.load());
@@ -245,7 +247,11 @@ async fn follow_metadata(
         shutdown,
     };
     let (config, node, services) = (config.clone(), Arc::clone(node), services.clone());
+    let mut image_memory = budget().charge(Purpose::Metadata, 0);
     let apply = move |image: &Arc<MetadataImage>, delta: &MetadataDelta| {
+        // The active controller has a second image, with the changes that are not committed yet.
+        let images = 1 + usize::from(node.controller_id() == node.id);
+        image_memory.resize(images * image.memory_bytes());
         if changes_broker_config(delta) {
             live.store(Arc::new(dynamic(&config, image, node.id)));
             node.partitions.cordon(&live.load());

@@ -24,11 +24,16 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::{name_lookup, tls_io};
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_protocol::frame::{self, LENGTH_BYTES};
 use dohle_protocol::guard::{self, GuardError};
 use dohle_protocol::schema;
 
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+/// Smaller responses need no lease, so a heartbeat never waits for memory.
+const UNLEASED_BYTES: usize = 32 << 10;
+/// The longest wait for a lease. Its holders may be waiting for a broker that has stopped sending, or that is waiting for this one.
+const LEASE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
@@ -134,6 +139,8 @@ pub struct Connection {
     correlation_id: i32,
     largest_answer: usize,
     read: BytesMut,
+    /// Set if large responses are charged to the memory budget.
+    read_lease: Option<Lease>,
     /// A time shortly before the SASL session expires. The broker closes the connection when the session expires (KIP-368).
     usable_until: Option<Instant>,
 }
@@ -184,8 +191,46 @@ impl Connection {
             correlation_id: 0,
             largest_answer,
             read: BytesMut::new(),
+            read_lease: None,
             usable_until: None,
         }
+    }
+
+    /// From now on, a large response is read only after its buffer has been leased.
+    pub fn lease_responses(&mut self, purpose: Purpose) {
+        self.read_lease = Some(budget().charge(purpose, 0));
+    }
+
+    /// Frees the buffer of the last large response, which is otherwise reused. Call this after dropping the response.
+    pub fn release_buffer_if(&mut self, is_due: impl FnOnce() -> bool) {
+        if let Some(lease) = self
+            .read_lease
+            .as_mut()
+            .filter(|lease| lease.bytes() > 0 && is_due())
+        {
+            self.read = BytesMut::from(&*self.read);
+            lease.resize(0);
+        }
+    }
+
+    async fn lease_buffer(&mut self, length: usize) {
+        let Some(purpose) = self.read_lease.as_ref().map(Lease::purpose) else {
+            return;
+        };
+        if length <= UNLEASED_BYTES
+            || self
+                .read
+                .try_reclaim(length.saturating_sub(self.read.len()))
+        {
+            return;
+        }
+        self.release_buffer_if(|| true);
+        // Leave room, so that a slightly larger response can reuse the buffer.
+        let bytes = length + length / 8;
+        let lease = tokio::time::timeout(LEASE_WITHIN, budget().acquire(purpose, bytes)).await;
+        self.read_lease = Some(lease.unwrap_or_else(|_| budget().charge(purpose, bytes)));
+        let received = std::mem::replace(&mut self.read, BytesMut::with_capacity(bytes));
+        self.read.extend_from_slice(&received);
     }
 
     /// Records the session lifetime that the broker reported. 0 means unlimited.
@@ -352,6 +397,7 @@ impl Connection {
             return Err(ConnectionError::Speaks(other));
         }
         let length = frame::frame_length(prefix, self.largest_answer)?;
+        self.lease_buffer(length).await;
         self.read_at_least(length, notices).await?;
         Ok(self.read.split_to(length).freeze())
     }

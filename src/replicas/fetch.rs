@@ -77,7 +77,7 @@ pub struct FetchParams<'a> {
 pub type FetchResult = Result<ReadOutcome, ErrorCode>;
 
 /// The durable offsets of the partitions that a follower has not flushed up to their fetch offsets.
-type Unflushed = HashMap<FollowedPartition, Durable>;
+pub(super) type Unflushed = HashMap<FollowedPartition, Durable>;
 
 /// The maximum number of page cache misses per lookup. A few are normal: for file names, the index and the log. More than this many mean that pages
 /// are evicted as fast as they are read.
@@ -90,12 +90,21 @@ pub async fn fetch(
     params: FetchParams<'_>,
     unflushed: Option<&DurableOffsets>,
 ) -> Vec<FetchResult> {
+    let results = wait_and_read(cold, targets, params, &by_partition(unflushed)).await;
+    record_quota(params, &results);
+    results
+}
+
+pub(super) fn by_partition(unflushed: Option<&DurableOffsets>) -> Unflushed {
     let unflushed = unflushed.into_iter().flat_map(|listed| {
         let (fetch, offsets) = (listed.fetch, listed.offsets.iter().copied());
         offsets.map(move |(partition, offset)| (partition, Durable { fetch, offset }))
     });
-    let unflushed: Unflushed = unflushed.collect();
-    let results = wait_and_read(cold, targets, params, &unflushed).await;
+    unflushed.collect()
+}
+
+/// Counts the records that are sent to a follower.
+pub(super) fn record_quota(params: FetchParams<'_>, results: &[FetchResult]) {
     if let Some(replica) = params.follower {
         for outcome in results.iter().flatten() {
             let bytes = outcome.slice.as_ref().map_or(0, |slice| slice.len as usize);
@@ -103,7 +112,6 @@ pub async fn fetch(
             quotas.record(Side::Leader, outcome.throttled, bytes);
         }
     }
-    results
 }
 
 async fn wait_and_read(
@@ -140,7 +148,7 @@ async fn wait_and_read(
 }
 
 /// Returns NOT_LEADER_OR_FOLLOWER for partitions whose leadership was not certain throughout the read.
-fn require_certain_leadership(results: Vec<FetchResult>) -> Vec<FetchResult> {
+pub(super) fn require_certain_leadership(results: Vec<FetchResult>) -> Vec<FetchResult> {
     let sure = results.into_iter().map(|result| match result {
         Ok(outcome) if outcome.is_unsure => Err(ErrorCode::NotLeaderOrFollower),
         result => result,
@@ -148,7 +156,7 @@ fn require_certain_leadership(results: Vec<FetchResult>) -> Vec<FetchResult> {
     sure.collect()
 }
 
-async fn read_all(
+pub(super) async fn read_all(
     cold: &ColdReads,
     targets: &[FetchTarget],
     params: FetchParams<'_>,

@@ -1,45 +1,22 @@
-//! A fetch that is waiting for data; the equivalent of Kafka's fetch purgatory.
+//! A fetch without a session that is waiting for data; the equivalent of Kafka's fetch purgatory.
 //!
 //! The waiter is registered with every partition that it reads. Each partition reports how many bytes have become readable, and the waiter
 //! wakes when there are enough or when another event needs its attention. A follower is notified of all appends, readable or not. A
 //! `read_committed` consumer is notified when the last stable offset advances, and then checks how much it can read.
 
-use std::collections::HashSet;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::partition_read::Isolation;
-use dohle_replication::fetch_session::FetchKey;
+use dohle_protocol::durable_offsets::FetchId;
 
 #[derive(Debug)]
 pub struct FetchWaiter {
     isolation: Isolation,
     missing: AtomicI64,
     woken: Notify,
-    /// Set if this waiter watches one partition of a follower's fetch session, across fetches.
-    session: Option<(Arc<ChangedPartitions>, FetchKey)>,
-}
-
-/// The partitions of a follower's session that have changed since they were last read.
-#[derive(Debug, Default)]
-pub(crate) struct ChangedPartitions {
-    keys: Mutex<HashSet<FetchKey>>,
-    added: Notify,
-}
-
-impl ChangedPartitions {
-    pub(crate) fn take(&self) -> HashSet<FetchKey> {
-        std::mem::take(&mut self.keys.lock())
-    }
-
-    pub(crate) async fn wait(&self) {
-        while self.keys.lock().is_empty() {
-            self.added.notified().await;
-        }
-    }
 }
 
 impl FetchWaiter {
@@ -49,15 +26,6 @@ impl FetchWaiter {
             isolation,
             missing: AtomicI64::new(i64::try_from(missing).unwrap_or(i64::MAX)),
             woken: Notify::new(),
-            session: None,
-        }
-    }
-
-    /// Creates a waiter that, instead of waking a follower's fetch directly, adds `key` to `changed`.
-    pub(crate) fn for_session(changed: &Arc<ChangedPartitions>, key: FetchKey) -> Self {
-        Self {
-            session: Some((Arc::clone(changed), key)),
-            ..Self::new(1, Isolation::LogEnd)
         }
     }
 
@@ -83,17 +51,31 @@ impl FetchWaiter {
     }
 
     pub fn wake(&self) {
-        match &self.session {
-            None => self.woken.notify_one(),
-            Some((changed, key)) => {
-                if changed.keys.lock().insert(key.clone()) {
-                    changed.added.notify_one();
-                }
-            }
-        }
+        self.woken.notify_one();
     }
 
     pub async fn wait(&self) {
         self.woken.notified().await;
+    }
+}
+
+/// The last interrupt on a follower's connection. It names its fetch, because it can arrive before that fetch waits, or after the response.
+#[derive(Debug, Default)]
+pub struct FetchInterrupt {
+    fetch: Mutex<Option<FetchId>>,
+    received: Notify,
+}
+
+impl FetchInterrupt {
+    pub fn interrupt(&self, fetch: FetchId) {
+        *self.fetch.lock() = Some(fetch);
+        self.received.notify_one();
+    }
+
+    /// Never resolves for a fetch without an id.
+    pub async fn wait(&self, fetch: Option<FetchId>) {
+        while fetch.is_none() || *self.fetch.lock() != fetch {
+            self.received.notified().await;
+        }
     }
 }

@@ -1,8 +1,12 @@
 //! The queue of partitions whose ISR should change, and what their leaders know about the other brokers. `isr_sender` empties the queue.
+//!
+//! Invariant: a partition whose ISR or high watermark can change without an append, a fetch or a change of its own metadata has a timer here
+//! (`Replicas::next_review`). An idle, healthy partition has none.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use indexmap::IndexMap;
@@ -25,6 +29,11 @@ use dohle_host::monotonic_clock;
 /// a dead broker.
 const DEAD_BROKER_LISTED_MS: i64 = 9_000;
 
+/// The longest sleep of the sender while no timer is due.
+const MAX_SLEEP_MS: u64 = 3_600_000;
+
+type ReviewTimers = BTreeMap<(Tick, TopicId, PartitionId), Weak<Partition>>;
+
 /// The partitions whose ISR should change.
 #[derive(Debug)]
 pub struct IsrChanges {
@@ -40,6 +49,8 @@ pub struct IsrChanges {
     /// Until when each dead broker is still shown to clients. `None` before the first metadata image.
     dead_visible_until: Mutex<Option<BTreeMap<NodeId, Tick>>>,
     due: Mutex<IndexMap<(TopicId, PartitionId), Arc<Partition>>>,
+    timers: Mutex<ReviewTimers>,
+    broker_version: AtomicU64,
     added: Notify,
     pub counts: IsrCounts,
     /// Partitions that this node leads after an unclean election that has not been logged yet.
@@ -87,6 +98,8 @@ impl IsrChanges {
             image: ArcSwapOption::empty(),
             dead_visible_until: Mutex::default(),
             due: Mutex::default(),
+            timers: Mutex::default(),
+            broker_version: AtomicU64::new(0),
             added: Notify::new(),
             counts: IsrCounts::default(),
             unclean: Mutex::default(),
@@ -122,13 +135,48 @@ impl IsrChanges {
         self.followers_serve
     }
 
-    /// Returns whether a broker has become inactive since the last call.
-    pub(crate) fn update_unavailable(&self, image: &MetadataImage) -> bool {
-        self.update_dead(image, monotonic_clock());
-        let away = image.brokers().filter(|broker| !broker.is_active());
-        let away: NodeList = away.map(|broker| broker.id).collect();
-        let before = std::mem::replace(&mut *self.unavailable.lock(), away.clone());
-        away.iter().any(|node| !before.contains(node))
+    /// Called with every commit, before the partitions apply it.
+    pub(crate) fn on_metadata(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        self.image.store(Some(Arc::new(image.clone())));
+        if !delta.brokers.is_empty() {
+            self.update_dead(image, monotonic_clock());
+            let away = image.brokers().filter(|broker| !broker.is_active());
+            *self.unavailable.lock() = away.map(|broker| broker.id).collect();
+            self.broker_version.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// The number of commits that have changed a broker's registration.
+    pub(crate) fn broker_version(&self) -> u64 {
+        self.broker_version.load(Ordering::SeqCst)
+    }
+
+    /// Reviews the partitions that have a timer. No other partition is waiting for a broker.
+    pub(crate) fn review_after_broker_change(&self) {
+        let timers = std::mem::take(&mut *self.timers.lock());
+        for partition in timers.values().filter_map(Weak::upgrade) {
+            partition.review();
+            self.add(&partition);
+        }
+    }
+
+    pub(crate) fn move_timer(
+        &self,
+        partition: &Arc<Partition>,
+        from: Option<Tick>,
+        to: Option<Tick>,
+    ) {
+        let key = |at| (at, partition.topic_id, partition.index);
+        let mut timers = self.timers.lock();
+        if let Some(from) = from {
+            timers.remove(&key(from));
+        }
+        if let Some(to) = to {
+            if timers.keys().next().is_none_or(|(first, ..)| to < *first) {
+                self.added.notify_one();
+            }
+            timers.insert(key(to), Arc::downgrade(partition));
+        }
     }
 
     /// A broker that shuts down cleanly is hidden from clients immediately.
@@ -162,17 +210,6 @@ impl IsrChanges {
 
     pub fn is_unavailable(&self, node: NodeId) -> bool {
         self.unavailable.lock().contains(&node)
-    }
-
-    /// Called with every commit. Returns whether a broker has lost a log directory.
-    pub(crate) fn has_lost_log_dir(&self, image: &MetadataImage, delta: &MetadataDelta) -> bool {
-        let before = self.image.swap(Some(Arc::new(image.clone())));
-        let online =
-            |image: &MetadataImage, id| image.broker(id).map(|broker| broker.directories.len());
-        before.is_some_and(|before| {
-            let mut changed = delta.brokers.iter();
-            changed.any(|id| online(image, *id) < online(&before, *id))
-        })
     }
 
     /// Whether the controller keeps a replica out of the ISR because its disk is slow, full or offline.
@@ -209,11 +246,28 @@ impl IsrChanges {
         }
     }
 
-    /// Waits until a partition is added, and takes all that are queued.
-    pub(crate) async fn take(&self) -> Vec<Arc<Partition>> {
-        self.added.notified().await;
-        let due = std::mem::take(&mut *self.due.lock());
-        due.into_values().collect()
+    /// Waits until `take_due` may return a partition.
+    pub(crate) async fn wait(&self) {
+        let first = self.timers.lock().keys().next().map(|(at, ..)| at.0);
+        let remaining = first
+            .unwrap_or(u64::MAX)
+            .saturating_sub(monotonic_clock().0);
+        let sleep = Duration::from_millis(remaining.min(MAX_SLEEP_MS));
+        let _ = tokio::time::timeout(sleep, self.added.notified()).await;
+    }
+
+    /// Takes the queued partitions, and those whose timers have expired. The caller must call `Partition::review` on each.
+    pub fn take_due(&self, now: Tick) -> Vec<Arc<Partition>> {
+        let queued = std::mem::take(&mut *self.due.lock());
+        let mut due: Vec<_> = queued.into_values().collect();
+        let mut timers = self.timers.lock();
+        while let Some(timer) = timers.first_entry().filter(|timer| timer.key().0 <= now) {
+            due.extend(timer.remove().upgrade());
+        }
+        drop(timers);
+        let mut seen = HashSet::new();
+        due.retain(|partition| seen.insert(Arc::as_ptr(partition)));
+        due
     }
 }
 

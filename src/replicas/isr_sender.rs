@@ -1,6 +1,6 @@
 //! Sends ISR changes to the controller for the partitions that this node leads (AlterPartition, KIP-497).
 //!
-//! A partition queues itself when a follower catches up. The check for lagging followers runs twice per `replica.lag.time.max.ms`. All pending
+//! A partition queues itself when a follower catches up, and sets a timer while a follower lacks records. All pending
 //! changes are sent in one command, and they arrive as committed metadata before the response does.
 
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use crate::partition::leading::WantedIsr;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Zxid;
 use dohle_controller::command::{AlterPartition, Command, InSyncReplica, PartitionIsr, Reply};
+use dohle_host::{long_work, monotonic_clock};
 
 /// The most partitions per command.
 const BATCH: usize = 2_000;
@@ -22,23 +23,15 @@ const BACKOFF: Duration = Duration::from_millis(50);
 
 pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
     let changes = Arc::clone(replicas.partitions.isr_changes());
-    let half = u64::try_from(changes.lag_ms() / 2).unwrap_or(0).max(1);
-    let mut look = tokio::time::interval(Duration::from_millis(half));
-    look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        let due = tokio::select! {
-            due = changes.take() => due,
-            _ = look.tick() => {
-                let mut all = replicas.partitions.all();
-                all.retain(|partition| partition.leads_replicas());
-                all
-            }
+        tokio::select! {
+            () = changes.wait() => {}
             // A dropped sender also means shutdown.
             _ = shutdown.wait_for(|stopping| *stopping) => return,
-        };
-        for batch in due.chunks(BATCH) {
+        }
+        for batch in changes.take_due(monotonic_clock()).chunks(BATCH) {
             if !change(&replicas, batch).await {
-                // Partitions that still need a change are added again by the next fetch, or found by the next scan.
+                // Partitions that still need a change have set their timers.
                 tokio::time::sleep(BACKOFF).await;
             }
         }
@@ -49,15 +42,21 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
 async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
     let image = replicas.cluster.metadata();
     let Some(me) = image.broker(replicas.cluster.id) else {
+        for partition in batch {
+            replicas.partitions.isr_changes().add(partition);
+        }
         return false;
     };
     let (mut requested, mut partitions) = (Vec::new(), Vec::new());
-    for partition in batch {
-        if let Some(wanted) = partition.propose_isr(|node| image.is_active(node)) {
-            partitions.push(in_command(partition, wanted));
-            requested.push(partition);
+    long_work::for_partitions(batch.len(), || {
+        for partition in batch {
+            partition.review();
+            if let Some(wanted) = partition.propose_isr(|node| image.is_active(node)) {
+                partitions.push(in_command(partition, wanted));
+                requested.push(partition);
+            }
         }
-    }
+    });
     if partitions.is_empty() {
         return true;
     }

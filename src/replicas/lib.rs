@@ -2,9 +2,10 @@
 //!
 //! Tasks and threads receive [`Replicas`]. A partition knows only the queues through which it reaches them.
 
+pub mod change_feed;
+mod change_inbox;
 pub mod fetch;
 pub mod fetch_waiter;
-pub mod follower_watch;
 mod handle;
 pub mod handover;
 pub mod isolation;
@@ -18,6 +19,7 @@ mod released;
 pub mod remote_log;
 pub mod replica_fetcher;
 pub mod replication_quotas;
+pub mod session_watch;
 pub mod storage;
 
 pub use dohle_ensemble::lease;

@@ -17,6 +17,7 @@ pub mod moving;
 mod produce_error;
 mod reading;
 mod statistics;
+mod subscribers;
 mod tier;
 mod yielding;
 
@@ -28,7 +29,6 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, oneshot};
 
-use self::admission::StateLock;
 use self::damage::Health;
 pub(crate) use self::flush::FlushStep;
 use self::flushed_bytes::FlushedBytes;
@@ -37,6 +37,7 @@ use self::leading::Leading;
 use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
 pub use self::statistics::{PartitionOffsets, TopicCounters};
+use self::subscribers::{StateGuard, StateLock, Subscribers};
 use self::tier::Tier;
 use super::fetch_waiter::FetchWaiter;
 use super::isr_changes::IsrChanges;
@@ -45,6 +46,7 @@ use crate::storage::log_dirs::Place;
 use dohle_base::config::TopicConfig;
 use dohle_base::disk::{LogDir, is_disk_full};
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{
     AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
 };
@@ -58,6 +60,9 @@ pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
 
 /// How long recently appended data is assumed to stay in the page cache.
 const STAYS_CACHED: Duration = Duration::from_secs(30);
+
+/// The heap memory of a leader's view of two followers, or of a follower's entries in its fetcher. The log charges for its own heap memory.
+const REPLICATION_BYTES: usize = 768;
 
 /// Sent to an `acks=all` producer when its records are below the high watermark, or never will be.
 pub type CommitOutcome = Result<(), ErrorCode>;
@@ -93,6 +98,7 @@ struct State {
     me: NodeId,
     /// This replica is being added by automatic rebalancing.
     is_rebalance_target: bool,
+    is_out_of_sync: bool,
     /// The partition mirrors one in another cluster.
     mirrors: bool,
     /// The log start offset that the source cluster last reported.
@@ -125,6 +131,7 @@ struct State {
     /// The fetcher that waits for the next flush of this follower.
     flush_listener: Option<Arc<Notify>>,
     readers: Vec<Arc<FetchWaiter>>,
+    subscribers: Subscribers,
     /// Set once, when the partition is deleted or its disk fails.
     closed: Option<ErrorCode>,
 }
@@ -135,6 +142,7 @@ pub struct Partition {
     pub index: PartitionId,
     pub counters: Arc<TopicCounters>,
     state: StateLock,
+    _memory: Lease,
 }
 
 impl Partition {
@@ -153,6 +161,7 @@ impl Partition {
             topic_id: log.topic_id(),
             index: log.topic_partition().partition,
             counters,
+            _memory: budget().charge(Purpose::Partitions, size_of::<Self>() + REPLICATION_BYTES),
             state: StateLock::new(State {
                 log,
                 place,
@@ -168,6 +177,7 @@ impl Partition {
                 leader: NodeId::NONE,
                 me: NodeId::NONE,
                 is_rebalance_target: false,
+                is_out_of_sync: false,
                 mirrors: false,
                 source_start: Offset::ZERO,
                 leader_epoch: LeaderEpoch::UNKNOWN,
@@ -187,6 +197,7 @@ impl Partition {
                 commits: VecDeque::new(),
                 flush_listener: None,
                 readers: Vec::new(),
+                subscribers: Subscribers::default(),
                 closed: None,
             }),
         }
@@ -217,13 +228,7 @@ impl Partition {
         wait: bool,
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
-        self.append_locked(
-            dohle_host::long_work::lock(&self.state),
-            records,
-            source.into(),
-            wait,
-            now,
-        )
+        self.append_locked(self.state.lock(), records, source.into(), wait, now)
     }
 
     /// Appends like a client with `acks=all`, but only if the leader epoch and the log end are still those that the caller saw.
@@ -243,7 +248,7 @@ impl Partition {
 
     fn append_locked(
         self: &Arc<Self>,
-        mut state: parking_lot::MutexGuard<'_, State>,
+        mut state: StateGuard<'_>,
         records: &[u8],
         source: AppendSource<'_>,
         wait: bool,
@@ -553,6 +558,7 @@ impl State {
 
     /// Wakes waiting consumers and followers.
     fn wake_readers(&mut self) {
+        self.subscribers.invalidate();
         self.readers.drain(..).for_each(|reader| reader.wake());
         if let Some(leading) = &mut self.replicated {
             leading.wake_followers();

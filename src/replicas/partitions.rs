@@ -292,8 +292,7 @@ impl Partitions {
         self.apply_configs(image, delta, &configs, |before, after| {
             after.is_stricter_than(before)
         });
-        let has_lost_disk = self.isr_changes.has_lost_log_dir(image, delta);
-        let has_one_gone = !delta.brokers.is_empty() && self.isr_changes.update_unavailable(image);
+        self.isr_changes.on_metadata(image, delta);
         // Handle deletions first, because a new topic may have reused a name.
         let mut has_deleted = false;
         for change in delta.topics.values() {
@@ -336,8 +335,8 @@ impl Partitions {
                 self.isr_changes.elected_uncleanly(&topic.name, *index);
             }
         }
-        if has_one_gone || has_lost_disk {
-            self.all().iter().for_each(Partition::on_broker_gone);
+        if !delta.brokers.is_empty() {
+            self.isr_changes.review_after_broker_change();
         }
         self.apply_configs(image, delta, &configs, |_, _| true);
     }

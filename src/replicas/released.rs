@@ -29,7 +29,7 @@ impl Partition {
     }
 
     pub fn go_on_without(self: &Arc<Self>) {
-        self.on_broker_gone();
+        self.review();
     }
 
     pub fn doubt(&self, confidence: LogConfidence) {

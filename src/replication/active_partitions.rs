@@ -1,21 +1,18 @@
-//! Selects the partitions of a follower's fetch session that a fetch must read, so that idle partitions cost nothing.
+//! Selects the partitions of a fetch session that a fetch must read, so that idle partitions cost nothing.
 //!
-//! A partition becomes active when its log or the follower's position changes. It stays active until a fetch finds it settled: the follower has
-//! acknowledged the whole log, and the high watermark has reached the log end. All partitions are also read periodically. That keeps the follower's
-//! fetch times current, and delivers changes that wake no fetch, such as a new log start offset.
+//! A partition becomes active when it changes (`partition_changes`), or when a request names it. It stays active until a fetch finds it settled: the
+//! reader is at the end of the log, and knows the high watermark and the log start offset.
 
 use indexmap::IndexSet;
 
 use crate::fetch_session::{FetchKey, FetchPartition, FetchSession};
-use dohle_base::state_machine::Tick;
 
-/// The longest time between two fetches that read all partitions, unless a fetch is waiting.
-pub const FULL_READ_INTERVAL_MS: i64 = 250;
+/// The set keeps room for this many partitions, so that a busy session does not allocate it again for every fetch.
+const KEPT_CAPACITY: usize = 16;
 
 #[derive(Debug, Default)]
 pub struct ActivePartitions {
     active: IndexSet<FetchKey>,
-    last_full_read: Option<Tick>,
 }
 
 impl ActivePartitions {
@@ -23,32 +20,22 @@ impl ActivePartitions {
         self.active.extend(keys);
     }
 
-    /// Call this only when the partition's state is sent to the follower.
+    pub fn activate_all(&mut self, session: &FetchSession) {
+        self.activate(session.partitions().map(|(key, _)| key.clone()));
+    }
+
     pub fn settle(&mut self, key: &FetchKey) {
         self.active.swap_remove(key);
     }
 
-    /// The partitions to read now, in the session's order. `max_wait_ms` is the follower's own limit for the time between fetches.
-    pub fn to_read(
-        &mut self,
-        session: &FetchSession,
-        now: Tick,
-        max_wait_ms: i64,
-    ) -> Vec<(FetchKey, FetchPartition)> {
-        let interval_ms = FULL_READ_INTERVAL_MS.min(max_wait_ms);
-        let last = self.last_full_read;
-        if last.is_none_or(|last| now >= last.plus_ms(interval_ms)) {
-            self.last_full_read = Some(now);
-            self.activate(session.partitions().map(|(key, _)| key.clone()));
-        }
+    /// The partitions to read now, in the session's order.
+    pub fn to_read(&mut self, session: &FetchSession) -> Vec<(FetchKey, FetchPartition)> {
         self.active.retain(|key| session.contains(key));
+        let needed = self.active.len().max(KEPT_CAPACITY);
+        if self.active.capacity() > 8 * needed {
+            self.active.shrink_to(needed);
+        }
         session.in_read_order(self.active.iter())
-    }
-
-    /// How long a fetch may wait, so that idle partitions are still read once per `max_wait_ms`.
-    pub fn wait_ms(&self, now: Tick, max_wait_ms: u64) -> u64 {
-        let since = self.last_full_read.unwrap_or(now);
-        max_wait_ms.saturating_sub(now.0.saturating_sub(since.0))
     }
 }
 
@@ -101,27 +88,28 @@ mod tests {
         }
     }
 
-    fn read(active: &mut ActivePartitions, session: &FetchSession, now: u64) -> Vec<i32> {
-        let read = active.to_read(session, Tick(now), 500);
+    fn read(active: &mut ActivePartitions, session: &FetchSession) -> Vec<i32> {
+        let read = active.to_read(session);
         read.iter().map(|((_, index), _)| *index).collect()
     }
 
     #[test]
-    fn settled_partitions_are_read_only_periodically() {
+    fn settled_partitions_are_not_read() {
         let (mut active, session) = (ActivePartitions::default(), session(1_000));
-        assert_eq!(read(&mut active, &session, 0).len(), 1_000);
+        active.activate_all(&session);
+        assert_eq!(read(&mut active, &session).len(), 1_000);
         (1..1_000).for_each(|index| active.settle(&key(index)));
         active.activate([key(7), key(5_000)]);
-        assert_eq!(read(&mut active, &session, 249), [0, 7]);
-        assert_eq!(active.wait_ms(Tick(249), 500), 251);
-        assert_eq!(read(&mut active, &session, 250).len(), 1_000);
+        assert_eq!(read(&mut active, &session), [0, 7]);
+        assert!(active.active.capacity() < 100);
     }
 
     #[test]
     fn a_partition_that_returned_records_is_read_last() {
         let (mut active, mut session) = (ActivePartitions::default(), session(3));
-        assert_eq!(read(&mut active, &session, 0), [0, 1, 2]);
+        active.activate_all(&session);
+        assert_eq!(read(&mut active, &session), [0, 1, 2]);
         session.update_partition(&key(0), WITH_RECORDS);
-        assert_eq!(read(&mut active, &session, 1), [1, 2, 0]);
+        assert_eq!(read(&mut active, &session), [1, 2, 0]);
     }
 }

@@ -6,16 +6,21 @@
 //! The behavior follows Apache Kafka's `FetchManager`. Partitions that returned records move to the end of the read order, so full
 //! responses starve no partition, however large its batches are.
 
+use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use indexmap::{IndexMap, IndexSet};
+use indexmap::IndexMap;
 
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 /// A session that has been unused for this long can be evicted.
 pub const EVICTION_MS: i64 = 120_000;
+
+/// The memory of a session, and of each of its partitions, including the driver's state and the spare room of hash tables.
+const SESSION_BYTES: usize = 1_024;
+const PARTITION_BYTES: usize = 200;
 
 /// The session epoch of a request that opens a session.
 pub const INITIAL_EPOCH: i32 = 0;
@@ -31,6 +36,18 @@ pub enum FetchTopic {
 
 /// The key of a partition within a session.
 pub type FetchKey = (FetchTopic, i32);
+
+/// The memory of a session with these partitions.
+pub fn session_bytes<'a>(keys: impl Iterator<Item = &'a FetchKey>) -> usize {
+    SESSION_BYTES + keys.map(partition_bytes).sum::<usize>()
+}
+
+fn partition_bytes((topic, _): &FetchKey) -> usize {
+    match topic {
+        FetchTopic::Name(name) => PARTITION_BYTES + name.len(),
+        FetchTopic::Id(_) => PARTITION_BYTES,
+    }
+}
 
 /// The fetch parameters of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,10 +117,13 @@ pub struct FetchSession {
     by_id: bool,
     from_follower: bool,
     partitions: IndexMap<FetchKey, Cached>,
+    bytes: usize,
     /// The last turn that was assigned.
     last_turn: u64,
     created: TimestampMs,
     last_used: TimestampMs,
+    /// The driver's state for this session. It is stored here so that an eviction frees it too.
+    pub attachment: Option<Box<dyn Any + Send + Sync>>,
 }
 
 impl FetchSession {
@@ -111,19 +131,23 @@ impl FetchSession {
         self.id
     }
 
-    /// The partitions, in the order in which to read them.
     pub fn partitions(&self) -> impl Iterator<Item = (&FetchKey, &FetchPartition)> {
         let partitions = self.partitions.iter();
         partitions.map(|(key, cached)| (key, &cached.request))
     }
 
-    /// The high watermark that the last response named for a partition.
-    pub fn sent_high_watermark(&self, key: &FetchKey) -> Option<Offset> {
-        Some(self.partitions.get(key)?.high_watermark)
+    /// The high watermark and the log start offset that the last response named for a partition.
+    pub fn sent_offsets(&self, key: &FetchKey) -> Option<(Offset, Offset)> {
+        let cached = self.partitions.get(key)?;
+        Some((cached.high_watermark, cached.log_start_offset))
     }
 
-    pub(crate) fn contains(&self, key: &FetchKey) -> bool {
+    pub fn contains(&self, key: &FetchKey) -> bool {
         self.partitions.contains_key(key)
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn partition_count(&self) -> usize {
@@ -136,12 +160,12 @@ impl FetchSession {
         keys: impl Iterator<Item = &'a FetchKey>,
     ) -> Vec<(FetchKey, FetchPartition)> {
         let mut found: Vec<_> = keys
-            .filter_map(|key| self.partitions.get_full(key))
+            .filter_map(|key| self.partitions.get_key_value(key))
             .collect();
-        found.sort_unstable_by_key(|(at, _, cached)| (cached.turn, *at));
+        found.sort_unstable_by_key(|(_, cached)| cached.turn);
         let found = found.into_iter();
         found
-            .map(|(_, key, cached)| (key.clone(), cached.request.clone()))
+            .map(|(key, cached)| (key.clone(), cached.request.clone()))
             .collect()
     }
 
@@ -159,7 +183,7 @@ impl FetchSession {
         }
     }
 
-    /// Reorders the partitions before the next fetch.
+    /// Sorts the partitions into the order in which they are to be read.
     pub(crate) fn rotate_partitions(&mut self) {
         if !self
             .partitions
@@ -174,17 +198,28 @@ impl FetchSession {
     fn update(&mut self, requested: Vec<(FetchKey, FetchPartition)>, forgotten: &[FetchKey]) {
         for (key, request) in requested {
             match self.partitions.get_mut(&key) {
-                Some(cached) => cached.request = request,
+                Some(cached) => {
+                    // A follower that names a partition without having advanced may have discarded the last response for it.
+                    if self.from_follower && request.fetch_offset <= cached.request.fetch_offset {
+                        cached.high_watermark = Offset(-1);
+                    }
+                    cached.request = request;
+                }
                 None => {
+                    self.last_turn += 1;
                     let cached = Cached::new(request, self.last_turn);
+                    self.bytes += partition_bytes(&key);
                     self.partitions.insert(key, cached);
                 }
             }
         }
-        if !forgotten.is_empty() {
-            // Remove them in one pass, because each separate removal would shift all later entries.
-            let forgotten: IndexSet<&FetchKey> = forgotten.iter().collect();
-            self.partitions.retain(|key, _| !forgotten.contains(key));
+        for key in forgotten {
+            if self.partitions.swap_remove(key).is_some() {
+                self.bytes -= partition_bytes(key);
+            }
+        }
+        if self.partitions.capacity() / 4 > self.partitions.len() {
+            self.partitions.shrink_to_fit();
         }
     }
 }
@@ -218,6 +253,8 @@ enum Slot {
     Here(Box<FetchSession>),
     /// A fetch is using the session. Only the data that eviction needs stays here.
     CheckedOut {
+        from_follower: bool,
+        bytes: usize,
         last_used: TimestampMs,
     },
 }
@@ -288,15 +325,18 @@ impl SessionCache {
 
     fn check_out(&mut self, request: SessionRequest, now: TimestampMs) -> Begun {
         let id = request.session_id;
-        let Some(Slot::Here(mut session)) = self
-            .sessions
-            .insert(id, Slot::CheckedOut { last_used: now })
-        else {
+        let Some(Slot::Here(mut session)) = self.sessions.remove(&id) else {
             return Begun::Refused(ErrorCode::FetchSessionIdNotFound);
         };
         self.by_last_use.remove(&(session.last_used, id));
         self.by_last_use.insert((now, id));
         session.update(request.partitions, &request.forgotten);
+        let slot = Slot::CheckedOut {
+            from_follower: session.from_follower,
+            bytes: session.bytes,
+            last_used: now,
+        };
+        self.sessions.insert(id, slot);
         if session.partitions.is_empty() {
             self.remove(id);
             return Begun::Sessionless(Vec::new());
@@ -325,10 +365,11 @@ impl SessionCache {
             return 0;
         }
         let id = self.free_id(random);
-        let partitions = answered
-            .into_iter()
-            .map(|(key, request, state)| {
-                let mut cached = Cached::new(request, 0);
+        let last_turn = answered.len() as u64;
+        let partitions: IndexMap<_, _> = (0..last_turn)
+            .zip(answered)
+            .map(|(turn, (key, request, state))| {
+                let mut cached = Cached::new(request, turn);
                 cached.update_partition(state);
                 (key, cached)
             })
@@ -341,13 +382,43 @@ impl SessionCache {
                 next_epoch: next_epoch(INITIAL_EPOCH),
                 by_id: kind.by_id,
                 from_follower: kind.from_follower,
+                bytes: session_bytes(partitions.keys()),
                 partitions,
-                last_turn: 0,
+                last_turn,
+                attachment: None,
                 created: now,
                 last_used: now,
             })),
         );
         id
+    }
+
+    /// Sets the attachment of a session that was just opened.
+    pub fn attach(&mut self, id: i32, attachment: Box<dyn Any + Send + Sync>) {
+        if let Some(Slot::Here(session)) = self.sessions.get_mut(&id) {
+            session.attachment = Some(attachment);
+        }
+    }
+
+    /// Evicts the least recently used sessions until they add up to `bytes`. A follower's session is evicted only if it is abandoned, because
+    /// replication without a session would need more memory, not less.
+    pub fn shrink(&mut self, mut bytes: usize, now: TimestampMs) {
+        for (last_used, id) in self.by_last_use.clone() {
+            let (from_follower, size) = match self.sessions.get(&id) {
+                _ if bytes == 0 => return,
+                Some(Slot::Here(session)) => (session.from_follower, session.bytes),
+                Some(Slot::CheckedOut {
+                    from_follower,
+                    bytes,
+                    ..
+                }) => (*from_follower, *bytes),
+                None => continue,
+            };
+            if !from_follower || now.0 - last_used.0 > EVICTION_MS {
+                self.evict(id);
+                bytes = bytes.saturating_sub(size);
+            }
+        }
     }
 
     fn free_id(&self, random: i32) -> i32 {
@@ -401,7 +472,7 @@ impl SessionCache {
         false
     }
 
-    fn evict(&mut self, id: i32) {
+    pub fn evict(&mut self, id: i32) {
         self.evictions += 1;
         self.remove(id);
     }
@@ -409,7 +480,7 @@ impl SessionCache {
     fn remove(&mut self, id: i32) {
         match self.sessions.remove(&id) {
             Some(Slot::Here(session)) => self.by_last_use.remove(&(session.last_used, id)),
-            Some(Slot::CheckedOut { last_used }) => self.by_last_use.remove(&(last_used, id)),
+            Some(Slot::CheckedOut { last_used, .. }) => self.by_last_use.remove(&(last_used, id)),
             None => false,
         };
     }
@@ -432,264 +503,4 @@ fn next_epoch(epoch: i32) -> i32 {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn key(name: &str, partition: i32) -> FetchKey {
-        (FetchTopic::Name(name.into()), partition)
-    }
-
-    fn fetch_at(offset: i64) -> FetchPartition {
-        FetchPartition {
-            fetch_offset: Offset(offset),
-            max_bytes: 1000,
-            current_leader_epoch: LeaderEpoch(0),
-            last_fetched_epoch: LeaderEpoch::UNKNOWN,
-            log_start_offset: Offset(-1),
-        }
-    }
-
-    fn state(high_watermark: i64, has_records: bool) -> FetchedState {
-        FetchedState {
-            high_watermark: Offset(high_watermark),
-            log_start_offset: Offset(0),
-            has_records,
-            has_error: false,
-            must_tell: false,
-        }
-    }
-
-    fn request(
-        session_id: i32,
-        epoch: i32,
-        partitions: Vec<(FetchKey, FetchPartition)>,
-    ) -> SessionRequest {
-        SessionRequest {
-            session_id,
-            epoch,
-            partitions,
-            forgotten: Vec::new(),
-            by_id: false,
-            from_follower: false,
-        }
-    }
-
-    const CONSUMER: SessionKind = SessionKind {
-        by_id: false,
-        from_follower: false,
-    };
-    const FOLLOWER: SessionKind = SessionKind {
-        by_id: false,
-        from_follower: true,
-    };
-
-    fn open(cache: &mut SessionCache, names: &[&str], now: i64) -> i32 {
-        let answered = names
-            .iter()
-            .map(|name| (key(name, 0), fetch_at(0), state(5, false)))
-            .collect();
-        cache.open(answered, CONSUMER, 77, TimestampMs(now))
-    }
-
-    fn incremental(begun: Begun) -> Box<FetchSession> {
-        match begun {
-            Begun::Incremental(session) => session,
-            other => panic!("not incremental: {other:?}"),
-        }
-    }
-
-    fn refused(begun: Begun) -> ErrorCode {
-        match begun {
-            Begun::Refused(code) => code,
-            other => panic!("not refused: {other:?}"),
-        }
-    }
-
-    #[test]
-    fn responses_include_only_changed_partitions() {
-        let mut cache = SessionCache::new(10);
-        let id = open(&mut cache, &["a", "b"], 0);
-        let mut session = incremental(cache.begin_fetch(request(id, 1, vec![]), TimestampMs(1)));
-        assert!(!session.update_partition(&key("a", 0), state(5, false)));
-        assert!(session.update_partition(&key("b", 0), state(6, false)));
-        assert!(!session.update_partition(&key("b", 0), state(6, false)));
-        assert!(session.update_partition(&key("a", 0), state(5, true)));
-        let failed = FetchedState {
-            has_error: true,
-            ..state(6, false)
-        };
-        assert!(session.update_partition(&key("b", 0), failed));
-        // The state from before the error is sent again after it.
-        assert!(session.update_partition(&key("b", 0), state(6, false)));
-        cache.finish(session);
-        assert_eq!(cache.len(), 1);
-    }
-
-    #[test]
-    fn epochs_must_follow_each_other() {
-        let mut cache = SessionCache::new(10);
-        let id = open(&mut cache, &["a"], 0);
-        let now = TimestampMs(1);
-        assert_eq!(
-            refused(cache.begin_fetch(request(id + 1, 1, vec![]), now)),
-            ErrorCode::FetchSessionIdNotFound
-        );
-        assert_eq!(
-            refused(cache.begin_fetch(request(id, 2, vec![]), now)),
-            ErrorCode::InvalidFetchSessionEpoch
-        );
-        let session = incremental(cache.begin_fetch(request(id, 1, vec![]), now));
-        // While the first fetch waits, a second one on the same session is rejected.
-        assert_eq!(
-            refused(cache.begin_fetch(request(id, 2, vec![]), now)),
-            ErrorCode::InvalidFetchSessionEpoch
-        );
-        cache.finish(session);
-        let by_id = SessionRequest {
-            by_id: true,
-            ..request(id, 2, vec![])
-        };
-        assert_eq!(
-            refused(cache.begin_fetch(by_id, now)),
-            ErrorCode::FetchSessionTopicIdError
-        );
-        assert_eq!(next_epoch(i32::MAX), 1);
-    }
-
-    #[test]
-    fn a_session_forgets_and_learns_partitions_and_ends_with_the_last() {
-        let mut cache = SessionCache::new(10);
-        let id = open(&mut cache, &["a", "b"], 0);
-        let mut change = request(
-            id,
-            1,
-            vec![(key("c", 1), fetch_at(9)), (key("b", 0), fetch_at(4))],
-        );
-        change.forgotten = vec![key("a", 0)];
-        let session = incremental(cache.begin(change, TimestampMs(1)));
-        let read: Vec<_> = session
-            .partitions()
-            .map(|(key, partition)| (key.clone(), partition.fetch_offset.0))
-            .collect();
-        assert_eq!(read, [(key("b", 0), 4), (key("c", 1), 9)]);
-        cache.finish(session);
-        let mut last = request(id, 2, vec![]);
-        last.forgotten = vec![key("b", 0), key("c", 1)];
-        assert!(matches!(
-            cache.begin(last, TimestampMs(2)),
-            Begun::Sessionless(rest) if rest.is_empty()
-        ));
-        assert!(cache.is_empty());
-        assert!(cache.by_last_use.is_empty());
-    }
-
-    #[test]
-    fn what_was_read_last_is_read_last_next_time() {
-        let mut cache = SessionCache::new(10);
-        let id = open(&mut cache, &["a", "b", "c"], 0);
-        let mut session = incremental(cache.begin(request(id, 1, vec![]), TimestampMs(1)));
-        session.update_partition(&key("a", 0), state(9, true));
-        session.update_partition(&key("b", 0), state(9, true));
-        cache.finish(session);
-        let next = cache.begin(request(id, 2, vec![]), TimestampMs(2));
-        let next = incremental(next);
-        let order: Vec<_> = next.partitions().map(|(key, _)| key.clone()).collect();
-        assert_eq!(order, [key("c", 0), key("a", 0), key("b", 0)]);
-    }
-
-    /// The two small batches fit in one response, but the large one fits only alone.
-    #[test]
-    fn large_batches_get_their_turn() {
-        const REPLIES: i32 = 60;
-        let sizes = [("a", 5), ("large", 6), ("b", 5)];
-        let mut cache = SessionCache::new(10);
-        let id = open(&mut cache, &sizes.map(|(name, _)| name), 0);
-        let mut served = BTreeMap::new();
-        for epoch in 1..=REPLIES {
-            let begun = cache.begin(request(id, epoch, vec![]), TimestampMs(1));
-            let mut session = incremental(begun);
-            let order: Vec<_> = session.partitions().map(|(key, _)| key.clone()).collect();
-            let mut left = 10;
-            for (at, expected) in order.iter().enumerate() {
-                let (name, size) = sizes
-                    .into_iter()
-                    .find(|(name, _)| *expected == key(name, 0))
-                    .unwrap();
-                let fits = at == 0 || size <= left;
-                left -= if fits { size } else { 0 };
-                session.update_partition(expected, state(9, fits));
-                *served.entry(name).or_insert(0) += i32::from(fits);
-            }
-            cache.finish(session);
-        }
-        assert_eq!(served, [("a", 30), ("b", 30), ("large", 30)].into());
-    }
-
-    #[test]
-    fn closing_and_reopening_drop_the_old_session() {
-        let mut cache = SessionCache::new(10);
-        let id = open(&mut cache, &["a"], 0);
-        let closed = cache.begin_fetch(
-            request(id, FINAL_EPOCH, vec![(key("a", 0), fetch_at(1))]),
-            TimestampMs(1),
-        );
-        assert!(matches!(closed, Begun::Sessionless(p) if p.len() == 1));
-        assert!(cache.is_empty());
-        let id = open(&mut cache, &["a"], 0);
-        let reopened = cache.begin_fetch(request(id, INITIAL_EPOCH, vec![]), TimestampMs(1));
-        assert!(matches!(reopened, Begun::Full(_)));
-        assert!(cache.is_empty());
-    }
-
-    #[test]
-    fn room_is_made_for_the_stale_the_weaker_and_the_smaller() {
-        let mut cache = SessionCache::new(2);
-        let first = open(&mut cache, &["a"], 0);
-        let second = open(&mut cache, &["b", "c"], 10);
-        assert_ne!(first, second);
-        // No session is old enough to evict.
-        assert_eq!(open(&mut cache, &["d", "e", "f"], 20), 0);
-        // A follower evicts the smallest consumer session.
-        let follower = cache.open(
-            vec![(key("z", 0), fetch_at(0), state(0, false))],
-            FOLLOWER,
-            1,
-            TimestampMs(30),
-        );
-        assert_ne!(follower, 0);
-        assert!(!cache.sessions.contains_key(&first));
-        // A consumer never evicts an active follower, regardless of size. An old session that is still in use is evicted by a larger one.
-        let later = EVICTION_MS + 15;
-        let session =
-            incremental(cache.begin_fetch(request(second, 1, vec![]), TimestampMs(later)));
-        cache.finish(session);
-        let session = cache.begin_fetch(
-            SessionRequest {
-                from_follower: true,
-                ..request(follower, 1, vec![])
-            },
-            TimestampMs(later),
-        );
-        cache.finish(incremental(session));
-        assert_eq!(open(&mut cache, &["g"], later), 0);
-        assert_ne!(open(&mut cache, &["g", "h", "i"], later), 0);
-        assert!(!cache.sessions.contains_key(&second));
-        assert!(cache.sessions.contains_key(&follower));
-        // Any session can be evicted after a long idle time.
-        assert_ne!(open(&mut cache, &["j"], 2 * later + EVICTION_MS), 0);
-        assert_eq!(cache.evictions(), 3);
-        assert_eq!(cache.by_last_use.len(), cache.len());
-    }
-
-    #[test]
-    fn an_evicted_session_does_not_come_back() {
-        let mut cache = SessionCache::new(1);
-        let id = open(&mut cache, &["a"], 0);
-        let session = incremental(cache.begin_fetch(request(id, 1, vec![]), TimestampMs(0)));
-        let other = open(&mut cache, &["b"], EVICTION_MS + 1);
-        assert_ne!(other, 0);
-        cache.finish(session);
-        assert_eq!(cache.len(), 1);
-        assert!(cache.sessions.contains_key(&other));
-    }
-}
+mod tests;

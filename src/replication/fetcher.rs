@@ -56,6 +56,8 @@ pub struct Fetcher {
     changed: BTreeSet<FollowedPartition>,
     /// The partitions to remove from the session, because they are no longer followed or are backing off.
     forgotten: BTreeSet<FollowedPartition>,
+    /// The partitions that are not known to have reached the leader's high watermark.
+    behind: BTreeSet<FollowedPartition>,
     delayed: Timers<FollowedPartition>,
     session_id: i32,
     session_epoch: i32,
@@ -87,6 +89,18 @@ impl Fetcher {
         followed.position = Some(position);
         self.delayed.cancel(&partition);
         self.changed.insert(partition);
+        self.update_behind(partition);
+    }
+
+    fn update_behind(&mut self, partition: FollowedPartition) {
+        let is_behind = self.followed.get(&partition).is_some_and(|followed| {
+            let reached = followed.position.map(|position| position.offset);
+            followed.high_watermark.is_none() || reached < followed.high_watermark
+        });
+        match is_behind {
+            true => self.behind.insert(partition),
+            false => self.behind.remove(&partition),
+        };
     }
 
     /// Updates the position after an append or a truncation. Does nothing if the partition is no longer followed.
@@ -118,6 +132,7 @@ impl Fetcher {
     pub fn unfollow(&mut self, partition: FollowedPartition) {
         self.delayed.cancel(&partition);
         self.changed.remove(&partition);
+        self.behind.remove(&partition);
         let followed = self.followed.remove(&partition);
         if followed.is_some_and(|followed| followed.session_position.is_some()) {
             self.forgotten.insert(partition);
@@ -146,17 +161,13 @@ impl Fetcher {
         if let Some(followed) = self.followed.get_mut(&partition) {
             followed.high_watermark = Some(high_watermark);
         }
+        self.update_behind(partition);
     }
 
     /// The partitions that would be fetched, and are known to be below the leader's high watermark.
     pub fn behind(&self) -> impl Iterator<Item = FollowedPartition> {
-        let awake = self.followed.iter();
-        let awake = awake.filter(|(partition, _)| self.delayed.deadline(partition).is_none());
-        let behind = awake.filter(|(_, followed)| {
-            let reached = followed.position.map(|position| position.offset);
-            followed.high_watermark.is_none() || reached < followed.high_watermark
-        });
-        behind.map(|(partition, _)| *partition)
+        let behind = self.behind.iter().copied();
+        behind.filter(|partition| self.delayed.deadline(partition).is_none())
     }
 
     /// Omits a partition from fetches until `until`.
@@ -230,9 +241,10 @@ impl Fetcher {
         }
     }
 
-    /// Resets the session after a disconnect or a session error. The next request lists all partitions.
+    /// Resets the session after a disconnect or a session error. The next request lists all partitions. It still names the old session, so
+    /// that the leader deletes it.
     pub fn begin_again(&mut self) {
-        (self.session_id, self.session_epoch) = (0, INITIAL_EPOCH);
+        self.session_epoch = INITIAL_EPOCH;
         self.forgotten.clear();
         for (partition, followed) in &mut self.followed {
             followed.session_position = None;

@@ -17,6 +17,13 @@ use dohle_controller::PartitionState;
 use dohle_controller::node_list::NodeList;
 use dohle_protocol::durable_offsets::FetchId;
 
+/// The time of a review that only a change of a broker's registration can make due.
+pub const AFTER_BROKER_CHANGE: Tick = Tick(u64::MAX);
+/// The shortest time until a review. It limits retries, and lets a follower fetch the first append after a pause.
+const MIN_REVIEW_DELAY_MS: i64 = 200;
+/// Review times are multiples of this, so that the ISR changes of many partitions share a command.
+const REVIEW_STEP_MS: u64 = 100;
+
 /// The parts of a follower's fetch that replication needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FollowerFetch {
@@ -220,6 +227,48 @@ impl Replicas {
             return false;
         };
         follower.fetched(fetch, durable, leader_end, now)
+    }
+
+    /// Handles a fetch at time `at` whose session includes this partition, and that did not read it because nothing had changed.
+    pub fn on_heartbeat(&mut self, node: NodeId, leader_end: Offset, at: Tick) {
+        let mut all = self.followers.iter_mut().chain(&mut self.observers);
+        if let Some(follower) = all.find(|follower| follower.node == node) {
+            follower.on_heartbeat(leader_end, at);
+        }
+    }
+
+    /// When the ISR and the high watermark must be checked again, even if no record, fetch or partition change arrives. `None` for a partition
+    /// whose in-sync followers have every record, and which no follower is waiting to join. `is_away` is as for `in_sync`.
+    pub fn next_review(
+        &self,
+        log: LeaderLog,
+        now: Tick,
+        is_away: impl Fn(NodeId) -> bool,
+    ) -> Option<Tick> {
+        let deadlines = self.followers.iter().filter_map(|follower| {
+            let expiry = follower
+                .caught_up
+                .map_or(now, |at| at.plus_ms(self.lag_ms).plus_ms(1));
+            let lagging = (follower.acknowledged != Some(log.log_end)).then_some(expiry);
+            if self.isr.contains(&follower.node) {
+                follower.is_damaged().then_some(now).or(lagging)
+            } else if !follower.may_rejoin(log, self.lag_ms, now) {
+                // The high watermark waits for a follower that has caught up recently.
+                lagging.filter(|expiry| *expiry > now)
+            } else if is_away(follower.node) {
+                Some(AFTER_BROKER_CHANGE)
+            } else {
+                Some(now)
+            }
+        });
+        let has_request = self.pending_isr.is_some() || self.can_prove(log);
+        let due = deadlines.chain(has_request.then_some(now)).min()?;
+        let due = due.max(now.plus_ms(MIN_REVIEW_DELAY_MS));
+        Some(
+            due.0
+                .checked_next_multiple_of(REVIEW_STEP_MS)
+                .map_or(due, Tick),
+        )
     }
 
     pub fn on_flush_report(&mut self, node: NodeId, durable: Durable) {

@@ -35,6 +35,7 @@ use dohle_base::config::broker::refused_change;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, InvalidConfig};
 use dohle_base::error::ErrorCode;
 use dohle_base::logging::LogLevels;
+use dohle_base::memory::Cache;
 use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId};
@@ -365,5 +366,11 @@ impl Node {
 impl AsRef<Replicas> for Node {
     fn as_ref(&self) -> &Replicas {
         &self.replicas
+    }
+}
+
+impl Cache for Node {
+    fn shrink(&self, bytes: usize) {
+        self.fetch_sessions.lock().shrink(bytes, self.now());
     }
 }

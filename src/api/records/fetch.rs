@@ -11,6 +11,7 @@
 //! Unlike Kafka, dohle paces its responses to a librdkafka consumer that pauses after a burst; see `replication/pace.rs`.
 
 mod reader;
+mod session_state;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,6 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use self::reader::Reader;
+use self::session_state::SessionState;
 use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
@@ -31,7 +33,8 @@ use dohle_protocol::fetch::{
 };
 use dohle_protocol::messages::StrBytes;
 use dohle_replication::fetch_session::{
-    Begun, FetchPartition, FetchSession, FetchTopic, FetchedState, SessionKind, SessionRequest,
+    Begun, FetchKey, FetchPartition, FetchSession, FetchTopic, FetchedState, SessionKind,
+    SessionRequest, session_bytes,
 };
 use dohle_replication::pace::Sent;
 use dohle_runtime::clients::client_activity::Activity;
@@ -61,7 +64,7 @@ enum Session {
     None,
     /// Create a session from this response.
     Open,
-    Continue(Box<FetchSession>),
+    Continue(Box<FetchSession>, Box<SessionState>),
 }
 
 pub(crate) async fn handle(
@@ -79,42 +82,37 @@ pub(crate) async fn handle(
         keep_pace(&ctx, &mut params).await;
     }
     let session_fetch = session_request(&ctx, &request);
-    // A follower's fetch waits on a watch of its session's partitions. The watch does not count bytes, so it requires `min_bytes` to be 1.
-    let is_watched = from_follower && session_fetch.epoch > 0 && params.min_bytes == 1;
-    let mut watch = is_watched.then(|| ctx.activity.take_follower_watch());
-    let begun = match &mut watch {
-        Some(watch) => {
-            watch.begin(&session_fetch, unflushed);
-            ctx.node
-                .fetch_sessions
-                .lock()
-                .begin_fetch(session_fetch, ctx.node.now())
-        }
-        None => ctx
-            .node
-            .fetch_sessions
-            .lock()
-            .begin(session_fetch, ctx.node.now()),
-    };
+    let named = named_partitions(&session_fetch);
+    let sessions = &ctx.node.fetch_sessions;
+    let begun = sessions.lock().begin_fetch(session_fetch, ctx.node.now());
     let (requested, session) = match begun {
         Begun::Refused(code) => return encode(&ctx, failed(code), is_pipelined),
         Begun::Sessionless(requested) => (requested, Session::None),
         Begun::Full(requested) => (requested, Session::Open),
-        Begun::Incremental(session) => (Vec::new(), Session::Continue(session)),
+        Begun::Incremental(mut session) => {
+            let mut state = SessionState::take_from(&mut session);
+            if !state.resize(&ctx, from_follower, session.memory_bytes()) {
+                sessions.lock().evict(session.id());
+                return encode(
+                    &ctx,
+                    failed(ErrorCode::FetchSessionIdNotFound),
+                    is_pipelined,
+                );
+            }
+            (Vec::new(), Session::Continue(session, state))
+        }
     };
-    let session = InSession::new(&ctx, session);
+    let mut session = InSession::new(&ctx, session);
     let reader = Reader {
         ctx: &ctx,
         request: &request,
         params,
         unflushed,
     };
-    let (targets, results) = match (&session.session, watch) {
-        (Session::Continue(session), Some(watch)) => reader.read_changed(session, watch).await,
-        (Session::Continue(session), None) => {
-            let all = session.partitions();
-            let all = all.map(|(key, session_fetch)| (key.clone(), session_fetch.clone()));
-            reader.read(all.collect()).await
+    let (targets, results) = match &mut session.session {
+        Session::Continue(session, state) => {
+            let watch = state.watch(&ctx, &request, session, params);
+            reader.read_changed(session, watch, &named).await
         }
         _ => reader.read(requested).await,
     };
@@ -132,6 +130,15 @@ pub(crate) async fn handle(
         response.to_follower = from_follower;
     }
     Ok(response)
+}
+
+/// The partitions that an incremental fetch adds, changes or forgets.
+fn named_partitions(request: &SessionRequest) -> Vec<FetchKey> {
+    if request.epoch <= 0 {
+        return Vec::new();
+    }
+    let changed = request.partitions.iter().map(|(key, _)| key);
+    changed.chain(&request.forgotten).cloned().collect()
 }
 
 fn durable_offsets(
@@ -294,7 +301,7 @@ impl<'a> InSession<'a> {
                     answered.push((target.key.clone(), target.request.clone(), state));
                     true
                 }
-                Session::Continue(session) => session.update_partition(&target.key, state),
+                Session::Continue(session, _) => session.update_partition(&target.key, state),
             };
             if is_included {
                 let partition =
@@ -304,15 +311,27 @@ impl<'a> InSession<'a> {
         }
         response.session_id = match &self.session {
             Session::None => 0,
-            Session::Continue(session) => session.id(),
-            Session::Open => self.ctx.node.fetch_sessions.lock().open(
-                answered,
-                kind,
-                rand::random(),
-                self.ctx.node.now(),
-            ),
+            Session::Continue(session, _) => session.id(),
+            Session::Open => self.open(answered, kind),
         };
         response
+    }
+
+    /// Returns the id of the new session, or 0 if there is no slot or memory for it.
+    fn open(
+        &self,
+        answered: Vec<(FetchKey, FetchPartition, FetchedState)>,
+        kind: SessionKind,
+    ) -> i32 {
+        let mut state = SessionState::new();
+        let bytes = session_bytes(answered.iter().map(|(key, ..)| key));
+        if !state.resize(self.ctx, kind.from_follower, bytes) {
+            return 0;
+        }
+        let mut sessions = self.ctx.node.fetch_sessions.lock();
+        let id = sessions.open(answered, kind, rand::random(), self.ctx.node.now());
+        sessions.attach(id, state);
+        id
     }
 
     fn add_leader_hint(
@@ -349,7 +368,10 @@ impl<'a> InSession<'a> {
 
 impl Drop for InSession<'_> {
     fn drop(&mut self) {
-        if let Session::Continue(session) = std::mem::replace(&mut self.session, Session::None) {
+        if let Session::Continue(mut session, state) =
+            std::mem::replace(&mut self.session, Session::None)
+        {
+            session.attachment = Some(state);
             self.ctx.node.fetch_sessions.lock().finish(session);
         }
     }

@@ -1,6 +1,6 @@
 //! A follower's flush report (`protocol/durable_offsets.rs`): applies its durable offsets to the partitions that this broker leads.
 //!
-//! A report is not a Kafka API. It has no response, and is applied while the follower's fetch is still waiting.
+//! A report is not a Kafka API. It has no response, and is applied while the follower's fetch is still waiting. An empty report ends that wait.
 
 use crate::{RequestContext, RequestError};
 use dohle_protocol::durable_offsets::{DurableOffsets, FlushReport, REPORT_KEY};
@@ -19,6 +19,9 @@ pub fn apply_flush_report(ctx: &RequestContext, frame: &[u8]) -> Result<(), Requ
         reason: error.to_string(),
     })?;
     let DurableOffsets { fetch, offsets } = report.durable;
+    if offsets.is_empty() {
+        ctx.activity.fetch_interrupt.interrupt(fetch);
+    }
     long_work::for_partitions(offsets.len(), || {
         for ((topic_id, index), offset) in offsets {
             // Skip a partition that is not on this broker. The follower's fetch gets the error for it.

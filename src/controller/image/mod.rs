@@ -4,6 +4,7 @@
 //! loads, colliding topic names), so that no decision has to scan 100,000 partitions. This module makes no decisions.
 
 pub mod delta;
+mod memory;
 pub mod node_list;
 pub(crate) mod replay;
 pub mod snapshot;

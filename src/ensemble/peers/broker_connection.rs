@@ -15,6 +15,7 @@ use rustls::sign::SingleCertAndKey;
 use tokio::sync::mpsc;
 
 use dohle_base::config::{BrokerConfig, SecurityProtocol as Protocol};
+use dohle_base::memory::Purpose;
 use dohle_base::types::NodeId;
 use dohle_client::connection::{Connection, Target};
 use dohle_client::in_process::{Incoming, LocalBroker};
@@ -255,6 +256,15 @@ impl BrokerConnection {
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
         self.0.call(request, R::VERSION).await
+    }
+
+    /// See [`Connection::lease_responses`].
+    pub fn lease_responses(&mut self) {
+        self.0.lease_responses(Purpose::Replication);
+    }
+
+    pub fn release_buffer_if(&mut self, is_due: impl FnOnce() -> bool) {
+        self.0.release_buffer_if(is_due);
     }
 
     /// Sends the frames from `notices` while it waits for the response.

@@ -4,10 +4,8 @@
 //! Owned by the partition and protected by its lock. On a leader, only producers are rejected, because a coordinator would interpret the error as the
 //! end of the leadership term.
 
-use std::ops::Deref;
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use super::{CommitOutcome, Partition, State};
@@ -15,34 +13,11 @@ use dohle_base::disk::Refused;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId};
-use dohle_host::{long_work, monotonic_clock};
+use dohle_host::monotonic_clock;
 use dohle_replication::admission::{HandoverId, Isolated, Standing};
 
 /// How long the isolation check waits for a partition's lock.
 const LOCK_WITHIN: Duration = Duration::from_millis(20);
-
-/// A partition's lock. Its holder may be stuck in a write to a hanging disk, so a worker thread hands its connections to another thread before a long
-/// wait for the lock.
-#[derive(Debug)]
-pub(super) struct StateLock(Mutex<State>);
-
-impl StateLock {
-    pub(super) fn new(state: State) -> Self {
-        Self(Mutex::new(state))
-    }
-
-    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        long_work::lock(&self.0)
-    }
-}
-
-impl Deref for StateLock {
-    type Target = Mutex<State>;
-
-    fn deref(&self) -> &Mutex<State> {
-        &self.0
-    }
-}
 
 impl State {
     pub(super) fn check_admission(

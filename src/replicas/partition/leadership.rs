@@ -32,6 +32,8 @@ impl Partition {
         state.health.on_metadata(committed, me, is_new_epoch);
         state.is_rebalance_target =
             committed.is_throttled() && committed.adding_replicas().contains(&me);
+        state.is_out_of_sync = committed.replicas.contains(&me) && !committed.isr.contains(&me);
+        state.subscribers.invalidate();
         if is_new_reign {
             // On a follower, the waiters are those that wait for a flush.
             state.fail_waiters(ErrorCode::NotLeaderOrFollower);
@@ -84,6 +86,7 @@ impl Partition {
             state.notify_flush_listener();
             return;
         }
+        self.schedule_review(state);
         let min_insync = state.config.min_insync_replicas;
         let reached = match &state.replicated {
             Some(leading) => leading.high_watermark(

@@ -43,6 +43,8 @@ pub(super) struct Leading {
     marks: VecDeque<(Offset, u64)>,
     /// Signaled when a follower's log start offset advances.
     low_watermark: watch::Sender<()>,
+    /// The time of this partition's timer in `IsrChanges`.
+    review_at: Option<Tick>,
 }
 
 /// An ISR to request from the controller.
@@ -68,6 +70,7 @@ impl Leading {
             waiting: Vec::new(),
             marks: VecDeque::new(),
             low_watermark: watch::Sender::default(),
+            review_at: None,
         }
     }
 
@@ -77,6 +80,12 @@ impl Leading {
             true => self.changes.lease().held_for(),
             false => Some(Duration::MAX),
         }
+    }
+
+    fn is_away(&self, partition: &Partition, node: NodeId, min_insync: i32) -> bool {
+        let (topic, index) = (partition.topic_id, partition.index);
+        self.changes.is_unavailable(node)
+            || self.changes.is_sidelined(topic, index, node, min_insync)
     }
 
     pub(super) fn high_watermark(
@@ -90,12 +99,7 @@ impl Leading {
         if self.replicas.is_under_min_isr(min_insync) {
             return current;
         }
-        let is_away = |node| {
-            self.changes.is_unavailable(node)
-                || self
-                    .changes
-                    .is_sidelined(partition.topic_id, partition.index, node, min_insync)
-        };
+        let is_away = |node| self.is_away(partition, node, min_insync);
         let others = self.replicas.in_sync(monotonic_clock(), is_away);
         high_watermark::advance(current, others.chain([own_progress]), durable)
     }
@@ -139,10 +143,6 @@ impl Leading {
     }
 
     pub(super) fn wait(&mut self, waiter: &Arc<FetchWaiter>) {
-        // Remove this waiter's earlier entry and any abandoned ones. A session's waiter stays registered between fetches, and is left behind when its
-        // connection closes.
-        self.waiting
-            .retain(|other| Arc::strong_count(other) > 1 && !Arc::ptr_eq(other, waiter));
         self.waiting.push(Arc::clone(waiter));
     }
 
@@ -377,10 +377,34 @@ impl Partition {
         }
     }
 
-    /// Called when a broker is gone, because the high watermark may have been waiting for its replica.
-    pub fn on_broker_gone(self: &Arc<Self>) {
+    /// Sets the timer for the next review. A timer is only ever moved to an earlier time, so a busy partition sets it once per lag time.
+    pub(super) fn schedule_review(self: &Arc<Self>, state: &mut State) {
+        let (log, min_insync) = (state.leader_log(), state.config.min_insync_replicas);
+        let Some(leading) = &mut state.replicated else {
+            return;
+        };
+        let (now, brokers) = (monotonic_clock(), leading.changes.broker_version());
+        let is_away = |node| leading.is_away(self, node, min_insync);
+        if let Some(due) = leading.replicas.next_review(log, now, is_away)
+            && leading.review_at.is_none_or(|at| due < at)
+        {
+            leading
+                .changes
+                .move_timer(self, leading.review_at.replace(due), Some(due));
+            // A concurrent broker change may have missed the new timer.
+            if leading.changes.broker_version() != brokers {
+                leading.changes.add(self);
+            }
+        }
+    }
+
+    /// Advances the high watermark past the followers that no longer count, and sets the next timer. Call `propose_isr` afterwards.
+    pub fn review(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        if state.replicated.is_some() {
+        if let Some(leading) = &mut state.replicated {
+            leading
+                .changes
+                .move_timer(self, leading.review_at.take(), None);
             self.advance_high_watermark(&mut state);
         }
     }

@@ -15,7 +15,7 @@ use dohle_replication::quota::Throttled;
 impl Partition {
     /// Reads with or without blocking on the disk; see `Reads`. Only `Reads::Blocking` always returns a result.
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
-        let mut state = dohle_host::long_work::lock(&self.state);
+        let mut state = self.state.lock();
         state.check_epoch(request.current_leader_epoch)?;
         if !request.is_repair() && (!request.any_replica || state.leader == NodeId::NONE) {
             state.leading_epoch()?;

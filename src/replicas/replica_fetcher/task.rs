@@ -2,20 +2,24 @@
 //!
 //! The task continues to fetch while earlier records are being flushed, and reports each flush to the leader
 //! (`replication::flush_pipeline`). `replication::fetcher` builds the requests, and the partitions append the records. Adding a partition
-//! interrupts a waiting fetch, because that partition's producers are waiting for this replica.
+//! interrupts a waiting fetch (`replication::fetch_interrupt`), because that partition's producers are waiting for this replica.
 
 mod truncation;
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, mpsc};
 
 use super::{Change, FetcherParts, TaskId};
+use crate::change_feed::ChangeFeed;
 use crate::partition::Partition;
 use crate::partition::following::{FollowError, FromLeader};
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_ensemble::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
@@ -27,18 +31,18 @@ use dohle_protocol::messages::fetch_request::{
 use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use dohle_replication::diverging::LeadersEpoch;
+use dohle_replication::fetch_interrupt::InterruptSupport;
 use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
 use dohle_replication::flush_pipeline::FlushPipeline;
+use dohle_replication::partition_changes::Interest;
 use dohle_replication::quota::Side;
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
-/// Partition changes arrive in bursts. This delay lets a waiting fetch be canceled only once per burst.
-const GATHER: Duration = Duration::from_millis(3);
 /// The fetch timeout. A leader responds slightly later than the fetch's maximum wait.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often all fetch positions are compared with their logs. A partition that appears in a fetch response is compared immediately.
-const REALIGN_EVERY_MS: i64 = 2_000;
 const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
+
+type Connecting = BoxFuture<'static, Result<BrokerConnection, ConnectionError>>;
 
 pub(super) struct Task {
     parts: FetcherParts,
@@ -49,7 +53,10 @@ pub(super) struct Task {
     pipeline: FlushPipeline,
     /// Notified when a partition in the pipeline has been flushed.
     flushed: Arc<Notify>,
+    /// The partitions whose logs may no longer end at their fetch positions.
+    feed: ChangeFeed,
     connection: Option<BrokerConnection>,
+    interrupts: InterruptSupport,
     /// The leader is unreachable, and that has been logged.
     unreachable: bool,
     /// Partitions whose logs must be truncated at the damaged range before the next fetch.
@@ -86,7 +93,9 @@ impl Task {
             fetcher: Fetcher::default(),
             pipeline: FlushPipeline::default(),
             flushed: Arc::default(),
+            feed: ChangeFeed::new(Interest::Position),
             connection: None,
+            interrupts: InterruptSupport::Unknown,
             unreachable: false,
             to_recopy: Vec::new(),
         }
@@ -94,20 +103,18 @@ impl Task {
 
     /// Runs until the channel of partition changes is closed.
     pub(super) async fn run(mut self) {
-        let mut realign_at = Tick(0);
         loop {
-            while let Ok(change) = self.changes.try_recv() {
-                self.take(change);
-            }
+            long_work::for_partitions(self.changes.len(), || {
+                while let Ok(change) = self.changes.try_recv() {
+                    self.take(change);
+                }
+            });
             if !self.to_recopy.is_empty() {
                 self.recopy().await;
             }
-            if monotonic_clock() >= realign_at {
-                self.realign_all();
-                realign_at = monotonic_clock().plus_ms(REALIGN_EVERY_MS);
-            }
+            self.realign_changed();
             if self.connection.is_none() {
-                self.pipeline.on_disconnected();
+                self.forget_leader_support();
             }
             self.refresh_pipeline();
             let Some(unflushed) = self.pipeline.for_fetch(monotonic_clock()) else {
@@ -124,8 +131,11 @@ impl Task {
                 continue;
             };
             match self.fetch(next, unflushed).await {
-                Ok(Some(answer)) => self.take_answer(answer).await,
-                // The partitions have changed.
+                Ok(Some(answer)) => {
+                    let is_idle = answer.responses.is_empty();
+                    self.take_answer(answer).await;
+                    self.trim_buffer(is_idle);
+                }
                 Ok(None) => {}
                 Err(error) => {
                     self.lose_connection(&error);
@@ -139,6 +149,7 @@ impl Task {
         match change {
             Change::Follow(partition) | Change::NewEpoch(partition) => {
                 let key = (partition.topic_id, partition.index);
+                self.feed.subscribe(&partition);
                 match partition.begin_following() {
                     Some((position, _)) => {
                         self.fetcher.follow(key, position);
@@ -156,7 +167,9 @@ impl Task {
                 }
             }
             Change::Unfollow(key) => {
-                self.partitions.remove(&key);
+                if let Some(partition) = self.partitions.remove(&key) {
+                    self.feed.unsubscribe(&partition);
+                }
                 self.pipeline.forget(key);
                 self.fetcher.unfollow(key);
                 self.to_recopy
@@ -186,15 +199,26 @@ impl Task {
         is_stale
     }
 
-    /// Checks all fetch positions, because an idle partition gets no response that would reveal a stale position.
-    fn realign_all(&mut self) {
-        let partitions = std::mem::take(&mut self.partitions);
-        long_work::for_partitions(partitions.len(), || {
-            for (key, partition) in &partitions {
-                self.realign(*key, partition);
+    /// Checks the partitions that were truncated or closed, because an idle partition gets no response that would reveal a stale position.
+    fn realign_changed(&mut self) {
+        let changed = self.feed.take();
+        long_work::for_partitions(changed.len(), || {
+            for key in changed {
+                if let Some(partition) = self.partitions.get(&key).cloned() {
+                    self.feed.subscribe(&partition);
+                    self.realign(key, &partition);
+                }
             }
         });
-        self.partitions = partitions;
+    }
+
+    /// Keeps the receive buffer only while records are arriving and no other fetcher is likely to need the memory.
+    fn trim_buffer(&mut self, is_idle: bool) {
+        let is_short =
+            || budget().available_bytes(Purpose::Replication) < budget().limit_bytes() / 4;
+        if let Some(connection) = &mut self.connection {
+            connection.release_buffer_if(|| is_idle || is_short());
+        }
     }
 
     /// Must not run while a fetch is in progress, because that fetch's records would be appended after a gap.
@@ -288,21 +312,32 @@ impl Task {
         self.fetcher.begin_again();
     }
 
-    async fn connect(&mut self) -> Result<BrokerConnection, ConnectionError> {
-        if let Some(connection) = self.connection.take() {
-            return Ok(connection);
-        }
-        let client = format!("broker-{}-fetcher-{}", self.parts.me, self.id.1);
-        let (image, config) = (self.parts.metadata.image(), self.parts.config.load());
-        let caller = Caller {
-            me: self.parts.me,
-            config: &config,
-            keys: &self.parts.own_keys,
-        };
-        BrokerConnection::to(self.id.0, caller, client, &image).await
+    /// The next connection may reach a leader that runs another release.
+    fn forget_leader_support(&mut self) {
+        self.pipeline.on_disconnected();
+        self.interrupts = InterruptSupport::Unknown;
     }
 
-    /// Returns `None` if a partition change arrives first. The connection is then closed, because the leader is still holding the fetch.
+    fn connect(&self, delay_ms: u64) -> Connecting {
+        let (parts, (leader, number)) = (self.parts.clone(), self.id);
+        Box::pin(async move {
+            if delay_ms > 0 {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            }
+            let client = format!("broker-{}-fetcher-{number}", parts.me);
+            let (image, config) = (parts.metadata.image(), parts.config.load_full());
+            let caller = Caller {
+                me: parts.me,
+                config: &config,
+                keys: &parts.own_keys,
+            };
+            let mut connection = BrokerConnection::to(leader, caller, client, &image).await?;
+            connection.lease_responses();
+            Ok(connection)
+        })
+    }
+
+    /// Returns `None` if the fetch was abandoned for a new connection.
     async fn fetch(
         &mut self,
         next: NextFetch,
@@ -312,23 +347,34 @@ impl Task {
         let mut request = self.request(next);
         let tags = &mut request.unknown_tagged_fields;
         tags.insert(PIPELINE_TAG, DurableOffsets { fetch, offsets }.encode());
-        let mut connection = self.connect().await?;
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect(0).await?,
+        };
         // The unbounded channel cannot grow without limit, because each report needs a flush of records that were fetched before this request.
         let (reports, queued) = mpsc::unbounded_channel();
         let answered = {
             let answer = connection.call_with_notices(&request, queued);
-            let answer = tokio::time::timeout(RESPONSE_TIMEOUT, answer);
-            tokio::pin!(answer);
+            let mut answer = pin!(tokio::time::timeout(RESPONSE_TIMEOUT, answer));
+            let (mut is_interrupted, mut replacement) = (false, None);
             loop {
                 let change = tokio::select! {
                     biased;
                     answered = &mut answer => break answered,
                     Some(change) = self.changes.recv() => change,
                     () = self.flushed.notified(), if has_unflushed => {
-                        let report = self.flush_report(fetch);
-                        // The receiver lives as long as the request.
-                        let _ = report.map(|report| reports.send(report.to_frame()));
+                        let offsets = self.refresh_pipeline();
+                        if !offsets.is_empty() {
+                            // The receiver lives as long as the request.
+                            let _ = reports.send(self.report(fetch, offsets));
+                        }
                         continue;
+                    }
+                    Some(connection) = connected(&mut replacement) => {
+                        self.connection = Some(connection);
+                        self.forget_leader_support();
+                        self.fetcher.begin_again();
+                        return Ok(None);
                     }
                 };
                 let is_new = !matches!(
@@ -336,29 +382,29 @@ impl Task {
                     Change::Unfollow(_) | Change::Release(_) | Change::NewEpoch(_)
                 );
                 self.take(change);
-                if is_new {
-                    tokio::time::sleep(GATHER).await;
-                    self.fetcher.begin_again();
-                    return Ok(None);
+                if is_new && !std::mem::replace(&mut is_interrupted, true) {
+                    if self.interrupts == InterruptSupport::Present {
+                        let _ = reports.send(self.report(fetch, Vec::new()));
+                    }
+                    replacement = Some(self.connect(self.interrupts.reconnect_after_ms()));
                 }
             }
         };
         let answer = answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
         self.connection = Some(connection);
-        let is_confirmed = answer.unknown_tagged_fields.contains_key(&PIPELINE_TAG);
-        self.pipeline.on_response(is_confirmed);
+        let field = answer.unknown_tagged_fields.get(&PIPELINE_TAG);
+        self.pipeline.on_response(field.is_some());
+        self.interrupts = InterruptSupport::of(field.map(|field| &**field));
         if std::mem::take(&mut self.unreachable) {
             dohle_base::info!(leader = self.id.0.0, "resumed fetching from the leader");
         }
         Ok(Some(answer))
     }
 
-    fn flush_report(&mut self, fetch: FetchId) -> Option<FlushReport> {
-        let offsets = self.refresh_pipeline();
-        (!offsets.is_empty()).then_some(FlushReport {
-            follower: self.parts.me,
-            durable: DurableOffsets { fetch, offsets },
-        })
+    /// The frame of a flush report. Without offsets, it is an interrupt.
+    fn report(&self, fetch: FetchId, offsets: Vec<DurableOffset>) -> bytes::Bytes {
+        let (follower, durable) = (self.parts.me, DurableOffsets { fetch, offsets });
+        FlushReport { follower, durable }.to_frame()
     }
 
     fn request(&self, next: NextFetch) -> FetchRequest {
@@ -404,7 +450,10 @@ impl Task {
             );
         FetchRequest::default()
             .with_replica_state(replica)
-            .with_max_wait_ms(config.replica_fetch_wait_max_ms.min(rest))
+            .with_max_wait_ms(
+                self.interrupts
+                    .max_wait_ms(config.replica_fetch_wait_max_ms.min(rest)),
+            )
             .with_min_bytes(config.replica_fetch_min_bytes)
             .with_max_bytes(config.replica_fetch_response_max_bytes)
             .with_session_id(next.session_id)
@@ -503,6 +552,13 @@ impl Task {
             }
         }
     }
+}
+
+/// Completes a connection attempt. Returns `None` if there is none, or if it fails. Cancel safe.
+async fn connected(attempt: &mut Option<Connecting>) -> Option<BrokerConnection> {
+    let result = attempt.as_mut()?.await;
+    *attempt = None;
+    result.ok()
 }
 
 fn from_leader(data: &PartitionData, leader_epoch: LeaderEpoch) -> FromLeader<'_> {

@@ -75,6 +75,14 @@ impl Follower {
         std::mem::replace(&mut self.log_start, fetch.log_start) != fetch.log_start
     }
 
+    /// Treats a session's heartbeat as a repetition of the last fetch, provided that fetch acknowledged the whole log.
+    pub(super) fn on_heartbeat(&mut self, leader_end: Offset, at: Tick) {
+        if self.has_fetched && self.acknowledged == Some(leader_end) {
+            self.last_fetch = self.last_fetch.max(Some((at, leader_end)));
+            self.caught_up = self.caught_up.max(Some(at));
+        }
+    }
+
     /// The follower's durable offset: the one listed in its fetch, or a later one from a flush report for that fetch. A waiting fetch is processed again when
     /// it wakes up, and must not undo the reports that arrived meanwhile.
     fn with_reports(&mut self, listed: Durable) -> Offset {

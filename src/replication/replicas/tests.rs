@@ -325,3 +325,49 @@ fn a_follower_joins_and_proves_durability_only_after_its_flush() {
     assert_eq!(wanted(&replicas, log(10, 10), 2), Some(vec![1, 2]));
     assert!(replicas.answers_from_disk(&isr, log(10, 10)));
 }
+
+#[test]
+fn a_heartbeat_counts_only_for_a_follower_that_has_every_record() {
+    let mut replicas = replicas(&[1, 2, 3]);
+    replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+    replicas.on_fetch(fetch(3, 9), Offset(10), Tick(1));
+    for node in [2, 3] {
+        replicas.on_heartbeat(NodeId(node), Offset(10), Tick(60_000));
+    }
+    assert_eq!(replicas.silent_successors(Tick(60_001), 100), [NodeId(3)]);
+    assert_eq!(wanted(&replicas, log(11, 9), 61_000), Some(vec![1, 2]));
+    assert_eq!(wanted(&replicas, log(11, 9), 61_001), Some(vec![1]));
+}
+
+/// Tries every combination of a follower's membership and progress, and lets time pass without any event.
+#[test]
+fn a_review_is_due_whenever_time_alone_changes_a_decision() {
+    for isr in [&[1, 2][..], &[1, 2, 3]] {
+        for fetched in [
+            None,
+            Some((4, 4)),
+            Some((4, 10)),
+            Some((8, 8)),
+            Some((10, 10)),
+        ] {
+            let (mut replicas, log) = (replicas(isr), log(10, 8));
+            replicas.on_fetch(fetch(2, 10), Offset(10), Tick(100));
+            if let Some((offset, end)) = fetched {
+                replicas.on_fetch(fetch(3, offset), Offset(end), Tick(100));
+            }
+            let first_change = (100..3_000).find(|now| {
+                wanted(&replicas, log, *now).is_some()
+                    || reached(&replicas, *now) != reached(&replicas, 100)
+            });
+            let review = replicas.next_review(log, Tick(100), |_| false);
+            assert_eq!(
+                review.is_some(),
+                first_change.is_some(),
+                "{isr:?}, {fetched:?}"
+            );
+            if let Some((review, at)) = review.zip(first_change) {
+                assert!((at..=at + 300).contains(&review.0), "{isr:?}, {fetched:?}");
+            }
+        }
+    }
+}

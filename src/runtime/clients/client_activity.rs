@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 use crate::monotonic_clock;
-use crate::replicas::follower_watch::FollowerWatch;
+use crate::replicas::fetch_waiter::FetchInterrupt;
 use dohle_base::state_machine::Tick;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
 use dohle_security::Principal;
@@ -84,8 +84,7 @@ pub struct Activity {
     socket: OnceLock<RawFd>,
     was_refused: AtomicBool,
     is_dismissed: AtomicBool,
-    /// Holds a follower's `FollowerWatch` from one fetch request to the next.
-    follower_watch: Mutex<Option<Box<FollowerWatch>>>,
+    pub fetch_interrupt: FetchInterrupt,
     pub audited_topics: super::audit::SeenTopics,
 }
 
@@ -97,18 +96,9 @@ impl Activity {
             socket: OnceLock::new(),
             was_refused: AtomicBool::new(false),
             is_dismissed: AtomicBool::new(false),
-            follower_watch: Mutex::default(),
+            fetch_interrupt: FetchInterrupt::default(),
             audited_topics: Default::default(),
         })
-    }
-
-    /// Takes the watch for the duration of a fetch. An abandoned fetch does not return it, so the next fetch starts with a new watch.
-    pub fn take_follower_watch(&self) -> Box<FollowerWatch> {
-        self.follower_watch.lock().take().unwrap_or_default()
-    }
-
-    pub fn put_follower_watch(&self, watch: Box<FollowerWatch>) {
-        *self.follower_watch.lock() = Some(watch);
     }
 
     pub fn set_socket(&self, socket: RawFd) {

@@ -12,13 +12,10 @@ use dohle_protocol::durable_offsets::DurableOffsets;
 use dohle_protocol::fetch::FetchRequest;
 use dohle_replication::fetch_session::{FetchKey, FetchPartition, FetchSession, FetchTopic};
 use dohle_runtime::replicas::fetch::{FetchParams, FetchResult, FetchTarget, fetch};
-use dohle_runtime::replicas::follower_watch::FollowerWatch;
 use dohle_runtime::replicas::partition::Partition;
+use dohle_runtime::replicas::session_watch::{Read, SessionFetch, SessionWatch};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
-
-/// The partitions that were read, and one result for each.
-type Read = (Vec<FetchTarget>, Vec<FetchResult>);
 
 pub(super) struct Reader<'a> {
     pub(super) ctx: &'a RequestContext,
@@ -30,37 +27,45 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     /// Reads these partitions, and waits if they have too little data.
     pub(super) async fn read(&self, requested: Vec<(FetchKey, FetchPartition)>) -> Read {
-        let (node, targets) = (&self.ctx.node, self.targets(requested));
+        let (node, locate) = (&self.ctx.node, self.locator());
+        let targets = requested
+            .into_iter()
+            .map(|(key, request)| locate(key, request));
+        let targets: Vec<FetchTarget> = targets.collect();
         let results = tokio::select! {
             biased;
             results = fetch(&node.cold_reads, &targets, self.params, self.unflushed) => results,
-            () = node.waits_given_up() => self.read_now(&targets).await,
+            () = self.interrupted() => self.read_now(&targets).await,
         };
         (targets, results)
     }
 
-    /// Like `read`, for the partitions of a follower's session that have changed.
+    /// Like `read`, for the partitions of a session that have changed, or that the request names.
     pub(super) async fn read_changed(
         &self,
         session: &FetchSession,
-        mut watch: Box<FollowerWatch>,
+        watch: &mut SessionWatch,
+        named: &[FetchKey],
     ) -> Read {
-        let max_wait = self.params.max_wait;
-        let mut targets = self.targets(watch.to_read(session, max_wait));
-        let mut results = self.read_now(&targets).await;
-        if !max_wait.is_zero() && !FollowerWatch::is_ready(session, &targets, &results) {
-            watch.watch(&targets, &results);
-            tokio::select! {
-                biased;
-                () = watch.wait(max_wait) => {}
-                () = self.ctx.node.waits_given_up() => {}
-            }
-            targets = self.targets(watch.to_read(session, max_wait));
-            results = self.read_now(&targets).await;
+        let fetch = SessionFetch {
+            partitions: &self.ctx.node.partitions,
+            cold: &self.ctx.node.cold_reads,
+            session,
+            named,
+            params: self.params,
+            unflushed: self.unflushed,
+        };
+        watch.fetch(fetch, self.locator(), self.interrupted()).await
+    }
+
+    /// Resolves when the broker stops, or the follower asks for the response.
+    async fn interrupted(&self) {
+        let id = self.unflushed.map(|listed| listed.fetch);
+        tokio::select! {
+            biased;
+            () = self.ctx.activity.fetch_interrupt.wait(id) => {}
+            () = self.ctx.node.waits_given_up() => {}
         }
-        watch.finish(&targets, &results);
-        self.ctx.activity.put_follower_watch(watch);
-        (targets, results)
     }
 
     async fn read_now(&self, targets: &[FetchTarget]) -> Vec<FetchResult> {
@@ -71,9 +76,9 @@ impl Reader<'_> {
         fetch(&self.ctx.node.cold_reads, targets, params, self.unflushed).await
     }
 
-    fn targets(&self, requested: Vec<(FetchKey, FetchPartition)>) -> Vec<FetchTarget> {
+    fn locator(&self) -> impl Fn(FetchKey, FetchPartition) -> FetchTarget {
         let (ctx, rack, replica) = (self.ctx, rack_of(self.request), self.request.replica_id);
-        let target = |(key, request): (FetchKey, FetchPartition)| {
+        move |key, request| {
             let partition = locate(ctx, &key, replica)
                 .and_then(|found| follower_of(ctx, found, replica, &request))
                 .and_then(|found| match rack {
@@ -86,8 +91,7 @@ impl Reader<'_> {
                 key,
                 request,
             }
-        };
-        requested.into_iter().map(target).collect()
+        }
     }
 }
 

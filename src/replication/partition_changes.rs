@@ -1,0 +1,116 @@
+//! Decides which changes of a partition matter to the fetch sessions and the fetcher that subscribe to it, and how urgently.
+//!
+//! Invariant: while a partition's `Visible` state stays the same, a fetch from the end of its log has the same result. The exceptions are the
+//! reader's permissions and the leader's lease, which a session checks once per fetch.
+
+use dohle_base::types::{LeaderEpoch, Offset};
+
+/// The state of a partition that a fetch can observe.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Visible {
+    /// Increases with every change of the partition's metadata, and whenever waiting fetches must be woken.
+    pub version: u32,
+    pub is_usable: bool,
+    pub is_leader: bool,
+    /// Followers serve consumers, and need every new high watermark immediately.
+    pub has_reading_followers: bool,
+    pub last_epoch: Option<LeaderEpoch>,
+    pub local_start: Offset,
+    pub log_start: Offset,
+    pub last_stable: Offset,
+    pub high_watermark: Offset,
+    pub log_end: Offset,
+    /// The total bytes that this node has appended as the leader, and how many of them are below the high watermark.
+    pub appended_bytes: u64,
+    pub readable_bytes: u64,
+    /// Records of an earlier leader are still uncommitted. The byte counters do not include them.
+    pub has_inherited_records: bool,
+}
+
+/// The kind of a subscriber.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Interest {
+    /// The session of another broker, or a task that works on the log.
+    LogEnd,
+    HighWatermark,
+    LastStable,
+    /// The fetcher that appends to this replica. It needs to know only when the log end changes in another way, or the replica stops following.
+    Position,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    /// This many more bytes are readable. With 0, the next response reports the change, but is not sent earlier.
+    Bytes(u64),
+    /// A waiting fetch must read the partition now.
+    Urgent,
+}
+
+impl Visible {
+    pub fn change_since(&self, before: &Self, interest: Interest) -> Option<Change> {
+        let has_new_role = (self.is_usable, self.is_leader) != (before.is_usable, before.is_leader);
+        let is_truncated = self.log_end < before.log_end
+            || self.log_end == before.log_end && self.last_epoch != before.last_epoch;
+        let has_new_start =
+            (self.local_start, self.log_start) != (before.local_start, before.log_start);
+        let has_new_mark = self.high_watermark != before.high_watermark;
+        // The counters do not cover every append, so an offset can advance without them.
+        let growth = |now: u64, before: u64| match now.saturating_sub(before) {
+            0 => Change::Urgent,
+            bytes => Change::Bytes(bytes),
+        };
+        match interest {
+            _ if has_new_role || is_truncated => Some(Change::Urgent),
+            Interest::Position => None,
+            _ if self.version != before.version || has_new_start => Some(Change::Urgent),
+            Interest::LogEnd if has_new_mark && self.has_reading_followers => Some(Change::Urgent),
+            Interest::LogEnd if self.log_end != before.log_end => {
+                Some(growth(self.appended_bytes, before.appended_bytes))
+            }
+            Interest::LastStable if self.last_stable != before.last_stable => Some(Change::Urgent),
+            _ if !has_new_mark => None,
+            Interest::HighWatermark if before.has_inherited_records => Some(Change::Urgent),
+            Interest::HighWatermark => Some(growth(self.readable_bytes, before.readable_bytes)),
+            Interest::LogEnd | Interest::LastStable => Some(Change::Bytes(0)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_subscriber_is_notified_of_the_changes_that_it_can_observe() {
+        let changes = |change: fn(&mut Visible)| {
+            let mut after = Visible::default();
+            change(&mut after);
+            [
+                Interest::LogEnd,
+                Interest::HighWatermark,
+                Interest::LastStable,
+                Interest::Position,
+            ]
+            .map(|interest| after.change_since(&Visible::default(), interest))
+        };
+        let (urgent, bytes) = (Some(Change::Urgent), |count| Some(Change::Bytes(count)));
+        let append = changes(|it| (it.log_end, it.appended_bytes) = (Offset(1), 70));
+        assert_eq!(append, [bytes(70), None, None, None]);
+        let commit = changes(|it| (it.high_watermark, it.readable_bytes) = (Offset(1), 70));
+        assert_eq!(commit, [bytes(0), bytes(70), bytes(0), None]);
+        let uncounted =
+            changes(|it| (it.high_watermark, it.has_reading_followers) = (Offset(1), true));
+        assert_eq!(uncounted, [urgent, urgent, bytes(0), None]);
+        assert_eq!(
+            changes(|it| it.last_stable = Offset(1)),
+            [None, None, urgent, None]
+        );
+        assert_eq!(
+            changes(|it| it.log_start = Offset(1)),
+            [urgent, urgent, urgent, None]
+        );
+        assert_eq!(changes(|it| it.version = 1), [urgent, urgent, urgent, None]);
+        assert_eq!(changes(|it| it.log_end = Offset(-1)), [urgent; 4]);
+        assert_eq!(changes(|it| it.is_usable = true), [urgent; 4]);
+    }
+}
