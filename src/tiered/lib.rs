@@ -4,6 +4,7 @@
 //! starts no thread for it.
 
 mod adopted;
+mod agenda;
 mod backup;
 mod catalog;
 mod chunks;
@@ -26,6 +27,7 @@ use std::time::Duration;
 
 use tokio::runtime::{Builder, Runtime};
 
+use self::agenda::Wakeup;
 use self::backup::{Backup, BackupStatus};
 use self::monitor::Monitor;
 use self::options::TieredOptions;
@@ -33,7 +35,7 @@ use self::ownership::Gate;
 use self::reader::Reader;
 use self::status::Statuses;
 use self::store::Store;
-use self::supervisor::{Supervisor, Wakeup};
+use self::supervisor::Supervisor;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_bucket::Bucket;
@@ -109,8 +111,8 @@ impl Service for TieredStorage {
         ownership::http::routes(&self.http)
     }
 
-    fn on_metadata(&self, _: &Node, _: &Arc<MetadataImage>, delta: &MetadataDelta) {
-        self.wakeup.on_metadata(delta);
+    fn on_metadata(&self, _: &Node, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        self.wakeup.on_metadata(image, delta);
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {

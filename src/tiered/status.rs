@@ -76,6 +76,11 @@ impl TierStatus {
         }
     }
 
+    /// Whether the status reports a duration, and therefore becomes stale even if the partition does not change.
+    pub(crate) fn has_backlog(&self) -> bool {
+        self.error.is_some() || self.due.is_some() || self.held.is_some()
+    }
+
     fn continue_from(&mut self, previous: History) {
         self.history.due = Backlog::observe(previous.due, self.due.clone(), self.now);
         self.history.held = Backlog::observe(previous.held, self.held.clone(), self.now);
@@ -116,13 +121,15 @@ pub struct Statuses {
 }
 
 impl Statuses {
-    pub(crate) fn replace(&self, mut led: BTreeMap<TierKey, TierStatus>) {
-        let mut current = self.led.lock();
-        for (key, status) in &mut led {
-            let previous = current.get(key).map(|previous| previous.history);
-            status.continue_from(previous.unwrap_or_default());
-        }
-        *current = led;
+    pub(crate) fn update(&self, key: TierKey, mut status: TierStatus) {
+        let mut led = self.led.lock();
+        let previous = led.get(&key).map(|previous| previous.history);
+        status.continue_from(previous.unwrap_or_default());
+        led.insert(key, status);
+    }
+
+    pub(crate) fn remove(&self, key: TierKey) {
+        self.led.lock().remove(&key);
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -1,29 +1,30 @@
 //! The task that surveys this broker's tiered partitions, and starts the work that is due according to `dohle_tiering`.
 //!
-//! A survey runs at every task interval, and soon after a metadata change or the end of a job. It also runs on a broker without an object store, as
+//! A survey runs at every task interval, and soon after a metadata change or the end of a job. It covers the partitions that `agenda` selects.
+//! It also runs on a broker without an object store, as
 //! soon as the cluster has a tier, because retention and leader changes need only the metadata.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::agenda::{Agenda, Wakeup};
 use crate::options::TieredOptions;
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
 use crate::store::Store;
 use crate::uploader::{self, Uploader};
+use dohle_base::state_machine::Tick;
 use dohle_base::types::LeaderEpoch;
-use dohle_controller::MetadataDelta;
 use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::storage::maintenance::delete_old_segments_of;
-use dohle_runtime::{Node, monotonic_clock};
+use dohle_runtime::{Node, long_work, monotonic_clock};
 use dohle_service::Context;
 use dohle_tiering::leader::Leader;
 use dohle_tiering::policy::LeaderView;
@@ -41,24 +42,6 @@ const MAX_STORE_JOBS: usize = 128;
 const MAX_METADATA_JOBS: usize = 256;
 /// How long the restart of a log waits for the tier's producer state.
 const PRODUCERS_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[derive(Debug, Default)]
-pub(crate) struct Wakeup {
-    notify: Notify,
-    /// The set of tiered partitions on this broker may have changed.
-    is_stale: AtomicBool,
-}
-
-impl Wakeup {
-    pub(crate) fn on_metadata(&self, delta: &MetadataDelta) {
-        if !delta.topics.is_empty() || delta.tiers().count() < delta.configs.len() {
-            self.is_stale.store(true, Ordering::Release);
-        }
-        if !delta.is_empty() {
-            self.notify.notify_one();
-        }
-    }
-}
 
 /// A partition that this broker leads.
 struct Term {
@@ -87,7 +70,9 @@ pub(crate) struct Supervisor {
     statuses: Arc<Statuses>,
     /// `None` on a broker without an object store.
     pub(crate) reader: Option<Arc<Reader>>,
-    tiered: Arc<[Arc<Partition>]>,
+    agenda: Agenda,
+    /// Whether the store admitted jobs at the last survey, and its era.
+    store_state: Option<(bool, u32)>,
     terms: HashMap<TierKey, Term>,
     /// `None` while a purge is running.
     purges: HashMap<TierKey, Option<Purge>>,
@@ -168,7 +153,8 @@ impl Supervisor {
             wakeup: Arc::clone(wakeup),
             statuses: Arc::clone(statuses),
             reader: None,
-            tiered: Arc::default(),
+            agenda: Agenda::new(),
+            store_state: None,
             terms: HashMap::new(),
             purges: HashMap::new(),
             store_jobs: JoinSet::new(),
@@ -199,7 +185,7 @@ impl Supervisor {
 
     async fn step(&mut self) {
         if self.reader.is_none() && self.node.metadata().tiers().next().is_none() {
-            self.tiered = Arc::default();
+            self.wakeup.invalidate();
             self.wakeup.notify.notified().await;
             return;
         }
@@ -226,18 +212,25 @@ impl Supervisor {
     }
 
     async fn start_jobs(&mut self) {
-        if self.wakeup.is_stale.swap(false, Ordering::AcqRel) {
-            let (image, mut all) = (self.node.metadata(), self.node.partitions.all());
-            all.retain(|entry| {
-                entry.config().remote_storage_enable || image.tier(entry.tier_key()).is_some()
-            });
-            self.tiered = all.into();
+        let store = self.reader.as_ref().map(|reader| &reader.store);
+        let store_state = store.map(|store| (store.admits_jobs(), store.era()));
+        if std::mem::replace(&mut self.store_state, store_state) != store_state {
+            self.wakeup.invalidate();
         }
-        let (node, tiered, statuses) = (
-            Arc::clone(&self.node),
-            Arc::clone(&self.tiered),
-            Arc::clone(&self.statuses),
-        );
+        let (node, statuses) = (Arc::clone(&self.node), Arc::clone(&self.statuses));
+        let now = monotonic_clock();
+        let (mut not_led, tiered) =
+            long_work::for_partitions(node.metadata().partition_count(), || {
+                let (keys, tiered) = self.agenda.take_due(&self.wakeup, &node.partitions, now);
+                // These partitions stay due unless the survey finds them idle, so a failure is retried.
+                for partition in tiered
+                    .iter()
+                    .filter(|partition| partition.may_have_tier_work())
+                {
+                    self.agenda.timers.schedule(partition.tier_key(), now);
+                }
+                (keys, tiered)
+            });
         let (mut led, mut behind) = match tiered.is_empty() {
             true => (Vec::new(), Vec::new()),
             false => tokio::task::spawn_blocking(move || survey(&node, &tiered, &statuses))
@@ -255,22 +248,41 @@ impl Supervisor {
                 .get(&partition.tier_key())
                 .map(|term| term.last_round)
         });
-        let (mut previous, mut statuses) = (std::mem::take(&mut self.terms), BTreeMap::new());
         for (partition, view) in led {
             let key = partition.tier_key();
-            let known = previous
+            not_led.remove(&key);
+            let known = self
+                .terms
                 .remove(&key)
                 .filter(|term| term.leader_epoch == view.leader_epoch);
             let mut term = known.unwrap_or_else(|| self.new_term(view.leader_epoch));
-            statuses.insert(key, TierStatus::of(&partition, &view, term.error.clone()));
+            let status = TierStatus::of(&partition, &view, term.error.clone());
+            if let Some(until) = self
+                .idle_until(&term, &view, now)
+                .filter(|_| !status.has_backlog())
+            {
+                self.agenda.timers.schedule(key, until);
+            }
+            self.statuses.update(key, status);
             self.start_partition_jobs(&mut term, partition, view);
             self.terms.insert(key, term);
         }
-        self.statuses.replace(statuses);
+        for key in not_led {
+            if self.terms.remove(&key).is_some() {
+                self.statuses.remove(key);
+            }
+        }
         if let Some(reader) = self.reader.clone() {
             reader.expire();
             self.start_purges(&reader);
         }
+    }
+
+    /// The retention check interval limits the result, because no event announces a jump of the wall clock.
+    fn idle_until(&self, term: &Term, view: &LeaderView, now: Tick) -> Option<Tick> {
+        let (_, era) = self.store_state?;
+        let latest = now.plus_ms(self.node.config().log_retention_check_interval_ms);
+        Some(term.leader.as_ref()?.idle_until(view, era, now).min(latest))
     }
 
     fn new_term(&self, leader_epoch: LeaderEpoch) -> Term {
@@ -361,8 +373,8 @@ impl Supervisor {
         let is_responsible = is_coordinator(&image, self.node.id) && reader.store.admits_jobs();
         self.purges
             .retain(|key, _| is_responsible && image.tier(*key).is_some());
-        let deleted = image.tiers().take_while(|_| is_responsible);
-        for (key, head) in deleted.filter(|(key, _)| image.topic_by_id(key.0).is_none()) {
+        let deleted = self.agenda.deleted.iter().take_while(|_| is_responsible);
+        for (key, head) in deleted.filter_map(|key| Some((*key, image.tier(*key)?))) {
             let has_room = self.store_jobs.len() < MAX_STORE_JOBS;
             let slot = self
                 .purges
@@ -407,6 +419,7 @@ impl Supervisor {
             reader.catalog.insert_root(*id, root, previous);
         }
         term.leader = Some(leader);
+        self.agenda.timers.schedule(partition.tier_key(), Tick(0));
         match result {
             Ok(()) if term.error.take().is_some() => {
                 dohle_base::info!(%partition, "tiered storage has recovered")

@@ -153,6 +153,24 @@ impl Leader {
             || !view.uploads().is_empty()
     }
 
+    /// Until this time, the partition needs no round, roll or metadata change, unless its log, head or config changes, or the bucket's era.
+    pub fn idle_until(&self, view: &LeaderView, era: u32, now: Tick) -> Tick {
+        if now < self.retry_at
+            || self.is_due(view, era, now)
+            || view.metadata_change().is_some()
+            || view.must_roll()
+        {
+            return now;
+        }
+        let oldest = self.root.as_ref().and_then(|(_, root)| root.first());
+        let expiry = view.until_next_expiry_ms(oldest.map(|segment| segment.retention_timestamp));
+        let deadlines = [expiry.map(|ms| now.plus_ms(ms)), self.replaced.next_due()];
+        deadlines
+            .into_iter()
+            .flatten()
+            .fold(self.sweeps.next_due(), Tick::min)
+    }
+
     /// Runs one round.
     pub async fn run(
         &mut self,

@@ -225,6 +225,26 @@ impl LeaderView {
         (!offsets.is_empty()).then_some(offsets)
     }
 
+    /// The time until a segment reaches an age limit, which can change the other results of this view. `oldest_remote` is the retention timestamp of
+    /// the first remote segment.
+    pub fn until_next_expiry_ms(&self, oldest_remote: Option<TimestampMs>) -> Option<i64> {
+        let list = self.head.as_deref().and_then(TierHead::live_list);
+        let local = self.segments.iter().map(|segment| segment.written);
+        let times = local
+            .chain(oldest_remote)
+            .chain(list.map(|list| list.max_timestamp));
+        let limits = [
+            self.config.retention_ms,
+            self.local_retention().0,
+            self.config.remote_copy_lag_ms,
+        ];
+        let remaining = times.flat_map(|time| {
+            let limits = limits.into_iter().filter(|limit| *limit >= 0);
+            limits.map(move |limit| limit.saturating_sub(self.age_ms(time)))
+        });
+        remaining.filter(|ms| *ms >= 0).min()
+    }
+
     /// Whether the active segment is all that remains to be uploaded, and exceeds the local retention.
     pub fn must_roll(&self) -> bool {
         let head = self

@@ -22,6 +22,10 @@ impl ReplacedLists {
         self.0.values().any(|due| *due <= now)
     }
 
+    pub(crate) fn next_due(&self) -> Option<Tick> {
+        self.0.values().copied().min()
+    }
+
     /// Takes the keys that are due for deletion. If the table is full, the older half is taken early. After a failed deletion, a sweep finds the keys
     /// again.
     pub(crate) fn take_due(&mut self, mut now: Tick) -> Vec<String> {

@@ -45,6 +45,10 @@ impl SweepSchedule {
         now >= self.due || head.is_retired != self.was_retired
     }
 
+    pub(crate) fn next_due(&self) -> Tick {
+        self.due
+    }
+
     pub fn on_sweep(&mut self, head: &TierHead, now: Tick) {
         self.delay_ms =
             match std::mem::replace(&mut self.was_retired, head.is_retired) == head.is_retired {

@@ -242,6 +242,14 @@ impl Partition {
             && log.end_of(0) <= log.log_start_offset()
     }
 
+    /// Whether tiered storage can have work for this replica even if it does not change.
+    pub fn may_have_tier_work(&self) -> bool {
+        self.has_released_segments() || {
+            let state = self.state.lock();
+            state.leading.is_some() && !state.mirrors
+        }
+    }
+
     /// Makes the partition reject requests until `resume_after_tier`, unless the log has grown beyond `log_end`. Returns whether this call paused the
     /// partition.
     pub fn pause_for_tier(&self, log_end: Offset) -> bool {

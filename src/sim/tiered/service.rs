@@ -13,6 +13,7 @@ use super::reader::Reader;
 use super::store::StoreClient;
 use super::uploader::Uploader;
 use crate::replication::cluster::Cluster;
+use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::replicas::partition::Partition;
@@ -156,6 +157,9 @@ impl Service {
             leader_epoch: view.leader_epoch,
             mutation: self.mutation,
         };
+        if let Some(leader) = &term.leader {
+            assert_idle(leader, view.clone(), now);
+        }
         if let Some(change) = view.metadata_change() {
             if !std::mem::replace(&mut term.is_changing_head, true) {
                 self.jobs.push(Box::pin(async move {
@@ -210,5 +214,17 @@ impl Service {
                 Finished::Purge(key, purge)
             }));
         }
+    }
+}
+
+/// The real supervisor skips an unchanged partition until `idle_until`, so no work may become due before then.
+fn assert_idle(leader: &Leader, mut view: LeaderView, now: Tick) {
+    if let Some(idle_ms) = (leader.idle_until(&view, 0, now).0 - now.0).checked_sub(1) {
+        view.now.0 += idle_ms as i64;
+        assert!(!leader.is_due(&view, 0, Tick(now.0 + idle_ms)), "{view:?}");
+        assert!(
+            !view.must_roll() && view.metadata_change().is_none(),
+            "{view:?}"
+        );
     }
 }

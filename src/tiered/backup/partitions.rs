@@ -139,8 +139,16 @@ impl Backup {
     pub(super) async fn run_partitions(&self) {
         let (mut writer, mut saved_at) = (None, None);
         let mut terms: HashMap<TierKey, Term> = HashMap::new();
+        let mut surveyed: Option<Arc<MetadataImage>> = None;
         loop {
             let image = self.next_image().await;
+            let is_unchanged = surveyed.take().is_some_and(|before| {
+                before.shows_the_same_as(&image) && before.configs.ptr_eq(&image.configs)
+            });
+            if is_unchanged && !self.is_due(saved_at) {
+                surveyed = Some(image);
+                continue;
+            }
             let (mut round, mut source) = self.empty_round(&image);
             source.logs = self.led_partitions(&image);
             terms.retain(|key, term| {
@@ -172,6 +180,7 @@ impl Backup {
                     .iter()
                     .any(|(key, term)| !term.is_saved && is_ready(key))
             {
+                surveyed = terms.values().all(|term| term.is_saved).then_some(image);
                 continue;
             }
             for (key, log) in &source.logs {
