@@ -42,6 +42,10 @@ GOALS = {
     ("100,000 partitions at rest", "clean restart s"): ("≤", 3, None),
     ("100,000 partitions at rest", "idle CPU %"): ("≤", 1, None),
     ("100,000 partitions at rest", "idle CPU after restart %"): ("≤", 1, None),
+    **{("3 replicas, by idle partitions", f"{figure} at 100,000"): ("≤", limit, None)
+       for figure, limit in (("idle CPU %", 2), ("start CPU s", 5), ("stop s", 8), ("unclean stops", 0))},
+    ("3 replicas, by idle partitions", "busy p99 ms at 100,000"):
+        ("≤", 1.1, ("3 replicas, by idle partitions", "dohle", "busy p99 ms, empty")),
     ("beside 10,000 slow handshakes", "p99 ms beside them"): ("≤", 2, ("beside 10,000 slow handshakes", "dohle", "p99 ms alone")),
     ("console with 10,000 topics and 2,000 groups", "slowest page ms"): ("≤", 100, None),
     ("console with 10,000 topics and 2,000 groups", "p99 ms of others, browsed"):

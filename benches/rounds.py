@@ -13,7 +13,7 @@ from pathlib import Path
 
 import report
 from brokers import let_the_disk_rest, sweep
-from fetch import DOHLE, Failed, build_dohle, run
+from fetch import DOHLE, WORK, Failed, build_dohle, run
 
 
 RIVAL = "rival"
@@ -117,6 +117,7 @@ def compare(options, suites):
     if options.list or not chosen:
         sys.exit("\n".join(row[0] for suite in suites for row in suite.rows(few)))
     load_before = os.getloadavg()[0]
+    WORK.mkdir(parents=True, exist_ok=True)
     sweep()
     wanted = (options.this, options.against)
     versions = []

@@ -16,6 +16,7 @@ import beside_upkeep
 import cluster_work
 import ensemble_work
 import group_work
+import idle_work
 import moving
 import operating
 import registry_work
@@ -48,12 +49,13 @@ def main():
     baseline = Suite("kafka", Dohle, Kafka, partial(replication_work.baseline_rows, options), lambda _: {}, prepare_brokers)
     # What one broker shows of the machine holds for three.
     clusters = Suite("kafka", DohleCluster, KafkaCluster, cluster_work.rows, lambda _: {}, prepare_brokers)
+    idle = Suite("kafka", DohleCluster, KafkaCluster, idle_work.rows, lambda _: {}, lambda _: [])
     # Kafka is the source of every row, whoever is measured.
     moves = Suite("kafka", Dohle, Kafka, moving.rows, lambda _: {}, lambda _: prepare_brokers(True))
     tiered = Suite("kafka", Dohle, Kafka, tiered_work.rows, lambda _: {}, prepare_tiered)
     ensembles = Suite("zookeeper", DohleEnsemble, ZooKeeper, ensemble_work.rows, ensemble_work.floor,
                       prepare_ensembles)
-    compare(options, [brokers, replicas, baseline, clusters, moves, tiered, ensembles])
+    compare(options, [brokers, replicas, baseline, clusters, idle, moves, tiered, ensembles])
 
 
 if __name__ == "__main__":

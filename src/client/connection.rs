@@ -494,6 +494,35 @@ mod tests {
         assert_eq!(received[14..], [1; 1000]);
     }
 
+    #[tokio::test]
+    async fn the_buffer_of_a_large_response_is_leased_reused_and_released() {
+        let (mut broker, client) = tokio::io::duplex(1 << 20);
+        let mut connection = Connection::in_process(client, String::new(), 1 << 20);
+        connection.lease_responses(Purpose::Replication);
+        let leased = |connection: &Connection| connection.read_lease.as_ref().unwrap().bytes();
+        for (length, expected) in [
+            (100, 0),
+            (80_000, 90_000),
+            (85_000, 90_000),
+            (160_000, 180_000),
+        ] {
+            let sent: Vec<u8> = (0..length).map(|at| at as u8).collect();
+            broker.write_u32(length).await.unwrap();
+            broker.write_all(&sent).await.unwrap();
+            assert!(
+                connection
+                    .read_frame(&mut Notices::default())
+                    .await
+                    .unwrap()
+                    == sent
+            );
+            assert_eq!(leased(&connection), expected);
+        }
+        connection.release_buffer_if(|| true);
+        assert_eq!(leased(&connection), 0);
+        assert!(!connection.read.try_reclaim(UNLEASED_BYTES));
+    }
+
     #[test]
     fn a_peer_that_is_not_a_broker_is_reported() {
         assert_eq!(foreign_protocol([0x15, 0x03, 0x03, 0]), Some("TLS"));

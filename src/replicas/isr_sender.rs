@@ -97,7 +97,8 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
     all_changed
 }
 
-fn in_command(partition: &Partition, wanted: WantedIsr) -> PartitionIsr {
+/// The partition's entry in an AlterPartition command.
+pub fn in_command(partition: &Partition, wanted: WantedIsr) -> PartitionIsr {
     let members = wanted.isr.into_iter().map(|(id, epoch)| InSyncReplica {
         id,
         epoch: u64::try_from(epoch).ok().map(Zxid),

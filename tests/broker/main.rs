@@ -24,6 +24,7 @@ mod listeners;
 mod login;
 mod quotas;
 mod registry;
+mod replica_sessions;
 mod secrets;
 mod share_groups;
 mod single_sign_on;

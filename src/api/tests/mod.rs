@@ -2,6 +2,7 @@
 
 mod admin;
 mod fetch;
+mod fetch_session;
 mod growth;
 mod produce;
 mod rights;

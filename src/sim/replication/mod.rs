@@ -25,6 +25,7 @@
 //! `broker_requests` simulates requests from other brokers to the partition's leader. There are also two smaller simulations: `leaders` has
 //! many partitions and no logs, and `mounts` has one node that starts with some disks missing.
 //!
+//! `sessions` has up to 100 brokers with many partitions, and counts the work of their fetch sessions and ISR timers.
 //! `health` adds slow, hanging and full disks, isolated leaders and planned handovers.
 //! `damage` adds flipped bits, zeroed blocks, read errors, and truncated, missing and outdated files.
 //!
@@ -50,5 +51,6 @@ mod remembered;
 mod runs;
 mod scenarios;
 mod script;
+mod sessions;
 mod versions;
 mod world;
