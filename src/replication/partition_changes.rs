@@ -10,7 +10,7 @@ use dohle_base::types::{LeaderEpoch, Offset};
 pub struct Visible {
     /// Increases with every change of the partition's metadata, and whenever waiting fetches must be woken.
     pub version: u32,
-    pub is_usable: bool,
+    pub is_open: bool,
     pub is_leader: bool,
     /// Followers serve consumers, and need every new high watermark immediately.
     pub has_reading_followers: bool,
@@ -48,7 +48,7 @@ pub enum Change {
 
 impl Visible {
     pub fn change_since(&self, before: &Self, interest: Interest) -> Option<Change> {
-        let has_new_role = (self.is_usable, self.is_leader) != (before.is_usable, before.is_leader);
+        let has_new_role = (self.is_open, self.is_leader) != (before.is_open, before.is_leader);
         let is_truncated = self.log_end < before.log_end
             || self.log_end == before.log_end && self.last_epoch != before.last_epoch;
         let has_new_start =
@@ -111,6 +111,6 @@ mod tests {
         );
         assert_eq!(changes(|it| it.version = 1), [urgent, urgent, urgent, None]);
         assert_eq!(changes(|it| it.log_end = Offset(-1)), [urgent; 4]);
-        assert_eq!(changes(|it| it.is_usable = true), [urgent; 4]);
+        assert_eq!(changes(|it| it.is_open = true), [urgent; 4]);
     }
 }

@@ -120,7 +120,7 @@ impl State {
         let leading = self.replicated.as_ref();
         Visible {
             version: self.subscribers.version,
-            is_usable: self.usable().is_ok(),
+            is_open: self.closed.is_none(),
             is_leader: self.leading_epoch().is_ok(),
             has_reading_followers: leading.is_some_and(|leading| leading.has_reading_followers()),
             last_epoch: self.log.latest_epoch(),

@@ -126,6 +126,13 @@ impl ReplicaFetchers {
 
     /// Applies a metadata commit, after the partitions have applied it.
     pub fn apply(&self, image: &MetadataImage, delta: &MetadataDelta) {
+        let own = image
+            .broker(self.parts.me)
+            .filter(|own| own.incarnation == self.parts.metadata.incarnation());
+        if own.is_some_and(|own| own.in_controlled_shutdown) {
+            // This broker has left all ISRs and cannot rejoin. Following the new leaders would only slow down the handover.
+            return self.stop();
+        }
         let mut table = self.table.lock();
         if table.is_stopped {
             return;
