@@ -16,6 +16,7 @@ use super::verify::{INDEXES, SegmentFiles, file_checksum};
 use crate::directory::checkpoint::{
     self, CLEAN_SHUTDOWN, LEADER_EPOCHS, Offsets, PARTITION_METADATA,
 };
+use crate::directory::replica_store::checkpoint_changes::apply_changes;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::segment::log_segment::file_name;
 use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage};
@@ -133,7 +134,10 @@ impl<'a> LogDirectory<'a> {
                 path.join(&entry.name),
             ))
         });
-        let read = |name| checkpoint::read_offsets(storage, &path.join(name));
+        let read = |name| {
+            let mut offsets = checkpoint::read_offsets(storage, &path.join(name))?;
+            apply_changes(storage, &path.join(name), &mut offsets).map(|_| offsets)
+        };
         Ok(Self {
             path,
             folders: folders

@@ -5,18 +5,42 @@
 //! older checkpoint that is still correct.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use super::{CheckpointDraft, CheckpointKind, ReplicaStore};
 use crate::directory::checkpoint::{self, Offsets};
 use crate::partition::flush::MANY_LOGS;
 use crate::partition::partition_log::remove_files;
+use dohle_base::disk::storage::Storage;
 
 /// The checkpoint is rewritten when more than one in this many logs has changed, unless those are few.
 const MAX_CHANGED_SHARE: usize = 8;
-/// The checkpoint is also rewritten after this many updates, which bounds its age. That is an hour of high watermarks at the default interval.
-const MAX_UPDATES: usize = 720;
+
+/// The checkpoint is also rewritten after this many updates, which take an hour at the default intervals. That bounds an earlier release's recovery.
+fn max_updates(kind: CheckpointKind) -> usize {
+    match kind {
+        CheckpointKind::HighWatermark => 720,
+        _ => 60,
+    }
+}
+
+fn changes_of(checkpoint: &Path) -> PathBuf {
+    checkpoint.with_extension("changes")
+}
+
+/// Applies the changes to the `offsets` of the checkpoint at `path`, if they belong to it. Returns their number even if they do not.
+pub(crate) fn apply_changes(
+    storage: &dyn Storage,
+    path: &Path,
+    offsets: &mut Offsets,
+) -> io::Result<u64> {
+    let changes = checkpoint::read_offsets(storage, &changes_of(path))?;
+    if changes.number.is_some() && changes.number == offsets.number {
+        offsets.by_name.extend(changes.by_name);
+    }
+    Ok(changes.number.unwrap_or(0))
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Changes {
@@ -32,7 +56,7 @@ impl Changes {
 
 impl ReplicaStore {
     fn changes_path(&self, kind: CheckpointKind) -> PathBuf {
-        self.path().join(format!("{}.changes", kind.file_name()))
+        changes_of(&self.path().join(kind.file_name()))
     }
 
     /// Updates the checkpointed offsets of the logs that `gather` adds. Returns false if the caller must write the whole checkpoint instead.
@@ -56,7 +80,7 @@ impl ReplicaStore {
         let Changes { offsets, updates } = &mut file.changes;
         let is_large = offsets.by_name.len().max(draft.logs())
             > MANY_LOGS.max(self.dir.log_count() / MAX_CHANGED_SHARE);
-        if !draft.is_trusted || is_large || *updates >= MAX_UPDATES {
+        if !draft.is_trusted || is_large || *updates >= max_updates(kind) {
             return Ok(false);
         }
         let mut is_changed = false;
@@ -70,22 +94,6 @@ impl ReplicaStore {
         }
         written.files.insert(kind, file);
         Ok(true)
-    }
-
-    pub(super) fn apply_changes(
-        &self,
-        kind: CheckpointKind,
-        offsets: &mut Offsets,
-    ) -> io::Result<()> {
-        let changes = checkpoint::read_offsets(&*self.storage, &self.changes_path(kind))?;
-        if let Some(number) = changes.number {
-            // The number must not be reused, even if its checkpoint is lost.
-            self.count.resume_from(number);
-            if offsets.number == Some(number) {
-                offsets.by_name.extend(changes.by_name);
-            }
-        }
-        Ok(())
     }
 
     pub(super) fn remove_changes(&self, kind: CheckpointKind) -> io::Result<()> {

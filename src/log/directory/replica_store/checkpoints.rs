@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::ReplicaStore;
-use super::checkpoint_changes::Changes;
+use super::checkpoint_changes::{Changes, apply_changes};
 use crate::directory::checkpoint::{self, Offsets};
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::log_dir_storage::is_disk_full;
@@ -278,7 +278,10 @@ impl ReplicaStore {
             *starts = copy;
         }
         for (kind, offsets) in &mut found.0 {
-            self.apply_changes(*kind, offsets)?;
+            let number =
+                apply_changes(&*self.storage, &self.path().join(kind.file_name()), offsets)?;
+            // The number must not be reused, even if its checkpoint is lost.
+            self.count.resume_from(number);
         }
         Ok(found)
     }

@@ -12,7 +12,7 @@
 //!
 //! `LogManager` owns one store per directory. The caller owns the logs, and passes them in either locked or not yet shared.
 
-mod checkpoint_changes;
+pub(crate) mod checkpoint_changes;
 mod checkpoints;
 mod cuts;
 mod folders;

@@ -22,6 +22,9 @@ const CHECK_OPTIONS_EVERY_MS: u64 = 1000;
 /// A segment that is replaced this many times while it is being scrubbed is left for the next pass.
 const ATTEMPTS_PER_SEGMENT: usize = 3;
 const INDEX_FILES: u64 = 2;
+/// Many small files cost CPU time rather than bandwidth. Each counts once more against the rate per this many partitions, up to the maximum.
+const PARTITIONS_PER_FILE_WEIGHT: u64 = 2000;
+const MAX_FILE_WEIGHT: u64 = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct Scrubber {
@@ -171,6 +174,7 @@ fn run_pass(replicas: &Replicas, schedule: &mut Schedule) -> bool {
         .collect();
     partitions.shuffle(&mut rand::rng());
     let mut has_warned = false;
+    let weight = (partitions.len() as u64 / PARTITIONS_PER_FILE_WEIGHT).clamp(1, MAX_FILE_WEIGHT);
     for partition in partitions
         .iter()
         .filter_map(std::sync::Weak::upgrade)
@@ -185,7 +189,8 @@ fn run_pass(replicas: &Replicas, schedule: &mut Schedule) -> bool {
             scrubber: &replicas.repairs.scrubber,
             partition: &partition,
             on_step: &mut |step, _| {
-                schedule.on_step(step, monotonic_clock());
+                let files = step.files * weight;
+                schedule.on_step(Step { files, ..step }, monotonic_clock());
                 wait_until_due(replicas, schedule)
             },
         };
