@@ -7,11 +7,13 @@ use crate::listeners::ClientListeners;
 use crate::registration;
 use crate::storage::StorageThreads;
 use dohle_audit::AuditLog;
+use dohle_base::config::BrokerConfig;
 use dohle_console::Console;
 use dohle_links::ClusterLinks;
 use dohle_registry::SchemaRegistry;
 use dohle_runtime::coordinators::{group_lag, txn_markers};
 use dohle_runtime::ensemble::{balancer, cluster_events};
+use dohle_runtime::hooks::Hooks;
 use dohle_runtime::monitoring::rates;
 use dohle_runtime::replicas::{handover, isolation, isr_sender};
 use dohle_runtime::storage::directory_reports;
@@ -35,7 +37,7 @@ pub(crate) fn list(
             directory_reports::run(node.replicas.clone(), stop)
         })),
         Arc::new(Task(registration::keep)),
-        Arc::new(Task(balancer::run)),
+        Arc::new(Balancer),
         Arc::new(Task(cluster_events::run)),
         Arc::new(Task(|node, stop| async move {
             group_lag::run(&node.group_lag, &node.share_context, stop).await;
@@ -63,6 +65,18 @@ pub(crate) fn list(
         // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.
         listeners,
     ])
+}
+
+struct Balancer;
+
+impl Service for Balancer {
+    fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
+        balancer::register_handlers(hooks);
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        Task(balancer::run).start(context)
+    }
 }
 
 /// Stops the replica fetchers. They need no start, because the metadata creates their tasks.

@@ -108,7 +108,9 @@ pub fn parse(
             _ => None,
         },
         has_change_flag: match &cli.command {
-            Some(Command::Balance { pause, resume, .. }) => *pause || *resume,
+            Some(Command::Balance {
+                pause, resume, now, ..
+            }) => *pause || *resume || *now,
             Some(Command::Link(link)) => matches!(link.action, Action::Access { apply: true, .. }),
             _ => false,
         },

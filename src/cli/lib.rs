@@ -91,7 +91,7 @@ enum Command {
     Health(NodeArgs),
     /// Show the state of the ensemble, as reported by the configured node and the ensemble leader
     Status(NodeArgs),
-    /// Show the distribution of replicas and leaders across brokers, and the progress of rebalancing
+    /// Show the load of each broker, and the rebalance plan with its progress
     Balance {
         /// Pause automatic rebalancing until --resume
         #[arg(long, conflicts_with = "resume")]
@@ -99,6 +99,9 @@ enum Command {
         /// Resume automatic rebalancing
         #[arg(long)]
         resume: bool,
+        /// Start a full rebalance, which also moves manually placed replicas. While paused, only plan it
+        #[arg(long)]
+        now: bool,
         /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
@@ -237,11 +240,12 @@ fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
         Command::Balance {
             pause,
             resume,
+            now,
             user,
             ..
         } => {
             let paused = (pause || resume).then_some(pause);
-            balance::balance(config, paused, user.as_deref())
+            balance::balance(config, paused, now, user.as_deref())
         }
         Command::Drain {
             node, cancel, user, ..

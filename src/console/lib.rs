@@ -27,7 +27,7 @@ use axum::response::{Redirect, Response};
 use axum::routing::get;
 
 use admission::{login, quota, read_only, viewer};
-use cluster::{access, brokers, clients, findings, overview};
+use cluster::{access, balance, brokers, clients, findings, overview};
 use dohle_links::ClusterLinks;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::{Authorization, Routes};
@@ -65,6 +65,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(schemas::routes())
         .merge(groups::routes())
         .merge(brokers::routes())
+        .merge(balance::routes())
         .merge(access::routes())
         .merge(clients::routes())
         .merge(cluster::memory::routes())

@@ -9,10 +9,12 @@ use crate::cluster::{features, producer_ids};
 use crate::command::{ApiError, Command, PaidReply, Reply};
 use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
+use crate::partitions::balance::manual;
 use crate::partitions::{alter_partition, elect_leaders, elections, reassignment};
 use crate::records::services::ServiceCommand;
 use crate::records::{ConfigResourceType, Record};
 use crate::security::security_changes;
+use crate::topics::placement::BrokerWeights;
 use crate::topics::topic_policy::Policy;
 use crate::{brokers, configs, links, partitions, topics};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
@@ -106,6 +108,44 @@ pub trait ConfigSchema {
     fn broker_config(&self) -> Option<Arc<BrokerConfig>> {
         None
     }
+
+    /// The brokers' disks and load. Without them, new partitions are placed by counts.
+    fn broker_weights(&self) -> Option<&BrokerWeights> {
+        None
+    }
+}
+
+/// Adds broker weights to a schema. They cannot be a field of `Environment`, whose fields are released.
+pub struct WithWeights<'a>(pub &'a dyn ConfigSchema, pub &'a BrokerWeights);
+
+impl ConfigSchema for WithWeights<'_> {
+    fn validate(
+        &self,
+        resource: &ConfigResource,
+        overrides: &ConfigOverrides,
+    ) -> Result<(), ApiError> {
+        self.0.validate(resource, overrides)
+    }
+
+    fn is_list(&self, kind: ConfigResourceType, key: &str) -> bool {
+        self.0.is_list(kind, key)
+    }
+
+    fn default_value(&self, kind: ConfigResourceType, key: &str) -> Option<String> {
+        self.0.default_value(kind, key)
+    }
+
+    fn names_voter(&self, node: NodeId) -> bool {
+        self.0.names_voter(node)
+    }
+
+    fn broker_config(&self) -> Option<Arc<BrokerConfig>> {
+        self.0.broker_config()
+    }
+
+    fn broker_weights(&self) -> Option<&BrokerWeights> {
+        Some(self.1)
+    }
 }
 
 /// The records must be committed atomically before the reply is sent.
@@ -116,6 +156,13 @@ pub struct Decision {
 }
 
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
+    let mut decision = dispatch(image, command, env);
+    let marks = manual::records(image, command, &decision);
+    decision.records.extend(marks);
+    decision
+}
+
+fn dispatch(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
     if let Some(command) = ServiceCommand::of(command) {
         return decide_single(command.decide(image), Reply::Done);
     }

@@ -45,6 +45,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers;
 use dohle_controller::command::ApiError;
 use dohle_runtime::Node;
+use dohle_runtime::ensemble::balancer;
 use dohle_runtime::ensemble::zab_peer::{MetadataHandle, balance_status, view};
 use dohle_runtime::monitoring::readiness::Readiness;
 use dohle_runtime::storage::repairs::status::repairable_replicas;
@@ -86,6 +87,7 @@ pub async fn serve(
         .route("/health/in-sync", get(in_sync))
         .route("/ensemble", get(ensemble))
         .route("/balance", get(balance).put(pause_balance))
+        .route("/balance/now", put(request_rebalance))
         .route("/loggers", get(loggers))
         .route("/loggers/{logger}", put(set_level).delete(unset_level))
         .merge(http_logs::routes());
@@ -338,24 +340,21 @@ async fn balance(State(state): State<HttpState>, caller: Caller) -> Response {
     let Some(metadata) = state.ensemble.get().cloned() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
-    match tokio::task::spawn_blocking(move || balance_status::of(&metadata, state.spreads)).await {
+    let status =
+        move || balancer::Status::of(&metadata, state.node.get().map(Arc::as_ref), state.spreads);
+    match tokio::task::spawn_blocking(status).await {
         Ok(mut shown) => {
-            hide_partition_names(&mut shown, &caller);
+            shown.hide_topics(|topic| caller.may_describe_topic(topic));
             Json(shown).into_response()
         }
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }
 
-/// Removes the names of the partitions that the caller may not describe. The counts still include those partitions.
-fn hide_partition_names(balance: &mut balance_status::Spread, caller: &Caller) {
-    for broker in &mut balance.brokers {
-        for partitions in [&mut broker.nowhere_to_go, &mut broker.leaderless] {
-            partitions.first.retain(|name| {
-                let parts = name.rsplit_once('-');
-                parts.is_some_and(|(topic, _)| caller.may_describe_topic(topic))
-            });
-        }
+async fn request_rebalance(State(state): State<HttpState>) -> Response {
+    match state.ensemble.get() {
+        Some(metadata) => changed(balance_status::request_rebalance(metadata)).await,
+        None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
 

@@ -23,6 +23,7 @@ use crate::sasl_exchange::{Exchange, SaslMechanism};
 use dohle_api::{self as api, Api, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
+use dohle_controller::cluster::controller_key::ControllerKey;
 use dohle_controller::image::MetadataImage;
 use dohle_protocol::header::RequestHeader;
 use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
@@ -103,6 +104,7 @@ struct KnownAccounts<'a> {
     plain_users: Arc<PlainUsers>,
     end: Option<End<'a>>,
     server_key: Option<Vec<u8>>,
+    controller_key: Option<ControllerKey>,
 }
 
 impl Accounts for KnownAccounts<'_> {
@@ -132,7 +134,10 @@ impl Accounts for KnownAccounts<'_> {
     }
 
     fn key_of(&self, server: NodeId) -> Option<&[u8]> {
-        let registered = self.image.broker(server)?;
+        let Some(registered) = self.image.broker(server) else {
+            let key = self.controller_key.as_ref()?;
+            return (key.node == server).then_some(key.public_key.as_slice());
+        };
         registered.process_key.as_deref().map(Vec::as_slice)
     }
 
@@ -404,6 +409,7 @@ impl Login {
                 End { own, binding }
             }),
             server_key: server_key.map(|key| peer_login::channel_key(key, &self.binding)),
+            controller_key: ControllerKey::of(&image, node.controller_id()),
             image,
             sasl,
             plain_users: sasl.map_or_else(Arc::default, |sasl| sasl.plain_users.load_full()),

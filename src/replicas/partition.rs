@@ -11,6 +11,7 @@ mod flushed_bytes;
 pub mod following;
 mod leadership;
 pub mod leading;
+pub(crate) mod load;
 mod maintenance;
 pub mod mirroring;
 pub mod moving;
@@ -140,6 +141,7 @@ pub struct Partition {
     pub topic: Arc<str>,
     pub topic_id: TopicId,
     pub index: PartitionId,
+    pub(crate) load: load::LoadCounters,
     pub counters: Arc<TopicCounters>,
     state: StateLock,
     _memory: Lease,
@@ -158,6 +160,7 @@ impl Partition {
         log.require_verification();
         Self {
             topic: Arc::clone(&log.topic_partition().topic),
+            load: load::LoadCounters::default(),
             topic_id: log.topic_id(),
             index: log.topic_partition().partition,
             counters,
@@ -313,6 +316,7 @@ impl Partition {
             ..
         } = &*self.counters;
         messages_in.fetch_add(info.records as u64, Ordering::Relaxed);
+        self.count_produced(info.bytes as u64);
         bytes_in.fetch_add(info.bytes as u64, Ordering::Relaxed);
         let (end, all_bytes) = (state.log.log_end_offset(), state.appended_bytes);
         if let Some(leading) = &mut state.replicated {

@@ -5,6 +5,7 @@
 //! replace it.
 
 mod deleted;
+pub mod load;
 mod lost_replicas;
 mod placement;
 
@@ -89,6 +90,7 @@ pub struct Partitions {
     maker: LogMaker,
     mover: ReplicaMover,
     pub(crate) upkeep: Upkeep,
+    load: load::LoadState,
     repairs: Arc<RepairSignals>,
     remote_log: RemoteLogSlot,
     /// Prevents two requests from both starting a move of the same log.
@@ -134,6 +136,7 @@ impl Partitions {
             maker: LogMaker::default(),
             mover: ReplicaMover::default(),
             upkeep: Upkeep::new(dohle_base::memory::budget()),
+            load: load::LoadState::default(),
             repairs: Arc::default(),
             remote_log: Arc::default(),
             altering: Mutex::default(),
@@ -504,6 +507,7 @@ impl Partitions {
         partition.with_log(|log| log.track(&self.upkeep.schedule));
         partition.set_confidence(confidence);
         partition.set_tier(configs.image.tier((topic.id, index)), &self.remote_log);
+        partition.report_traffic_to(&self.load.busy);
         partition.report_damage_to(&self.repairs);
         self.continue_move(&name, &partition, now);
         Ok(partition)

@@ -3,7 +3,6 @@
 mod coordinators;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -20,6 +19,7 @@ use crate::coordinators::share_coordinator::ShareCoordinators;
 use crate::coordinators::share_partitions::SharePartitions;
 use crate::coordinators::txn_coordinator::TxnCoordinators;
 use crate::coordinators::{ShareContext, TxnContext};
+use crate::ensemble::balancer::Balancing;
 use crate::ensemble::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError};
 use crate::links::Links;
 use crate::monitoring::rates::Rates;
@@ -109,8 +109,7 @@ pub struct Node {
     pub topic_lists: TopicLists,
     pub group_lag: GroupLag,
     pub rates: Rates,
-    /// The balancer's planned work; 0 unless this node is the active controller.
-    pub(crate) replicas_to_copy: AtomicUsize,
+    pub(crate) balancing: Balancing,
     pub links: Links,
     pub own_keys: OwnKeys,
     /// Empty until the startup code assigns the hooks that the HTTP server already uses.
@@ -172,7 +171,7 @@ impl Node {
             topic_lists: TopicLists::default(),
             group_lag: GroupLag::default(),
             rates: Rates::default(),
-            replicas_to_copy: AtomicUsize::new(0),
+            balancing: Balancing::default(),
             hooks: Arc::default(),
             links,
             own_keys,

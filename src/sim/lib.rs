@@ -11,6 +11,7 @@
 #![cfg(test)]
 
 mod app;
+mod balance;
 mod chance;
 mod clients;
 mod damage;

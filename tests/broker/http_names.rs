@@ -318,6 +318,53 @@ async fn balance_counts_all_blocked_partitions_but_lists_only_visible_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_rebalance_plan_lists_only_visible_partitions() {
+    let more = [
+        AUTHORIZER,
+        "http.listen=127.0.0.1:0",
+        "http.token=hush",
+        "num.partitions=2",
+        "default.replication.factor=1",
+        "auto.rebalance.enable=false",
+    ];
+    let mut builder = Embedded::builder().brokers(3);
+    for option in LOGINS.iter().chain(&more) {
+        let (name, value) = option.split_once('=').unwrap();
+        builder = builder.set(name, value);
+    }
+    let cluster = builder.start().unwrap();
+    let broker = cluster.broker(1).unwrap();
+    let drain = |draining| {
+        Command::MarkBrokers(MarkBrokers {
+            ids: vec![NodeId(2), NodeId(3)],
+            draining: Some(draining),
+            unsettled: None,
+        })
+    };
+    broker.node.submit(drain(true)).await.unwrap();
+    create(broker, &["t", "merger-plans"]).await;
+    broker.node.submit(drain(false)).await.unwrap();
+    allow_bob(broker, Operation::Describe, ResourceType::Topic, "t").await;
+    allow_bob(
+        broker,
+        Operation::Describe,
+        ResourceType::Cluster,
+        "kafka-cluster",
+    )
+    .await;
+    await_text(broker, "/balance", TOKEN, SECRET).await;
+    await_text(broker, "/balance", "", r#""moves":[]"#).await;
+    for (path, visible) in [
+        ("/balance", r#""topic":"t""#),
+        ("/console/balance", "/console/topics/t"),
+    ] {
+        await_text(broker, path, &bob(), visible).await;
+        let (_, response) = ask(broker, &format!("GET {path}"), &bob(), "").await;
+        assert!(!response.contains(SECRET), "{response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn protected_metrics_need_the_token_on_a_cluster_without_logins() {
     let broker = TestNode::start(&[
         ("http.listen", "127.0.0.1:0"),

@@ -148,6 +148,7 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
             Cluster,
             &[
                 "GET /brokers",
+                "GET /console/balance",
                 "GET /rates",
                 "GET /access",
                 "GET /console/access",
@@ -162,7 +163,12 @@ async fn each_route_opens_with_the_right_that_a_client_needs() {
         (
             Alter,
             Cluster,
-            &["PUT /balance?paused=true", &link, "DELETE /links/l"],
+            &[
+                "PUT /balance?paused=true",
+                "PUT /balance/now",
+                &link,
+                "DELETE /links/l",
+            ],
         ),
     ];
     let mut sees_quotas = false;

@@ -2,6 +2,7 @@
 
 pub mod admin;
 mod avro_verdicts;
+pub mod balancing;
 mod client_metrics;
 pub mod cluster;
 mod command_line;
@@ -372,6 +373,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(retention_hold::listed());
     tests.extend(rolling::listed());
     tests.extend(spreading::listed());
+    tests.extend(balancing::listed());
     tests.extend(tools_cluster::listed());
     tests.extend(tools_reassign::listed());
     tests

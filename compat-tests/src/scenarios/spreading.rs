@@ -81,7 +81,7 @@ fn min_isr(bootstrap: &str) -> Result<String> {
 }
 
 /// Runs a `dohle` command against the first node.
-fn dohle(cluster: &Cluster, words: &[&str]) -> Result<String> {
+pub(super) fn dohle(cluster: &Cluster, words: &[&str]) -> Result<String> {
     let http = format!("http.listen={}", cluster.http(1));
     let words = [words, &["--set", &http]].concat();
     let args: Vec<String> = words.into_iter().map(str::to_owned).collect();

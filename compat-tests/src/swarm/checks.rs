@@ -84,6 +84,11 @@ pub fn wait_until_in_sync(shared: &Shared, client: &mut Client) -> Result<()> {
             }
             cluster.http_get(node, "/health/in-sync")?;
         }
+        let balance = cluster.http_get(1, "/balance")?;
+        ensure!(
+            balance.contains(r#""partitions_to_come":0"#),
+            "moves are planned: {balance}"
+        );
         let moves = request(
             &cluster.address(1),
             "ListPartitionReassignments",

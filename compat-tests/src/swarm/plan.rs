@@ -65,6 +65,7 @@ named! {
         Grow = "grow",
         Drain = "drain",
         Reassign = "reassign",
+        Rebalance = "rebalance",
         MoveLogDirs = "move-log-dirs",
         ReplaceDisk = "replace-disk",
         /// With `previous-release`, this is an upgrade or a rollback.
@@ -162,6 +163,7 @@ impl Action {
         matches!(
             self,
             Self::Grow
+                | Self::Rebalance
                 | Self::MoveLogDirs
                 | Self::RestoreSnapshot
                 | Self::RestoreSavedBackup

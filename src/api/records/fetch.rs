@@ -452,6 +452,7 @@ fn count_out(target: &FetchTarget, result: &FetchResult, reader: &Activity) {
         return;
     };
     reader.read(&partition.topic, u64::from(slice.len));
+    partition.count_consumed(u64::from(slice.len));
     let counters = &partition.counters;
     counters
         .bytes_out

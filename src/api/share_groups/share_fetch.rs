@@ -263,6 +263,7 @@ fn count_out(ctx: &RequestContext, (topic, index): Place, fetched: &Fetched) {
         .map(|record| record.last.abs_diff(record.first) + 1)
         .sum();
     ctx.activity.read(&partition.topic, bytes);
+    partition.count_consumed(bytes);
     let counters = &partition.counters;
     counters.bytes_out.fetch_add(bytes, Ordering::Relaxed);
     counters.messages_out.fetch_add(records, Ordering::Relaxed);

@@ -4,26 +4,36 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use dohle_base::config::BrokerConfig;
+use dohle_controller::balance::overview::Overview;
+use dohle_runtime::ensemble::balancer::Status;
 use dohle_runtime::ensemble::zab_peer::balance_status::{BrokerShare, Named, Spread};
 
 use crate::connection::admin_http;
+use crate::terminal::output::{short_size, table};
 use crate::{print_text, println_line};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many polls must confirm that a drain is blocked. One is not enough, because a partition without a leader may soon get a new one.
 const CONFIRMING_POLLS: usize = 3;
 
-/// Shows the rebalance plan and its progress, or pauses or resumes rebalancing.
+/// Shows the rebalance plan and its progress, or pauses, resumes or starts rebalancing.
 pub(crate) fn balance(
     config: &BrokerConfig,
     pause: Option<bool>,
+    now: bool,
     user: Option<&str>,
 ) -> Result<(), String> {
     admin_http::log_in(config, user)?;
     if let Some(paused) = pause {
         admin_http::changed(config, &format!("PUT /balance?paused={paused}"), user)?;
     }
-    print_text(&text(&fetch(config)?));
+    if now {
+        admin_http::changed(config, "PUT /balance/now", user)?;
+        println_line("rebalance requested; run `dohle balance` to see the plan");
+        return Ok(());
+    }
+    let status = fetch(config)?;
+    print_text(&(text(&status.spread) + &overview_text(&status.overview)));
     Ok(())
 }
 
@@ -40,7 +50,7 @@ pub(crate) fn drain(
     let path = format!("/balance/draining/{node}");
     admin_http::log_in(config, user)?;
     let find = |shown: Spread| shown.brokers.into_iter().find(|broker| broker.id == node);
-    let was_draining = find(fetch(config)?).is_some_and(|broker| broker.draining);
+    let was_draining = find(fetch(config)?.spread).is_some_and(|broker| broker.draining);
     if cancel {
         // Send the request even if the node reports no drain, because its metadata may be stale.
         admin_http::changed(config, &format!("DELETE {path}"), user)?;
@@ -52,8 +62,17 @@ pub(crate) fn drain(
     }
     admin_http::changed(config, &format!("PUT {path}?check=true"), user)?;
     let (mut last_reported, mut stays, mut has_started) = (None, 0, false);
+    let mut has_warned = false;
     loop {
-        let shown = fetch(config)?;
+        let Status {
+            spread: shown,
+            overview,
+        } = fetch(config)?;
+        if overview.replicas_without_space > 0 && !std::mem::replace(&mut has_warned, true) {
+            println_line(
+                "the drain is waiting for disk space; free some on the other brokers, or add a broker",
+            );
+        }
         let next_step = capacity_advice(&shown);
         let broker = find(shown);
         let left = broker.as_ref().map_or(0, |broker| broker.replicas);
@@ -154,7 +173,7 @@ fn names(named: &Named) -> String {
     format!("{}{more}", named.first.join(", "))
 }
 
-fn fetch(config: &BrokerConfig) -> Result<Spread, String> {
+fn fetch(config: &BrokerConfig) -> Result<Status, String> {
     let http = &config.http_listen;
     let response = admin_http::page_with_names(config, "/balance")?;
     if response.status != 200 {
@@ -194,6 +213,58 @@ fn text(shown: &Spread) -> String {
         text.push_str("the ensemble leader is not responding; showing the last known state\n");
     }
     text
+}
+
+fn overview_text(overview: &Overview) -> String {
+    let mut sections = Vec::new();
+    if !overview.loads.is_empty() {
+        let mut rows = vec![["node", "size", "target", "disk", "traffic"].map(str::to_owned)];
+        rows.extend(overview.loads.iter().map(|load| {
+            [
+                load.id.to_string(),
+                short_size(load.bytes),
+                short_size(load.target_bytes),
+                format!("{}%", load.disk_percent),
+                format!("{}/s", short_size(load.traffic_bytes_per_second)),
+            ]
+        }));
+        sections.push(table(&rows));
+    }
+    if let Some(plan) = &overview.plan {
+        sections.push(format!(
+            "{} because {}\ncopied {} of {}, completed {} of {} moves\n",
+            if plan.is_preview {
+                "a rebalance is due"
+            } else {
+                "rebalancing"
+            },
+            plan.cause.describe(),
+            short_size(plan.copied_bytes),
+            short_size(plan.total_bytes),
+            plan.completed_moves,
+            plan.completed_moves + plan.running_moves + plan.pending_moves,
+        ));
+        let mut rows =
+            vec![["partition", "replicas", "copy", "progress", "reason"].map(str::to_owned)];
+        rows.extend(plan.moves.iter().map(|listed| {
+            [
+                format!("{}-{}", listed.topic, listed.partition),
+                listed.describe_replicas(),
+                short_size(listed.bytes),
+                listed.describe_progress(),
+                listed.reason.describe().to_owned(),
+            ]
+        }));
+        sections.push(match plan.unlisted_moves() {
+            0 => table(&rows),
+            unlisted => format!("{}moves not shown: {unlisted}\n", table(&rows)),
+        });
+    }
+    sections.extend(overview.notes.iter().map(|note| format!("{note}\n")));
+    sections
+        .iter()
+        .flat_map(|section| ["\n", section.as_str()])
+        .collect()
 }
 
 fn state(broker: &BrokerShare) -> &'static str {

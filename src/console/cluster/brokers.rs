@@ -20,7 +20,7 @@ use dohle_base::types::NodeId;
 use dohle_client::facts::soon;
 use dohle_client::{Client, To};
 use dohle_controller::image::MetadataImage;
-use dohle_runtime::ensemble::zab_peer::balance_status::{self, Spread};
+use dohle_runtime::ensemble::zab_peer::balance_status::Spread;
 use dohle_runtime::ensemble::zab_peer::view;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
@@ -141,10 +141,8 @@ async fn show_all(
     viewer: &Viewer,
     found: Vec<Broker>,
 ) -> Result<Markup, PageError> {
-    let (metadata, by_file) = (state.ensemble()?.clone(), state.spreads);
-    let ensemble = view::of(&metadata).await.unwrap_or_default();
-    let spread = tokio::task::spawn_blocking(move || balance_status::of(&metadata, by_file)).await;
-    let spread = spread.map_err(|_| PageError::Internal)?;
+    let ensemble = view::of(state.ensemble()?).await.unwrap_or_default();
+    let spread = super::balance::find(state, viewer).await?.spread;
     Ok(template(viewer, &found, &ensemble, &spread))
 }
 
@@ -196,6 +194,7 @@ fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread
             (tile("replicas left to copy", &grouped(spread.copies_to_come), Tone::Plain, ""))
             (tile("automatic balancing", if spread.paused { "paused" } else { "on" }, if spread.paused { Tone::Warn } else { Tone::Plain }, ""))
         }
+        p { a href="/console/balance" { "Load and rebalance plan" } }
         h2 { "Ensemble" }
         p.quiet { "These nodes store the cluster metadata." }
         (quorum(ensemble))

@@ -1,6 +1,7 @@
 //! The pages about the cluster as a whole: the overview, brokers, clients, access and findings.
 
 pub(crate) mod access;
+pub(crate) mod balance;
 pub(crate) mod brokers;
 pub(crate) mod clients;
 pub(crate) mod configs;

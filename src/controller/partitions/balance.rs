@@ -5,16 +5,32 @@
 //! replica counts; equalize preferred leaders, which moves no data. No step undoes an earlier one or makes any topic less balanced. Partitions
 //! without a leader are skipped until they have one. A plan that only drains brokers redistributes the preferred leaderships of those brokers, and
 //! changes no other preferred leaders.
+//!
+//! `weighted.rs` extends these steps with bytes and traffic, and `rebalancer.rs` decides when to plan.
 
 pub mod coordinators;
+pub mod directories;
+pub mod disks;
 pub mod drain_blockers;
 pub mod elections;
+mod imbalance;
 mod leaders;
+pub mod load;
+pub(crate) mod manual;
+pub mod overview;
+pub mod rebalancer;
+pub mod reports;
+mod rollout;
 pub mod steps;
+mod transfers;
+mod weighted;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use self::disks::{Disk, FULL_WEIGHT};
+use self::load::Level;
+use self::overview::Reason;
 use crate::image::MetadataImage;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
@@ -54,15 +70,10 @@ pub fn plan(
 ) -> Plan {
     let mut spread = Spread::of(image, leaving, bytes);
     let stuck = spread.empty_leaving();
-    if scope == Scope::Everything {
-        spread.use_all_racks();
-        while spread.even_replicas() {}
-        spread.even_leaders(|placed| !placed.is_cooling_down());
-    } else {
-        spread.even_leaders(|placed| placed.loses_leader);
-    }
+    spread.even_counts(scope == Scope::Everything);
+    let moves = spread.moves(image).into_iter();
     Plan {
-        moves: spread.moves(image),
+        moves: moves.map(|(_, planned_move)| planned_move).collect(),
         stuck,
     }
 }
@@ -70,6 +81,7 @@ pub fn plan(
 /// An index into the list of brokers.
 type BrokerIndex = usize;
 
+#[derive(Default)]
 struct Member<'a> {
     id: NodeId,
     rack: Option<&'a str>,
@@ -79,37 +91,80 @@ struct Member<'a> {
     accepts_replicas: bool,
     replicas: u32,
     leaders: u32,
+    /// Replica counts are proportional to this weight.
+    weight: u32,
+    /// `None` in a plan that uses only counts.
+    disk: Option<Disk>,
+    bytes: Level,
+    traffic: Level,
+    /// The indexes of the broker's partitions that have bytes or traffic.
+    loaded: BTreeSet<usize>,
 }
 
+#[derive(Default)]
 struct PlacedPartition {
     topic_id: TopicId,
     partition: PartitionId,
     /// The topic's index among all topics.
     topic: usize,
     replicas: Vec<BrokerIndex>,
+    /// The replicas before the plan.
+    original: Vec<BrokerIndex>,
     bytes: u64,
+    /// In bytes per second.
+    traffic: f64,
     /// A reassignment is already in progress.
     moving: bool,
     /// The partition has no leader to copy from.
     leaderless: bool,
-    must_move: bool,
+    /// The topic matches `auto.rebalance.exclude.topics`.
+    is_excluded: bool,
+    /// A user chose the replicas.
+    is_manual: bool,
+    /// The partition does not move for the sake of traffic or bytes.
+    is_fixed: bool,
+    /// The partition has too much traffic to change its leader for the sake of counts.
+    keeps_leader: bool,
+    /// Producers write faster than a throttled replica could copy.
+    outruns_copy: bool,
     /// The plan removes its preferred leader.
     loses_leader: bool,
-    changed: bool,
+    /// The most urgent reason for which the plan moves a replica.
+    reason: Option<Reason>,
+    leader_reason: Option<Reason>,
 }
 
 impl PlacedPartition {
     /// Whether the plan must leave the partition in place, except to drain one of its brokers.
     fn is_cooling_down(&self) -> bool {
-        self.moving || self.leaderless
+        self.moving || self.leaderless || self.is_excluded
+    }
+
+    fn position(&self, broker: BrokerIndex) -> Option<usize> {
+        self.replicas.iter().position(|at| *at == broker)
+    }
+
+    fn traffic_at(&self, position: usize) -> f64 {
+        if position == 0 { self.traffic } else { 0.0 }
+    }
+
+    fn has_load(&self) -> bool {
+        self.bytes > 0 || self.traffic > 0.0
     }
 }
 
+#[derive(Default)]
 struct Spread<'a> {
     members: Vec<Member<'a>>,
     partitions: Vec<PlacedPartition>,
     /// The replica count for each topic and broker.
     of_topics: Vec<u32>,
+    /// The bytes that may still move only for the sake of counts.
+    spare_bytes: f64,
+    /// The number of replicas that must move but fit on no disk.
+    without_space: usize,
+    /// The work that the current search for transfers has done.
+    examined: usize,
 }
 
 impl<'a> Spread<'a> {
@@ -132,8 +187,8 @@ impl<'a> Spread<'a> {
                 rack: broker.and_then(|broker| broker.rack.as_deref().filter(|_| has_racks)),
                 stays,
                 accepts_replicas: stays && takes,
-                replicas: 0,
-                leaders: 0,
+                weight: FULL_WEIGHT,
+                ..Member::default()
             }
         });
         let members: Vec<Member<'_>> = members.collect();
@@ -141,23 +196,24 @@ impl<'a> Spread<'a> {
             of_topics: vec![0; image.topic_count() * members.len()],
             members,
             partitions: Vec::with_capacity(image.partition_count()),
+            ..Self::default()
         };
         for (topic, image) in image.topics().enumerate() {
             for (partition, state) in image.partitions() {
                 let removing = state.removing_replicas();
                 let kept = state.replicas.iter().filter(|id| !removing.contains(id));
                 let at = |id: &NodeId| spread.members.binary_search_by_key(id, |m| m.id).ok();
+                let replicas: Vec<BrokerIndex> = kept.filter_map(at).collect();
                 let placed = PlacedPartition {
                     topic_id: image.id,
                     partition,
                     topic,
-                    replicas: kept.filter_map(at).collect(),
+                    original: replicas.clone(),
+                    replicas,
                     bytes: bytes(image.id, partition),
                     moving: state.is_reassigned(),
                     leaderless: state.leader == NodeId::NONE,
-                    must_move: false,
-                    loses_leader: false,
-                    changed: false,
+                    ..PlacedPartition::default()
                 };
                 spread.count(&placed);
                 spread.partitions.push(placed);
@@ -194,27 +250,48 @@ impl<'a> Spread<'a> {
         racks.filter(|member| member.rack == rack).count()
     }
 
-    /// Picks the best destination for a replica among the brokers that `allowed` accepts. Returns `(neighbors, broker)`, where `neighbors` counts the
+    /// Whether `to` can take the replica at `position` without reducing the partition's spread across racks.
+    fn keeps_racks(&self, placed: &PlacedPartition, position: usize, to: BrokerIndex) -> bool {
+        let source = placed
+            .replicas
+            .get(position)
+            .and_then(|at| self.members.get(*at));
+        source
+            .zip(self.members.get(to))
+            .is_some_and(|(source, destination)| {
+                destination.accepts_replicas
+                    && !placed.replicas.contains(&to)
+                    && (source.rack == destination.rack
+                        || self.neighbours(placed, position, destination.rack)
+                            <= self.neighbours(placed, position, source.rack))
+            })
+    }
+
+    /// Picks the best destination for a replica among `brokers`. Returns `(neighbors, broker)`, where `neighbors` counts the
     /// partition's other replicas in that broker's rack.
     fn best(
         &self,
         placed: &PlacedPartition,
         position: usize,
-        allowed: impl Fn(BrokerIndex, &Member<'_>) -> bool,
+        brokers: impl Iterator<Item = BrokerIndex>,
     ) -> Option<(usize, BrokerIndex)> {
-        let members = self.members.iter().enumerate();
-        let free = members.filter(|(at, member)| {
-            member.accepts_replicas && !placed.replicas.contains(at) && allowed(*at, member)
-        });
+        let members = brokers.filter_map(|at| Some((at, self.members.get(at)?)));
+        let free =
+            members.filter(|(at, member)| member.accepts_replicas && !placed.replicas.contains(at));
         let rated = free.map(|(at, member)| {
             let neighbours = self.neighbours(placed, position, member.rack);
-            let load = (self.of_topic(placed.topic, at), member.replicas);
-            (neighbours, load, at)
+            let bytes = placed.bytes as f64;
+            let lacks_space = member
+                .disk
+                .map(|disk| (!disk.fits(bytes), !disk.has_room(bytes, None)));
+            let counts = [self.of_topic(placed.topic, at), member.replicas]
+                .map(|count| count * FULL_WEIGHT / member.weight);
+            (neighbours, (lacks_space, counts), at)
         });
         rated.min().map(|(neighbours, _, at)| (neighbours, at))
     }
 
-    fn replace(&mut self, index: usize, position: usize, to: BrokerIndex) {
+    fn replace(&mut self, index: usize, position: usize, to: BrokerIndex, reason: Reason) {
         let members = self.members.len();
         let Some(placed) = self.partitions.get_mut(index) else {
             return;
@@ -223,14 +300,29 @@ impl<'a> Spread<'a> {
             return;
         };
         let from = std::mem::replace(slot, to);
-        placed.changed = true;
+        placed.reason = Some(placed.reason.map_or(reason, |earlier| earlier.min(reason)));
+        placed.loses_leader |= position == 0 && reason.is_mandatory();
+        let (bytes, traffic, has_load) = (
+            placed.bytes as f64,
+            placed.traffic_at(position),
+            placed.has_load(),
+        );
         let topic = placed.topic;
         let leads = u32::from(position == 0);
         for (at, comes) in [(from, false), (to, true)] {
             let change = |count: &mut u32, by: u32| {
                 *count = if comes { *count + by } else { *count - by };
             };
+            let sign = if comes { 1.0 } else { -1.0 };
+            self.use_disk(at, sign * bytes);
             if let Some(member) = self.members.get_mut(at) {
+                member.bytes.load += sign * bytes;
+                member.traffic.load += sign * traffic;
+                if comes && has_load {
+                    member.loaded.insert(index);
+                } else {
+                    member.loaded.remove(&index);
+                }
                 change(&mut member.replicas, 1);
                 change(&mut member.leaders, leads);
             }
@@ -270,18 +362,31 @@ impl<'a> Spread<'a> {
             if member.stays || placed.leaderless {
                 continue;
             }
-            match self.best(placed, position, |_, _| true) {
-                Some((_, to)) => {
-                    self.replace(index, position, to);
-                    if let Some(placed) = self.partitions.get_mut(index) {
-                        placed.must_move = true;
-                        placed.loses_leader |= position == 0;
-                    }
+            match self.best(placed, position, 0..self.members.len()) {
+                Some((_, to)) if self.fits(placed, to) => {
+                    self.replace(index, position, to, Reason::Drain)
                 }
+                Some(_) => self.without_space += 1,
                 None => stuck.push((member.id, placed.topic_id, placed.partition)),
             }
         }
         stuck
+    }
+
+    /// Unless `is_full`, only redistributes the preferred leaderships that the plan has removed.
+    fn even_counts(&mut self, is_full: bool) {
+        if is_full {
+            self.use_all_racks();
+            while self.even_replicas() {}
+            self.even_leaders(|placed| !placed.is_cooling_down());
+        } else {
+            self.even_leaders(|placed| placed.loses_leader);
+        }
+    }
+
+    fn fits(&self, placed: &PlacedPartition, to: BrokerIndex) -> bool {
+        self.disk(to)
+            .is_none_or(|disk| disk.fits(placed.bytes as f64))
     }
 
     fn use_all_racks(&mut self) {
@@ -290,13 +395,14 @@ impl<'a> Spread<'a> {
                 continue;
             };
             let neighbours = self.neighbours(placed, position, member.rack);
-            if neighbours == 0 || placed.is_cooling_down() {
+            if member.rack.is_none() || neighbours == 0 || placed.is_cooling_down() {
                 continue;
             }
-            if let Some((fewer, to)) = self.best(placed, position, |_, _| true)
+            if let Some((fewer, to)) = self.best(placed, position, 0..self.members.len())
                 && fewer < neighbours
+                && self.fits(placed, to)
             {
-                self.replace(index, position, to);
+                self.replace(index, position, to, Reason::Racks);
             }
         }
     }
@@ -306,8 +412,16 @@ impl<'a> Spread<'a> {
         let mut moved = false;
         // First the moves that improve a topic's balance, then those that leave it unchanged.
         for gain in [2, 1] {
-            let shares = self.shares(|member| member.replicas);
+            let shares = self.shares();
             let share = |at: BrokerIndex| shares.get(at).copied().unwrap_or(0);
+            let members = self.members.iter().enumerate();
+            let below_share: Vec<BrokerIndex> = members
+                .filter(|(at, member)| member.replicas < share(*at))
+                .map(|(at, _)| at)
+                .collect();
+            if below_share.is_empty() {
+                break;
+            }
             for (index, position) in self.slots() {
                 let Some((placed, from, member)) = self.slot(index, position) else {
                     continue;
@@ -316,15 +430,18 @@ impl<'a> Spread<'a> {
                     continue;
                 }
                 let here = self.of_topic(placed.topic, from);
-                let neighbours = self.neighbours(placed, position, member.rack);
-                let best = self.best(placed, position, |at, member| {
-                    let there = self.of_topic(placed.topic, at);
-                    member.replicas < share(at)
-                        && there + gain <= here
-                        && self.neighbours(placed, position, member.rack) <= neighbours
+                let allowed = below_share.iter().copied().filter(|at| {
+                    self.members.get(*at).is_some_and(|other| {
+                        other.replicas < share(*at)
+                            && self.of_topic(placed.topic, *at) * member.weight / other.weight
+                                + gain
+                                <= here
+                    }) && self.keeps_racks(placed, position, *at)
+                        && self.count_move_cost(placed, from, *at).is_some()
                 });
-                if let Some((_, to)) = best {
-                    self.replace(index, position, to);
+                if let Some((_, to)) = self.best(placed, position, allowed) {
+                    self.spare_bytes -= self.count_move_cost(placed, from, to).unwrap_or(0.0);
+                    self.replace(index, position, to, Reason::ReplicaCount);
                     moved = true;
                 }
             }
@@ -332,50 +449,67 @@ impl<'a> Spread<'a> {
         moved
     }
 
-    /// The target count of each broker. Targets differ by at most one and minimize movement.
-    fn shares(&self, count: impl Fn(&Member<'_>) -> u32) -> Vec<u32> {
-        let staying = self.members.iter().enumerate();
-        let mut staying: Vec<(u32, BrokerIndex)> = staying
-            .filter(|(_, member)| member.stays)
-            .map(|(at, member)| (count(member), at))
-            .collect();
-        staying.sort_unstable_by(|a, b| b.cmp(a));
-        let total: u32 = staying.iter().map(|(count, _)| count).sum();
-        let brokers = u32::try_from(staying.len()).unwrap_or(u32::MAX).max(1);
+    /// The target replica count of each broker. Targets for equal disks differ by at most one, and minimize movement.
+    fn shares(&self) -> Vec<u32> {
+        let staying = || {
+            self.members
+                .iter()
+                .enumerate()
+                .filter(|(_, member)| member.stays)
+        };
+        let total: u64 = staying()
+            .map(|(_, member)| u64::from(member.replicas))
+            .sum();
+        let weights: u64 = staying().map(|(_, member)| u64::from(member.weight)).sum();
+        let rounded_down = staying().map(|(at, member)| {
+            let share = (total * u64::from(member.weight) / weights) as u32;
+            (i64::from(member.replicas) - i64::from(share), at, share)
+        });
+        let mut by_surplus: Vec<(i64, BrokerIndex, u32)> = rounded_down.collect();
+        by_surplus.sort_unstable_by(|a, b| b.cmp(a));
+        let remainder: i64 = by_surplus.iter().map(|(surplus, ..)| surplus).sum();
         let mut shares = vec![0; self.members.len()];
-        for ((_, at), rank) in staying.iter().zip(0..) {
-            if let Some(share) = shares.get_mut(*at) {
-                *share = total / brokers + u32::from(rank < total % brokers);
+        for ((_, at, rounded_down), rank) in by_surplus.into_iter().zip(0..) {
+            if let Some(share) = shares.get_mut(at) {
+                *share = rounded_down + u32::from(rank < remainder);
             }
         }
         shares
     }
 
-    fn moves(&self, image: &MetadataImage) -> Vec<Move> {
-        let changed = self.partitions.iter().filter(|placed| placed.changed);
-        let mut moves: Vec<(bool, Move)> = changed
-            .filter_map(|placed| {
-                let topic = image.topic_by_id(placed.topic_id)?;
-                let before = &topic.partition(placed.partition)?.replicas;
-                let ids = placed.replicas.iter();
-                let ids = ids.filter_map(|at| Some(self.members.get(*at)?.id));
-                let replicas: Vec<NodeId> = ids.collect();
-                let copies = replicas.iter().filter(|id| !before.contains(id)).count();
-                let there = (replicas != **before).then(|| Move {
-                    topic: topic.name.clone(),
-                    topic_id: topic.id,
-                    partition: placed.partition,
-                    replicas,
-                    copies,
-                });
-                Some((!placed.must_move, there?))
-            })
-            .collect();
-        moves.sort_by_key(|(can_wait, _)| *can_wait);
+    /// The most urgent moves come first.
+    fn moves(&self, image: &MetadataImage) -> Vec<(Reason, Move)> {
+        let moves = self.partitions.iter().filter_map(|placed| {
+            let reason = if placed
+                .replicas
+                .iter()
+                .any(|at| !placed.original.contains(at))
+            {
+                placed.reason?
+            } else if placed.replicas.first() != placed.original.first() {
+                placed.leader_reason.or(placed.reason)?
+            } else {
+                return None;
+            };
+            let topic = image.topic_by_id(placed.topic_id)?;
+            let before = &topic.partition(placed.partition)?.replicas;
+            let ids = placed
+                .replicas
+                .iter()
+                .filter_map(|at| Some(self.members.get(*at)?.id));
+            let replicas: Vec<NodeId> = ids.collect();
+            let planned_move = Move {
+                topic: topic.name.clone(),
+                topic_id: topic.id,
+                partition: placed.partition,
+                copies: replicas.iter().filter(|id| !before.contains(id)).count(),
+                replicas,
+            };
+            Some((reason, planned_move))
+        });
+        let mut moves: Vec<(Reason, Move)> = moves.collect();
+        moves.sort_by_key(|(reason, _)| *reason);
         moves
-            .into_iter()
-            .map(|(_, planned_move)| planned_move)
-            .collect()
     }
 }
 

@@ -19,7 +19,7 @@ use crate::image::delta::MetadataDelta;
 use crate::image::node_list::NodeList;
 use crate::records::{PartitionRecord, Record};
 use crate::topics::is_internal;
-use crate::topics::placement::{self, PlacementError};
+use crate::topics::placement::{PlacementError, Placer};
 use crate::topics::topic_policy::Policy;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
@@ -159,7 +159,7 @@ pub(crate) fn add_to_topic(
             placed
         }
         None => place_evenly(
-            image,
+            Placer::new(image, env.schema.broker_weights()),
             Some(topic),
             additional,
             replication_factor as i16,
@@ -185,14 +185,15 @@ pub(crate) enum EvenlyError {
 }
 
 pub(crate) fn place_evenly(
-    image: &MetadataImage,
+    placer: Placer<'_>,
     existing: Option<&crate::image::topic_image::TopicImage>,
     count: usize,
     replication_factor: i16,
     seed: TopicId,
 ) -> Result<Vec<ReplicasAndIsr>, EvenlyError> {
     let factor = i32::from(replication_factor);
-    let placed = placement::place(image, existing, count, factor, seed.0.as_u128())
+    let placed = placer
+        .place(existing, count, factor, seed.0.as_u128())
         .map_err(EvenlyError::Placement)?;
     let no_active_broker = || {
         ApiError::new(
@@ -204,7 +205,7 @@ pub(crate) fn place_evenly(
     };
     let placed = placed
         .into_iter()
-        .map(|replicas| with_isr(image, replicas, no_active_broker));
+        .map(|replicas| with_isr(placer.image, replicas, no_active_broker));
     placed
         .collect::<Result<_, _>>()
         .map_err(EvenlyError::NoActiveBroker)

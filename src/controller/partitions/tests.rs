@@ -61,7 +61,8 @@ fn partitions_are_added_or_refused_in_kafkas_words() {
     make(&mut image, vec![topic("t", 3, 1)]);
     let table: &[Row] = &[
         ("t", 5, None, "2 records"),
-        ("t", 5, Some(&[&[1], &[2]]), "2 records"),
+        // The third record marks the manual placement.
+        ("t", 5, Some(&[&[1], &[2]]), "3 records"),
         ("none", 5, None, "UNKNOWN_TOPIC_OR_PARTITION"),
         (
             "t",

@@ -251,7 +251,8 @@ fn place_new(
         }
         count => count,
     };
-    place_evenly(image, None, count.max(1) as usize, factor, id).map_err(|error| match error {
+    let placer = placement::Placer::new(image, env.schema.broker_weights());
+    place_evenly(placer, None, count.max(1) as usize, factor, id).map_err(|error| match error {
         EvenlyError::Placement(error) => ApiError::new(
             ErrorCode::InvalidReplicationFactor,
             format!("Unable to replicate the partition {factor} time(s): {error}"),

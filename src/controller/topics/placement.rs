@@ -2,14 +2,19 @@
 //!
 //! The algorithm is greedy. Each choice takes the least loaded broker, first within the topic (to spread one topic) and then across the
 //! cluster (to spread many single-partition topics). If every broker has a rack, replicas go to racks that the partition does not use yet.
-//! Ties are broken by a hash of the topic id, which varies the broker pairings. The result depends only on the image and the seed.
+//! Ties are broken by a hash of the topic id, which varies the broker pairings. The result depends only on the image, the weights and the seed.
+//!
+//! Weights make counts proportional to disk sizes, and steer partitions away from brokers with more than their share of bytes or traffic.
 //!
 //! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Brokers whose log directories are
 //! all cordoned are never used.
 
+use std::collections::BTreeMap;
+
 use crate::image::node_list::NodeList;
 use crate::image::topic_image::TopicImage;
 use crate::image::{BrokerRegistration, MetadataImage};
+use crate::partitions::balance::disks::FULL_WEIGHT;
 use dohle_base::types::NodeId;
 
 /// Why replicas cannot be placed. The message is Kafka's, followed by details specific to dohle.
@@ -47,7 +52,33 @@ fn left_out(image: &MetadataImage) -> String {
         )
 }
 
+/// The effect of a broker's disk and load on placement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BrokerWeight {
+    /// The relative size of the disk, from 1 to `FULL_WEIGHT`.
+    pub disk: u32,
+    /// The broker is used only if the racks or the replication factor require it.
+    pub is_filling: bool,
+    /// The broker's surplus of bytes and of traffic, in average partitions. As counts, they cannot attract an unlimited number of partitions.
+    pub extra_replicas: i32,
+    pub extra_leaders: i32,
+}
+
+impl Default for BrokerWeight {
+    fn default() -> Self {
+        Self {
+            disk: FULL_WEIGHT,
+            is_filling: false,
+            extra_replicas: 0,
+            extra_leaders: 0,
+        }
+    }
+}
+
+pub type BrokerWeights = BTreeMap<NodeId, BrokerWeight>;
+
 struct Candidate<'a> {
+    weight: BrokerWeight,
     id: NodeId,
     rack: Option<&'a str>,
     passive: bool,
@@ -66,28 +97,56 @@ pub fn place(
     replication_factor: i32,
     seed: u128,
 ) -> Result<Vec<NodeList>, PlacementError> {
-    let mut candidates = candidates(image, existing);
-    let wanted = usize::try_from(replication_factor)
-        .ok()
-        .filter(|wanted| *wanted > 0)
-        .ok_or(PlacementError::NotPositive(replication_factor))?;
-    let mut usable = image.brokers().filter(|broker| broker.takes_replicas());
-    if usable.all(|broker| broker.fenced) {
-        return Err(PlacementError::NoBroker(left_out(image)));
+    Placer::new(image, None).place(existing, count, replication_factor, seed)
+}
+
+#[derive(Clone, Copy)]
+pub struct Placer<'a> {
+    pub(crate) image: &'a MetadataImage,
+    weights: Option<&'a BrokerWeights>,
+}
+
+impl<'a> Placer<'a> {
+    pub fn new(image: &'a MetadataImage, weights: Option<&'a BrokerWeights>) -> Self {
+        Self { image, weights }
     }
-    if wanted > candidates.len() {
-        return Err(PlacementError::TooFewBrokers {
-            wanted: replication_factor,
-            registered: candidates.len(),
-            left_out: left_out(image),
+
+    /// See [`place`].
+    pub fn place(
+        self,
+        existing: Option<&TopicImage>,
+        count: usize,
+        replication_factor: i32,
+        seed: u128,
+    ) -> Result<Vec<NodeList>, PlacementError> {
+        let image = self.image;
+        let mut candidates = candidates(image, existing);
+        for candidate in &mut candidates {
+            let weight = self.weights.and_then(|weights| weights.get(&candidate.id));
+            candidate.weight = weight.copied().unwrap_or_default();
+        }
+        let wanted = usize::try_from(replication_factor)
+            .ok()
+            .filter(|wanted| *wanted > 0)
+            .ok_or(PlacementError::NotPositive(replication_factor))?;
+        let mut usable = image.brokers().filter(|broker| broker.takes_replicas());
+        if usable.all(|broker| broker.fenced) {
+            return Err(PlacementError::NoBroker(left_out(image)));
+        }
+        if wanted > candidates.len() {
+            return Err(PlacementError::TooFewBrokers {
+                wanted: replication_factor,
+                registered: candidates.len(),
+                left_out: left_out(image),
+            });
+        }
+        let first = existing.map_or(0, TopicImage::partition_count);
+        let placed = (first..first + count).map(|partition| {
+            let seed = mix(seed as u64 ^ (seed >> 64) as u64 ^ mix(partition as u64));
+            place_one(&mut candidates, wanted, seed)
         });
+        Ok(placed.collect())
     }
-    let first = existing.map_or(0, TopicImage::partition_count);
-    let placed = (first..first + count).map(|partition| {
-        let seed = mix(seed as u64 ^ (seed >> 64) as u64 ^ mix(partition as u64));
-        place_one(&mut candidates, wanted, seed)
-    });
-    Ok(placed.collect())
 }
 
 fn candidates<'a>(image: &'a MetadataImage, existing: Option<&TopicImage>) -> Vec<Candidate<'a>> {
@@ -98,6 +157,7 @@ fn candidates<'a>(image: &'a MetadataImage, existing: Option<&TopicImage>) -> Ve
         .map(|broker| {
             let load = image.load(broker.id);
             Candidate {
+                weight: BrokerWeight::default(),
                 id: broker.id,
                 rack: broker.rack.as_deref().filter(|_| has_racks),
                 passive: !broker.is_active(),
@@ -131,20 +191,36 @@ fn place_one(candidates: &mut [Candidate<'_>], wanted: usize, seed: u64) -> Node
             .filter(|candidate| !candidate.taken)
             .min_by_key(|candidate| {
                 let tie = mix(seed ^ candidate.id.0 as u64);
-                // Balance leaders first, because they do most of the work: within the topic, then across the cluster.
-                let leaders = (candidate.topic_leaders, candidate.leaders);
-                let replicas = (candidate.topic_replicas, candidate.replicas);
+                let weight = candidate.weight;
+                let per_disk = |count: i64| {
+                    count * i64::from(FULL_WEIGHT * FULL_WEIGHT) / i64::from(weight.disk)
+                };
+                let topic_replicas = per_disk(candidate.topic_replicas.into());
+                let replicas =
+                    per_disk(i64::from(candidate.replicas) + i64::from(weight.extra_replicas));
+                let avoided = (candidate.passive, weight.is_filling);
                 if position == 0 {
-                    (
-                        usize::from(candidate.passive),
-                        false,
-                        leaders,
-                        (candidate.replicas, candidate.topic_replicas),
-                        tie,
-                    )
+                    // Balance leaders first, because they do most of the work: within the topic, then across the cluster.
+                    let leaders = [
+                        candidate.topic_leaders.into(),
+                        i64::from(candidate.leaders) + i64::from(weight.extra_leaders),
+                    ];
+                    // Without followers, only the choice of leaders can respect the disks' sizes.
+                    let leaders = if wanted == 1 {
+                        leaders.map(per_disk)
+                    } else {
+                        leaders
+                    };
+                    (0, avoided, leaders, [replicas, topic_replicas], tie)
                 } else {
                     let same_rack = racks.iter().filter(|rack| **rack == candidate.rack);
-                    (same_rack.count(), candidate.passive, replicas, (0, 0), tie)
+                    (
+                        same_rack.count(),
+                        avoided,
+                        [topic_replicas, replicas],
+                        [0, 0],
+                        tie,
+                    )
                 }
             });
         let Some(candidate) = worst_off else { break };

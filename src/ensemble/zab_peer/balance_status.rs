@@ -2,6 +2,7 @@
 //! operations.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +18,7 @@ use dohle_controller::command::{
 };
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::image::MetadataImage;
+use dohle_controller::placement::BrokerWeights;
 use dohle_controller::records::ConfigResourceType;
 
 const ENABLE: &str = "auto.rebalance.enable";
@@ -161,14 +163,44 @@ pub async fn pause(metadata: &MetadataHandle, paused: bool, by_file: bool) -> Re
     }
 }
 
+impl MetadataHandle {
+    /// Sets the weights with which this node places new partitions while it is the active controller.
+    pub fn set_broker_weights(&self, weights: BrokerWeights) {
+        self.status.broker_weights.store(Arc::new(weights));
+    }
+}
+
+/// Requests a full rebalance, as if a broker had joined.
+pub async fn request_rebalance(metadata: &MetadataHandle) -> Result<(), ApiError> {
+    let image = metadata.image();
+    let ids = image
+        .brokers()
+        .filter(|broker| broker.is_active() && broker.takes_replicas())
+        .map(|broker| broker.id)
+        .collect();
+    mark(
+        metadata,
+        MarkBrokers {
+            ids,
+            draining: None,
+            unsettled: Some(true),
+        },
+    )
+    .await
+}
+
 /// Starts or stops draining a broker.
 pub async fn drain(metadata: &MetadataHandle, id: NodeId, draining: bool) -> Result<(), ApiError> {
-    let command = Command::MarkBrokers(MarkBrokers {
+    let command = MarkBrokers {
         ids: vec![id],
         draining: Some(draining),
         unsettled: None,
-    });
-    match metadata.submit(command).await? {
+    };
+    mark(metadata, command).await
+}
+
+async fn mark(metadata: &MetadataHandle, command: MarkBrokers) -> Result<(), ApiError> {
+    match metadata.submit(Command::MarkBrokers(command)).await? {
         Reply::Done(result) => result,
         _ => Err(ErrorCode::UnknownServerError.into()),
     }

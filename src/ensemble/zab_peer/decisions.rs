@@ -22,7 +22,8 @@ use dohle_controller::lease;
 use dohle_controller::records::{Record, RequestRecord};
 use dohle_controller::snapshot::encode_records;
 use dohle_controller::{
-    Environment, MetadataDelta, Mutations, decide, features, founding_mark, producer_ids,
+    Environment, MetadataDelta, Mutations, WithWeights, decide, features, founding_mark,
+    producer_ids,
 };
 use dohle_zab::{Change, ReconfigError, Request, Voter, Voters};
 
@@ -207,7 +208,7 @@ impl Driver {
             command,
             &mut Environment {
                 new_id: &mut random_uuid,
-                schema: &*self.options.schema,
+                schema: &WithWeights(&*self.options.schema, &self.status.broker_weights.load()),
                 settings: &self.options.settings,
                 mutations: Mutations::new(&mut self.buckets, now),
             },

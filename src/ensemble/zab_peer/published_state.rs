@@ -3,16 +3,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arc_swap::ArcSwapOption;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
 
 use dohle_base::types::NodeId;
+use dohle_controller::placement::BrokerWeights;
 use dohle_zab::Status;
 
 #[derive(Debug, Default)]
 pub(super) struct Watched {
     last: ArcSwapOption<Status>,
     voters: Mutex<BTreeSet<NodeId>>,
+    /// The balancer writes these weights, and the metadata thread reads them.
+    pub(super) broker_weights: ArcSwap<BrokerWeights>,
 }
 
 impl Watched {

@@ -1,7 +1,7 @@
 //! Chooses the log directory when a partition's log is found, created or moved.
 //!
 //! An existing log is used where it is found. A new log is created in the directory that the metadata assigns or, without an assignment, in
-//! the requested directory or the one with the fewest logs. If a crash during a move's swap leaves two logs, the one in the assigned
+//! the requested directory or the one with the fewest logs for its free space. If a crash during a move's swap leaves two logs, the one in the assigned
 //! directory wins, because it was complete when it was renamed. An unfinished copy is never used as the log.
 
 use std::io;
@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering;
 use super::{Partitions, Slot};
 use crate::partition::Partition;
 use crate::storage::log_dirs::Place;
-use dohle_base::config::BrokerConfig;
 use dohle_base::config::broker::{ALL_CORDONED, absolute};
+use dohle_base::config::{BrokerConfig, RebalanceMode};
 use dohle_base::disk::LogDirOffline;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
@@ -132,8 +132,12 @@ impl Partitions {
         Ok(())
     }
 
-    /// Applies `cordoned.log.dirs`, the directories that get no new logs. Changes are reported to the controller.
+    /// Applies the options that choose directories for new logs. Changes to `cordoned.log.dirs` are reported to the controller.
     pub fn cordon(&self, config: &BrokerConfig) {
+        let weighs = config.auto_rebalance_mode == RebalanceMode::Load;
+        self.load
+            .weighs_directories
+            .store(weighs, Ordering::Relaxed);
         let is_cordoned = |dir: &Path| {
             let mut cordoned = config.cordoned_log_dirs.iter();
             cordoned.any(|cordoned_dir| {
@@ -157,6 +161,16 @@ impl Partitions {
         to: &Path,
         now: TimestampMs,
     ) -> Result<(), ErrorCode> {
+        self.move_log(name, to, now, false)
+    }
+
+    pub(super) fn move_log(
+        &self,
+        name: &TopicPartition,
+        to: &Path,
+        now: TimestampMs,
+        is_automatic: bool,
+    ) -> Result<(), ErrorCode> {
         if !can_be_moved(name) {
             return Err(ErrorCode::InvalidTopicException);
         }
@@ -179,6 +193,11 @@ impl Partitions {
             }
         };
         let _one_at_a_time = self.altering.lock();
+        let load = &partition.load;
+        load.has_automatic_move
+            .store(is_automatic, Ordering::Relaxed);
+        load.has_manual_directory
+            .store(!is_automatic, Ordering::Relaxed);
         match partition.future_dir() {
             Some(dir) if Arc::ptr_eq(&dir, &place.dir) => return Ok(()),
             Some(_) => {
@@ -262,7 +281,7 @@ impl Partitions {
             ));
         }
         let mut last = io::Error::other(LogDirOffline);
-        for dir in self.logs.dirs_for_new_log() {
+        for dir in self.dirs_for_new_log() {
             match self.logs.create(name, id, config.clone(), &dir) {
                 Ok(log) => return Ok(log),
                 Err(error) => last = error,

@@ -1,5 +1,7 @@
 //! The threads that run the steps of `replica_mover` in a running node.
 
+use std::sync::atomic::Ordering;
+
 use super::directory_reports;
 use super::replica_mover::{MoveContext, ReplicaMover};
 use crate::Replicas;
@@ -12,13 +14,25 @@ impl ReplicaMover {
         let assign =
             |assignment| runtime.block_on(directory_reports::assign(replicas, vec![assignment]));
         while let Some(next) = self.take_next() {
+            let config = replicas.cluster.config();
+            let is_automatic = next
+                .partition
+                .load
+                .has_automatic_move
+                .load(Ordering::Relaxed);
+            let limits = [
+                Some(config.replica_alter_log_dirs_io_max_bytes_per_second),
+                is_automatic.then_some(config.auto_rebalance_throttled_rate),
+            ];
             let context = MoveContext {
                 partitions: &replicas.partitions,
                 now: wall_clock(),
-                bytes_per_second: replicas
-                    .cluster
-                    .config()
-                    .replica_alter_log_dirs_io_max_bytes_per_second,
+                bytes_per_second: limits
+                    .into_iter()
+                    .flatten()
+                    .filter(|rate| *rate > 0)
+                    .min()
+                    .unwrap_or(0),
                 assign: &assign,
             };
             self.step(next, &context);

@@ -29,7 +29,7 @@ const IN_USE_WAIT: Duration = Duration::from_millis(1);
 
 #[derive(Debug)]
 pub(super) struct Move {
-    partition: Arc<Partition>,
+    pub(super) partition: Arc<Partition>,
     due: Instant,
     /// The controller knows the log's destination.
     assigned: bool,

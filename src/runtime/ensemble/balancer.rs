@@ -1,26 +1,31 @@
-//! Automatic balancing by the controller: preferred leader elections, unclean elections where they are allowed, and replica rebalancing
-//! when brokers join, leave permanently or are drained.
+//! Automatic balancing: the controller's leader elections, its replica moves (`replica_moves`), and each broker's moves between its log
+//! directories (`log_dirs`). `controller::balance` makes the decisions.
 //!
-//! The task runs on every node but acts only on the ensemble leader. `controller::balance` plans from the metadata image, and the task
-//! submits the plan as ordinary commands. The only state kept here is how long each broker has been absent; a new leader starts counting
-//! from zero.
+//! The three loops are independent, so a slow plan or a missing load report never delays an election.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod exchange;
+mod log_dirs;
+mod replica_moves;
+mod status;
+
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
+pub(crate) use self::exchange::Balancing;
+pub use self::exchange::register_handlers;
+pub use self::status::Status;
 use super::zab_settings;
 use crate::clock::monotonic_clock;
 use crate::long_work;
 use crate::node::Node;
-use dohle_base::types::{NodeId, PartitionId, TopicId};
-use dohle_controller::balance::coordinators::{grow, spare_copies};
+use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::balance::elections::Elections;
 use dohle_controller::balance::steps::{self, Steps, Task};
-use dohle_controller::command::{Command, MarkBrokers, Reply};
+use dohle_controller::command::{Command, Reply};
 use dohle_controller::disk_health;
 use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
@@ -31,62 +36,55 @@ const PLANNING_SHARE: u32 = 20;
 /// The maximum number of preferred leader elections per command.
 const ELECTIONS: u32 = 1_000;
 
-struct Balancer {
+struct Elector {
     node: Arc<Node>,
-    unavailable_since: BTreeMap<NodeId, Instant>,
     elections: Elections,
-    /// The last logged counts of moving and pending partitions.
-    last_logged: Option<(usize, usize)>,
     /// Partitions that need an operator's decision and have already been logged.
     undecided: BTreeMap<TopicId, Vec<PartitionId>>,
-    /// The computation time of the last round, excluding waits for handovers and commits.
-    planning: Duration,
+    /// The image from which `undecided` was computed.
+    checked: Option<Arc<MetadataImage>>,
 }
 
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
-    let mut balancer = Balancer {
-        elections: Elections::begin(monotonic_clock(), &node.config(), ELECTIONS),
-        unavailable_since: BTreeMap::new(),
-        last_logged: None,
-        undecided: BTreeMap::new(),
-        planning: Duration::ZERO,
-        node,
-    };
-    let mut leads = false;
-    let mut pause = CHECK_INTERVAL;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            // A dropped sender also means shutdown.
-            _ = shutdown.wait_for(|stopping| *stopping) => return,
-        }
-        let led = std::mem::replace(
-            &mut leads,
-            balancer.node.controller_id() == balancer.node.id,
-        );
-        if !leads {
-            balancer.unavailable_since.clear();
-            balancer.undecided.clear();
-            balancer.plans(0);
-            continue;
-        }
-        if !led {
-            balancer.elections =
-                Elections::begin(monotonic_clock(), &balancer.node.config(), ELECTIONS);
-        }
-        balancer.avoid_impaired_disks().await;
-        balancer.elect().await;
-        let started = Instant::now();
-        long_work::for_partitions(balancer.node.metadata().partition_count(), || {
-            balancer.name_undecided()
-        });
-        balancer.planning = started.elapsed();
-        balancer.spread().await;
-        pause = CHECK_INTERVAL.max(balancer.planning * PLANNING_SHARE);
+    let elections_due = AtomicBool::new(false);
+    let loops = futures_util::future::join3(
+        run_elections(&node, &elections_due),
+        replica_moves::run(&node, &elections_due),
+        log_dirs::run(Arc::clone(&node)),
+    );
+    tokio::select! {
+        _ = loops => {}
+        // A dropped sender also means shutdown.
+        _ = shutdown.wait_for(|stopping| *stopping) => {}
     }
 }
 
-impl Balancer {
+async fn run_elections(node: &Arc<Node>, elections_due: &AtomicBool) {
+    let (mut active, mut pause) = (None, CHECK_INTERVAL);
+    loop {
+        tokio::time::sleep(pause).await;
+        if node.controller_id() != node.id {
+            active = None;
+            continue;
+        }
+        let elector = active.get_or_insert_with(|| Elector {
+            node: Arc::clone(node),
+            elections: Elections::begin(monotonic_clock(), &node.config(), ELECTIONS),
+            undecided: BTreeMap::new(),
+            checked: None,
+        });
+        if elections_due.swap(false, Ordering::Relaxed) {
+            elector.elections.on_settled(monotonic_clock());
+        }
+        elector.avoid_impaired_disks().await;
+        elector.elect().await;
+        let started = Instant::now();
+        elector.name_undecided();
+        pause = CHECK_INTERVAL.max(started.elapsed() * PLANNING_SHARE);
+    }
+}
+
+impl Elector {
     /// Moves leadership and ISR membership away from impaired disks. The controller already does so when a disk is reported as impaired. This check
     /// covers later changes: new partitions, replicas that catch up, and reports that a controller of an earlier release received.
     async fn avoid_impaired_disks(&self) {
@@ -113,7 +111,11 @@ impl Balancer {
     /// Logs each partition only once.
     fn name_undecided(&mut self) {
         let image = self.node.metadata();
-        let now = without_candidates(&image);
+        let checked = self.checked.replace(Arc::clone(&image));
+        if checked.is_some_and(|checked| checked.shows_the_same_as(&image)) {
+            return;
+        }
+        let now = long_work::for_partitions(image.partition_count(), || without_candidates(&image));
         for (id, partitions) in &now {
             let logged = self.undecided.get(id).map_or(&[][..], Vec::as_slice);
             let new = partitions
@@ -132,106 +134,26 @@ impl Balancer {
         }
         self.undecided = now;
     }
-
-    async fn spread(&mut self) {
-        let image = self.node.metadata();
-        let config = self.node.config();
-        let enabled = config.auto_rebalance_enable;
-        let max_moves = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
-        if let Some(command) = grow(&image, &config, max_moves).filter(|_| enabled) {
-            submit(&self.node, command).await;
-            return;
-        }
-        let timeout = u64::try_from(config.auto_rebalance_broker_gone_ms).unwrap_or(u64::MAX);
-        let gone = self.long_fenced_brokers(&image, Duration::from_millis(timeout));
-        let Some(task) = steps::task(&image, &gone, enabled) else {
-            self.plans(0);
-            return;
-        };
-        if enabled {
-            // Mark these brokers, so that they get replicas again if they do return.
-            let held = gone.iter().filter(|id| image.load(**id).replicas > 0);
-            let unmarked = held.filter(|id| image.broker(**id).is_some_and(|b| !b.unsettled));
-            let ids: Vec<NodeId> = unmarked.copied().collect();
-            if !ids.is_empty() {
-                let (draining, unsettled) = (None, Some(true));
-                let mark = MarkBrokers {
-                    ids,
-                    draining,
-                    unsettled,
-                };
-                submit(&self.node, Command::MarkBrokers(mark)).await;
-            }
-        }
-        let started = Instant::now();
-        let steps = look(&self.node, task).await;
-        self.planning += started.elapsed();
-        if let Some(steps) = steps {
-            let (moving, to_come) = (steps.moving, steps.plan.moves.len());
-            if self.last_logged.replace((moving, to_come)) != Some((moving, to_come)) && to_come > 0
-            {
-                dohle_base::info!(moving, to_come, "rebalancing replicas across brokers");
-            }
-            self.plans(
-                steps
-                    .plan
-                    .moves
-                    .iter()
-                    .map(|planned_move| planned_move.copies)
-                    .sum(),
-            );
-            let spared = spare_copies(&image, &steps.plan.stuck);
-            for command in steps.commands.into_iter().chain(spared) {
-                submit(&self.node, command).await;
-            }
-            if steps.is_settled {
-                self.elections.on_settled(monotonic_clock());
-            }
-        }
-    }
-
-    fn plans(&self, copies: usize) {
-        let shown = &self.node.replicas_to_copy;
-        shown.store(copies, Ordering::Relaxed);
-    }
-
-    /// Returns the brokers that have been fenced for at least `timeout`.
-    fn long_fenced_brokers(
-        &mut self,
-        image: &MetadataImage,
-        timeout: Duration,
-    ) -> BTreeSet<NodeId> {
-        let away: BTreeSet<NodeId> = image.brokers().filter(|b| b.fenced).map(|b| b.id).collect();
-        self.unavailable_since.retain(|id, _| away.contains(id));
-        for id in away {
-            self.unavailable_since
-                .entry(id)
-                .or_insert_with(Instant::now);
-        }
-        let gone = self.unavailable_since.iter();
-        let gone = gone.filter(|(_, since)| since.elapsed() >= timeout);
-        gone.map(|(id, _)| *id).collect()
-    }
 }
 
-/// Plans the next steps of a task. Returns `None` if the runtime is shutting down.
+/// Plans the next steps of a task by counts. Returns `None` if the runtime is shutting down.
 pub async fn look(node: &Arc<Node>, task: Task) -> Option<Steps> {
     let node = Arc::clone(node);
     // Planning 100,000 partitions is slow, so keep it off the threads that serve clients.
     let planning = tokio::task::spawn_blocking(move || {
-        let partitions = node.partitions.all();
-        let sizes: BTreeMap<(TopicId, PartitionId), u64> = partitions
-            .iter()
-            .map(|partition| {
-                let bytes = partition.with_log(|log| log.size_bytes());
-                ((partition.topic_id, partition.index), bytes)
-            })
-            .collect();
-        let bytes = |topic, partition| sizes.get(&(topic, partition)).copied().unwrap_or(0);
+        let bytes = |topic, partition| local_bytes(&node, topic, partition);
         let max_moves = usize::try_from(node.config().auto_rebalance_partitions_at_once);
         steps::next(&node.metadata(), &task, max_moves.unwrap_or(1), &bytes)
     });
     planning.await.ok()
+}
+
+/// 0 if this node has no replica of the partition.
+fn local_bytes(node: &Node, topic: TopicId, partition: PartitionId) -> u64 {
+    let local = node.partitions.by_id(topic, partition).ok();
+    local
+        .and_then(|partition| partition.local_bytes())
+        .unwrap_or(0)
 }
 
 async fn submit(node: &Node, command: Command) {

@@ -64,8 +64,12 @@ fn spread(node: &Node, image: &MetadataImage, samples: &mut Samples) {
     }
     let moving = steps::moving(image);
     samples.push(table::MOVING_PARTITIONS, &[], moving as f64);
-    let to_copy = node.replicas_to_copy.load(Ordering::Relaxed);
+    let to_copy = node.balancing.replicas_to_copy.load(Ordering::Relaxed);
     samples.push(table::REPLICAS_TO_COPY, &[], to_copy as f64);
+    let remaining = node.balancing.remaining_bytes.load(Ordering::Relaxed);
+    samples.push(table::REBALANCE_REMAINING_BYTES, &[], remaining as f64);
+    let plans = node.balancing.plans.load(Ordering::Relaxed);
+    samples.push(table::REBALANCE_PLANS, &[], plans as f64);
 }
 
 fn ensemble(node: &Node, samples: &mut Samples) {

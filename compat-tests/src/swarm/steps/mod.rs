@@ -155,6 +155,7 @@ impl<'a> Operator<'a> {
             Action::Grow => self.grow(),
             Action::Drain => self.drain(),
             Action::Reassign => self.reassign(),
+            Action::Rebalance => self.rebalance(),
             Action::MoveLogDirs => self.move_log_dirs(),
             Action::ReplaceDisk => self.replace_disk(),
             Action::RollingRestart => self.rolling_restart(),

@@ -92,6 +92,21 @@ impl Operator<'_> {
         Ok(true)
     }
 
+    /// Moves all topics to the same brokers, and requests a rebalance. The balancer's moves continue during the next step.
+    pub(super) fn rebalance(&mut self) -> Result<Applied> {
+        while self.cluster.data_brokers().len() <= 3 {
+            self.grow()?;
+            self.recover()?;
+        }
+        for place in self.shared.topics.iter().flat_map(|topic| topic.places()) {
+            eventually(self.shared, "reassignment rejected", || {
+                self.assign(place, &[1, 2, 3])
+            })?;
+        }
+        self.cluster.node_command(1, "balance --now")?.required()?;
+        Ok(true)
+    }
+
     /// Starts to move a topic to random brokers, and elects the preferred leaders. The moves continue during the next step.
     pub(super) fn reassign(&mut self) -> Result<Applied> {
         let brokers = self.cluster.data_brokers();

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use super::overview::Reason;
 use super::{BrokerIndex, PlacedPartition, Spread};
 
 /// Partitions indexed by preferred leader and follower. Stale entries are dropped when a lookup meets them.
@@ -73,7 +74,7 @@ impl Spread<'_> {
             };
             for (from, to) in path {
                 if let Some(index) = turns.find(self, from, to) {
-                    self.turn(index, to);
+                    self.turn(index, to, Reason::LeaderCount);
                     turns.add(self, index);
                 }
             }
@@ -116,7 +117,7 @@ impl Spread<'_> {
         None
     }
 
-    fn turn(&mut self, index: usize, to: BrokerIndex) {
+    pub(super) fn turn(&mut self, index: usize, to: BrokerIndex, reason: Reason) {
         let Some(placed) = self.partitions.get_mut(index) else {
             return;
         };
@@ -125,10 +126,11 @@ impl Spread<'_> {
         };
         let from = placed.replicas.first().copied();
         placed.replicas.swap(0, position);
-        placed.changed = true;
+        placed.leader_reason = Some(reason);
         for (at, change) in [(from, -1), (Some(to), 1)] {
             if let Some(member) = at.and_then(|at| self.members.get_mut(at)) {
                 member.leaders = member.leaders.saturating_add_signed(change);
+                member.traffic.load += f64::from(change) * placed.traffic;
             }
         }
     }

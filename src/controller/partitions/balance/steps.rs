@@ -10,7 +10,7 @@ use crate::image::topic_image::PartitionState;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// The maximum number of preferred leader changes per command. They copy no data.
-const TURNS: usize = 1_000;
+pub(super) const TURNS: usize = 1_000;
 
 /// The reason for a rebalance.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub fn moving(image: &MetadataImage) -> usize {
 }
 
 /// Whether a reassignment can progress: it has a leader to copy from, and a broker that is copying.
-fn can_progress(image: &MetadataImage, state: &PartitionState) -> bool {
+pub(super) fn can_progress(image: &MetadataImage, state: &PartitionState) -> bool {
     let mut copies = state.adding_replicas().iter();
     state.leader != NodeId::NONE && copies.any(|id| !state.isr.contains(id) && image.is_active(*id))
 }

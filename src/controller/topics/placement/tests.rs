@@ -132,7 +132,7 @@ fn a_leaders_partners_are_many() {
     // The partitions of a failed broker must not all move to the same broker.
     let mut image = cluster_of(&brokers(&[6]));
     make(&mut image, vec![topic("t", 300, 2)]);
-    let mut partners = std::collections::BTreeMap::new();
+    let mut partners = BTreeMap::new();
     for (_, partition) in image.topic("t").unwrap().partitions() {
         if partition.replicas[0] == NodeId(1) {
             *partners.entry(partition.replicas[1]).or_insert(0) += 1;

@@ -1,0 +1,263 @@
+//! Carries out a plan, a few reassignments at a time, and tracks its progress.
+//!
+//! A move counts as started only once the image shows it, so a lost command is repeated. A move is dropped if its partition has been reassigned
+//! since the plan was computed.
+
+use std::collections::BTreeMap;
+
+use super::Move;
+use super::load::{ClusterLoad, state_of, target_replicas};
+use super::overview::{Cause, ListedMove, MAX_LISTED_MOVES, Progress, Reason};
+use super::reports::PartitionKey;
+use super::steps::{TURNS, can_progress};
+use super::weighted::max_produce_rate;
+use crate::command::{AlterReassignments, Command, Reassignment};
+use crate::image::MetadataImage;
+use crate::image::node_list::NodeList;
+use dohle_base::config::BrokerConfig;
+use dohle_base::types::NodeId;
+
+/// A move is dropped after this many attempts to start it.
+const MAX_ATTEMPTS: u8 = 10;
+
+#[derive(Debug)]
+struct Entry {
+    key: PartitionKey,
+    from: NodeList,
+    to: NodeList,
+    reason: Reason,
+    attempts: u8,
+}
+
+impl Entry {
+    fn added(&self) -> impl Iterator<Item = NodeId> {
+        self.to.iter().copied().filter(|id| !self.from.contains(id))
+    }
+
+    fn bytes(&self, load: &ClusterLoad) -> u64 {
+        load.bytes(self.key) * self.added().count() as u64
+    }
+
+    fn copied_bytes(&self, load: &ClusterLoad) -> u64 {
+        self.bytes(load)
+            - self
+                .added()
+                .map(|id| load.uncopied_bytes(id, self.key))
+                .sum::<u64>()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Rollout {
+    pub cause: Cause,
+    pending: Vec<Entry>,
+    running: Vec<Entry>,
+    pub completed_moves: usize,
+    pub completed_bytes: u64,
+    /// The plan could not include some partitions, or has lost a move.
+    pub is_partial: bool,
+    /// The number of reassignments in the cluster that can progress, including those of users.
+    copying: usize,
+}
+
+impl Rollout {
+    pub fn new(image: &MetadataImage, cause: Cause, moves: Vec<(Reason, Move)>) -> Self {
+        let pending = moves.into_iter().filter_map(|(reason, planned)| {
+            let key = (planned.topic_id, planned.partition);
+            let from = target_replicas(state_of(image, key)?).collect();
+            Some(Entry {
+                key,
+                from,
+                to: planned.replicas.as_slice().into(),
+                reason,
+                attempts: 0,
+            })
+        });
+        let mut running = Vec::new();
+        for topic in image.topics() {
+            for (partition, state) in topic
+                .partitions()
+                .filter(|(_, state)| can_progress(image, state))
+            {
+                let from = state
+                    .replicas
+                    .iter()
+                    .filter(|id| !state.adding_replicas().contains(id));
+                running.push(Entry {
+                    key: (topic.id, partition),
+                    from: from.copied().collect(),
+                    to: target_replicas(state).collect(),
+                    reason: Reason::StartedEarlier,
+                    attempts: 0,
+                });
+            }
+        }
+        Self {
+            cause,
+            pending: pending.collect(),
+            completed_moves: 0,
+            completed_bytes: 0,
+            is_partial: !running.is_empty(),
+            copying: running.len(),
+            running,
+        }
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.pending.is_empty() && self.running.is_empty()
+    }
+
+    pub fn running(&self) -> impl Iterator<Item = PartitionKey> {
+        self.running.iter().map(|entry| entry.key)
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        (self.pending.capacity() + self.running.capacity()) * size_of::<Entry>()
+    }
+
+    /// Updates the moves from the image.
+    pub fn observe(&mut self, image: &MetadataImage, load: &ClusterLoad) {
+        for entry in std::mem::take(&mut self.pending) {
+            let state = state_of(image, entry.key).filter(|state| state.leader != NodeId::NONE);
+            let has = |replicas: &NodeList| {
+                state.is_some_and(|state| target_replicas(state).eq(replicas.iter().copied()))
+            };
+            if has(&entry.to) {
+                self.running.push(entry);
+            } else if has(&entry.from) && entry.attempts < MAX_ATTEMPTS {
+                self.pending.push(entry);
+            } else {
+                self.is_partial = true;
+            }
+        }
+        self.running.retain(|entry| {
+            let state = state_of(image, entry.key);
+            if state.is_some_and(|state| state.replicas == entry.to && !state.is_reassigned()) {
+                self.completed_moves += 1;
+                self.completed_bytes += entry.bytes(load);
+            }
+            state.is_some_and(|state| can_progress(image, state))
+        });
+        let states = image.topics().flat_map(|topic| topic.partitions());
+        self.copying = states
+            .filter(|(_, state)| can_progress(image, state))
+            .count();
+    }
+
+    /// The command that starts the next moves.
+    pub fn start_moves(
+        &mut self,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        load: &ClusterLoad,
+    ) -> Option<Command> {
+        let max_moves = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
+        let (mut free_slots, mut free_turns) = (max_moves.saturating_sub(self.copying), TURNS);
+        let mut in_flight = InFlight::default();
+        for entry in &self.running {
+            in_flight.add(entry, load);
+        }
+        let mut partitions = Vec::new();
+        for entry in &mut self.pending {
+            let copies = entry.added().next().is_some();
+            let free = if copies {
+                &mut free_slots
+            } else {
+                &mut free_turns
+            };
+            if *free == 0 {
+                continue;
+            }
+            if copies && !in_flight.admits(entry, config, load) {
+                // Waiting for other moves is not a failed attempt.
+                entry.attempts += u8::from(in_flight.bytes.is_empty());
+                continue;
+            }
+            *free -= 1;
+            entry.attempts += 1;
+            in_flight.add(entry, load);
+            partitions.extend(image.topic_by_id(entry.key.0).map(|topic| Reassignment {
+                topic: topic.name.to_string(),
+                partition: entry.key.1,
+                replicas: Some(entry.to.to_vec()),
+            }));
+        }
+        (!partitions.is_empty()).then_some(Command::AlterReassignments(AlterReassignments {
+            partitions,
+            allow_replication_factor_change: false,
+            throttled: Some(true),
+        }))
+    }
+
+    pub fn progress(
+        &self,
+        image: &MetadataImage,
+        load: &ClusterLoad,
+        is_preview: bool,
+    ) -> Progress {
+        let entries = || self.running.iter().chain(&self.pending);
+        let ids = |list: &NodeList| list.iter().map(|id| id.0).collect();
+        let moves = entries()
+            .take(MAX_LISTED_MOVES)
+            .enumerate()
+            .filter_map(|(at, entry)| {
+                Some(ListedMove {
+                    topic: image.topic_by_id(entry.key.0)?.name.to_string(),
+                    partition: entry.key.1.0,
+                    from: ids(&entry.from),
+                    to: ids(&entry.to),
+                    reason: entry.reason,
+                    bytes: entry.bytes(load),
+                    copied_bytes: (at < self.running.len()).then(|| entry.copied_bytes(load)),
+                })
+            });
+        Progress {
+            cause: self.cause,
+            is_preview,
+            total_bytes: self.completed_bytes
+                + entries().map(|entry| entry.bytes(load)).sum::<u64>(),
+            copied_bytes: self.completed_bytes
+                + self
+                    .running
+                    .iter()
+                    .map(|entry| entry.copied_bytes(load))
+                    .sum::<u64>(),
+            completed_moves: self.completed_moves,
+            running_moves: self.running.len(),
+            pending_moves: self.pending.len(),
+            pending_copies: self.pending.iter().map(|entry| entry.added().count()).sum(),
+            moves: moves.collect(),
+        }
+    }
+}
+
+/// The disk space and the part of the throttled rate that running moves need.
+#[derive(Default)]
+struct InFlight {
+    /// The bytes that have yet to arrive, by `Disk::pool`.
+    bytes: BTreeMap<Option<usize>, f64>,
+    produce_rate: f64,
+}
+
+impl InFlight {
+    fn add(&mut self, entry: &Entry, load: &ClusterLoad) {
+        for id in entry.added() {
+            let pool = load.disks.get(&id).map(|disk| disk.pool);
+            *self.bytes.entry(pool).or_default() += load.uncopied_bytes(id, entry.key) as f64;
+            self.produce_rate += load.rates(entry.key).recent_produced;
+        }
+    }
+
+    fn admits(&self, entry: &Entry, config: &BrokerConfig, load: &ClusterLoad) -> bool {
+        let rate = load.rates(entry.key).recent_produced;
+        let can_catch_up = self.produce_rate == 0.0
+            || rate == 0.0
+            || self.produce_rate + rate <= max_produce_rate(config);
+        let mut disks = entry.added().filter_map(|id| load.disks.get(&id));
+        can_catch_up
+            && disks.all(|disk| {
+                let arriving = self.bytes.get(&Some(disk.pool)).unwrap_or(&0.0);
+                disk.fits(arriving + load.bytes(entry.key) as f64)
+            })
+    }
+}

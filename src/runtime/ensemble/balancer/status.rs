@@ -1,0 +1,67 @@
+//! The data for `/balance`, `dohle balance` and the console: the counts in this node's metadata, and the controller's overview.
+
+use serde::{Deserialize, Serialize};
+
+use super::exchange::received_overview;
+use crate::ensemble::zab_peer::MetadataHandle;
+use crate::ensemble::zab_peer::balance_status::{self, Spread};
+use crate::node::Node;
+use dohle_base::types::PartitionId;
+use dohle_controller::balance::overview::Overview;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Status {
+    #[serde(flatten)]
+    pub spread: Spread,
+    /// Empty if the node or the controller runs an earlier release, and on a standby controller.
+    #[serde(flatten)]
+    pub overview: Overview,
+}
+
+impl Status {
+    /// Visits every partition. `by_file` is `auto.rebalance.enable` in the config file.
+    pub fn of(metadata: &MetadataHandle, node: Option<&Node>, by_file: bool) -> Self {
+        let image = metadata.image();
+        let mut spread = balance_status::of(metadata, by_file);
+        let overview = node.and_then(received_overview).unwrap_or_default();
+        if let Some(plan) = overview.plan.as_ref().filter(|plan| !plan.is_preview) {
+            let (mut moves, mut copies) = (plan.pending_moves, plan.pending_copies);
+            // The metadata is newer than the overview.
+            for listed in plan
+                .moves
+                .iter()
+                .filter(|listed| listed.copied_bytes.is_none())
+            {
+                let state = image.partition(&listed.topic, PartitionId(listed.partition));
+                if state.is_none_or(|state| !state.replicas.iter().map(|id| &id.0).eq(&listed.from))
+                {
+                    moves = moves.saturating_sub(1);
+                    copies = copies.saturating_sub(
+                        listed
+                            .to
+                            .iter()
+                            .filter(|id| !listed.from.contains(id))
+                            .count(),
+                    );
+                }
+            }
+            (spread.partitions_to_come, spread.copies_to_come) = (moves, copies);
+        }
+        Self { spread, overview }
+    }
+
+    /// Removes the names of the partitions that the caller may not describe. The totals still include those partitions.
+    pub fn hide_topics(&mut self, may_describe: impl Fn(&str) -> bool) {
+        for broker in &mut self.spread.brokers {
+            for partitions in [&mut broker.nowhere_to_go, &mut broker.leaderless] {
+                partitions.first.retain(|name| {
+                    name.rsplit_once('-')
+                        .is_some_and(|(topic, _)| may_describe(topic))
+                });
+            }
+        }
+        if let Some(plan) = &mut self.overview.plan {
+            plan.moves.retain(|listed| may_describe(&listed.topic));
+        }
+    }
+}
