@@ -186,6 +186,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, limit: "max.connections", instance: "kafka-1:9404"}
             exp_annotations: {summary: "kafka-1:9404 is refusing connections because of the limit max.connections"}
+  - name: MemoryBudgetExhausted
+    interval: 1m
+    input_series:
+      - {series: 'dohle_memory_budget_bytes{instance="kafka-1:9404"}', values: '100x30'}
+      - {series: 'dohle_memory_used_bytes{purpose="partitions",instance="kafka-1:9404"}', values: '60x30'}
+      - {series: 'dohle_memory_used_bytes{purpose="connections",instance="kafka-1:9404"}', values: '10x5 30x24'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: MemoryBudgetExhausted}
+      - eval_time: 18m
+        alertname: MemoryBudgetExhausted
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
+            exp_annotations: {summary: "kafka-1:9404 has used up its memory budget, and is slowing clients down"}
   - name: RetentionOnHold
     interval: 1m
     input_series:

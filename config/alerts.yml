@@ -98,6 +98,11 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} is refusing connections because of the limit {{ $labels.limit }}"}
+      - alert: MemoryBudgetExhausted
+        expr: sum without (purpose) (dohle_memory_used_bytes) > 0.875 * dohle_memory_budget_bytes
+        for: 10m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has used up its memory budget, and is slowing clients down"}
       - alert: AuditLogFailing
         expr: increase(dohle_audit_write_errors_total[2m]) > 0
         for: 5m

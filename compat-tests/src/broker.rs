@@ -28,6 +28,8 @@ pub struct Broker {
     options: Vec<String>,
     /// The address of an additional listener with TLS and authentication.
     secured: Option<String>,
+    /// The directory of the cgroup in which the broker starts.
+    pub cgroup: Option<PathBuf>,
     child: Option<Child>,
 }
 
@@ -41,6 +43,7 @@ impl Broker {
                 dir: PathBuf::new(),
                 options: Vec::new(),
                 secured: None,
+                cgroup: None,
                 child: None,
             }),
             None => Self::start(&[]),
@@ -84,6 +87,7 @@ impl Broker {
             dir,
             options: options.iter().map(|&option| option.to_owned()).collect(),
             secured,
+            cgroup: None,
             child: None,
         })
     }
@@ -112,6 +116,11 @@ impl Broker {
         ensure!(self.child.is_none(), "the broker runs already");
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(binary::dohle()?);
+        if let Some(cgroup) = &self.cgroup {
+            command = Command::new("sh");
+            command.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]);
+            command.arg(cgroup).arg(binary::dohle()?);
+        }
         command
             .current_dir(&self.dir)
             .stdin(Stdio::null())

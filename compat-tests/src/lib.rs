@@ -19,6 +19,7 @@ pub mod kcat;
 pub mod kdc;
 pub mod kill_loop;
 pub mod manual;
+pub mod memory_load;
 pub mod netns;
 pub mod object_stores;
 pub mod our_log;

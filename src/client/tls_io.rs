@@ -50,10 +50,27 @@ pub async fn read<Side>(
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 closed => return Poll::Ready(closed.map(|()| 0)),
             }
-            ready!(poll_batch(cx, socket, session, buffer))?;
+            let polled = poll_batch(cx, socket, session, buffer);
+            if polled.is_pending() && buffer.is_empty() {
+                release_record_buffer(session);
+            }
+            ready!(polled)?;
         }
     })
     .await
+}
+
+/// rustls frees the buffer of a large record only when it tries to read the next record.
+pub fn release_record_buffer<Side>(session: &mut ConnectionCommon<Side>) {
+    let _ = session.read_tls(&mut NoInput);
+}
+
+struct NoInput;
+
+impl io::Read for NoInput {
+    fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+        Err(io::ErrorKind::WouldBlock.into())
+    }
 }
 
 /// Reads from the socket once, and decrypts all complete records.

@@ -3,30 +3,32 @@
 //! Each connection has its own task. As in Kafka, a waiting request blocks the next one, unless its API allows overlap
 //! (`pipeline.rs`). Invalid input closes the connection and logs one line with the reason.
 
-use std::io;
+mod sending;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::failed_login::FailedLogin;
+use crate::broker_slots::BrokerSlot;
+use crate::closed::Closed;
+use crate::inbox::{Frame, Inbox};
 use crate::login::{FrameOutcome, Login};
 use crate::login_audit;
 use crate::outbox::Outbox;
 use crate::pipeline::Pipeline;
+use crate::request_memory::RequestMemory;
 use crate::throttle::throttle;
 use crate::transport::Transport;
-use dohle_api::{
-    self as api, BrokerHosts, RefusedBatches, RequestContext, RequestError, Unsettled,
-};
+use dohle_api::{self as api, BrokerHosts, RefusedBatches, RequestContext, Unsettled};
 use dohle_audit_events::Actor;
 use dohle_base::config::BrokerConfig;
+use dohle_base::memory::budget;
 use dohle_base::metrics::Stages;
 use dohle_protocol::durable_offsets::{FlushReport, REPORT_KEY};
-use dohle_protocol::header::{HeaderError, RequestHeader};
-use dohle_protocol::{frame, produce};
+use dohle_protocol::header::RequestHeader;
+use dohle_protocol::produce;
 use dohle_replication::pace::Pace;
 use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::clients::client_quotas::Used;
@@ -36,102 +38,8 @@ use dohle_security::Principal;
 use dohle_security::quota::QuotaKey;
 
 const API_VERSIONS: i16 = 18;
-/// The read buffer size of an idle connection.
-const IDLE_BUFFER_BYTES: usize = 4 * 1024;
-/// The buffer grows to this size while reads fill it, for clients that send many small requests at once. It shrinks as soon as reads stop filling it.
-const BUSY_BUFFER_BYTES: usize = 16 * 1024;
-/// The read-ahead limit while a request blocks the next one.
-const READ_AHEAD_BYTES: usize = 64 * 1024;
-/// How long a response may stall during shutdown.
-const UNREAD_AT_SHUTDOWN: Duration = Duration::from_millis(500);
 /// How long a producer has to read its last response before the broker closes the socket.
 const PRODUCER_LINGER: Duration = Duration::from_secs(1);
-/// The buffer of a large frame grows in steps of this size as its bytes arrive. A declared length reserves no memory.
-const GROWTH_BYTES: usize = 1024 * 1024;
-
-/// Why a connection ended.
-#[derive(Debug, thiserror::Error)]
-pub enum Closed {
-    #[error("closed by the client")]
-    ByClient,
-    #[error("the broker is shutting down")]
-    Shutdown,
-    #[error("idle for longer than connections.max.idle.ms")]
-    Idle,
-    #[error("the TLS session key reached its usage limit")]
-    KeySpent,
-    #[error(
-        "this broker is isolated from the cluster; the client should connect to another broker"
-    )]
-    Isolated,
-    #[error("socket error: {0}")]
-    Socket(#[from] io::Error),
-    #[error("cannot read log data for a response: {0}")]
-    Disk(io::Error),
-    /// `sent` names the protocol that the bytes resemble, if any.
-    #[error("a request size of {len} bytes is {problem}{}", .sent.map(|s| format!(" (the data looks like {s})")).unwrap_or_default())]
-    Frame {
-        len: i32,
-        problem: &'static str,
-        sent: Option<&'static str>,
-    },
-    #[error("invalid request header: {0}")]
-    Header(#[from] HeaderError),
-    #[error("{0}")]
-    Request(#[from] RequestError),
-    #[error("{0}")]
-    Login(Box<FailedLogin>),
-    #[error("TLS handshake failed: {0}")]
-    Handshake(io::Error),
-}
-
-impl Closed {
-    /// The metric's label.
-    pub(crate) fn reason(&self) -> &'static str {
-        match self {
-            Closed::ByClient => "client",
-            Closed::Shutdown => "shutdown",
-            Closed::Idle => "idle",
-            Closed::KeySpent => "key_spent",
-            Closed::Isolated => "isolated",
-            Closed::Socket(_) => "socket",
-            Closed::Disk(_) => "disk",
-            Closed::Frame { .. } => "frame",
-            Closed::Header(_) => "header",
-            Closed::Request(_) => "request",
-            Closed::Login(_) => "login",
-            Closed::Handshake(_) => "handshake",
-        }
-    }
-
-    /// The details of a failed login, for the log.
-    pub(crate) fn login_failure(&self) -> Option<&FailedLogin> {
-        match self {
-            Closed::Login(kept_out) => Some(kept_out),
-            _ => None,
-        }
-    }
-
-    /// Whether the broker was at fault, because of a disk failure or a bug.
-    pub(crate) fn is_own_fault(&self) -> bool {
-        matches!(
-            self,
-            Closed::Disk(_) | Closed::Request(RequestError::Encode { .. })
-        )
-    }
-
-    /// Whether the client sent invalid input.
-    pub(crate) fn is_bad_input(&self) -> bool {
-        matches!(
-            self,
-            Closed::Frame { .. }
-                | Closed::Header(_)
-                | Closed::Request(_)
-                | Closed::Login(_)
-                | Closed::Handshake(_)
-        ) && !self.is_own_fault()
-    }
-}
 
 /// Limits that are fixed for the connection's lifetime.
 #[derive(Debug, Clone, Copy)]
@@ -162,10 +70,11 @@ pub(crate) struct Connection {
     broker_hosts: BrokerHosts,
     principal: Principal,
     limits: Limits,
-    inbox: BytesMut,
+    inbox: Inbox,
     outbox: Outbox,
-    /// The read size, unless more data is known to be coming.
-    room: usize,
+    memory: RequestMemory,
+    /// Set while the connection is above a limit, and may only log in as a broker.
+    broker_slot: Option<BrokerSlot>,
     pipeline: Pipeline,
     unsettled: Unsettled,
     refused_batches: RefusedBatches,
@@ -223,15 +132,26 @@ impl Connection {
             muted_until: None,
             last_produce_response: None,
             limits,
-            inbox: BytesMut::new(),
-            room: IDLE_BUFFER_BYTES,
-            pipeline: Pipeline::new(limits.pipelined_requests),
+            inbox: Inbox::new(budget()),
+            memory: RequestMemory {
+                budget: budget().clone(),
+                responses: Arc::default(),
+            },
+            broker_slot: None,
+            pipeline: Pipeline::new(limits.pipelined_requests, budget()),
             unsettled: Unsettled::default(),
             refused_batches: RefusedBatches::default(),
             shares: ShareConnection::default(),
             pace: Arc::default(),
             refused: None,
             last_client_id: None,
+        }
+    }
+
+    pub(crate) fn with_broker_slot(self, broker_slot: Option<BrokerSlot>) -> Self {
+        Self {
+            broker_slot,
+            ..self
         }
     }
 
@@ -247,6 +167,9 @@ impl Connection {
             Closed::Shutdown | Closed::KeySpent | Closed::Isolated
         ) {
             self.linger().await;
+        }
+        if matches!(closed, Closed::Unread | Closed::SlowReader) {
+            self.transport.discard_unsent();
         }
         closed
     }
@@ -284,7 +207,7 @@ impl Connection {
 
     async fn run(&mut self, shutdown: &mut watch::Receiver<bool>) -> Result<Closed, Closed> {
         let opened = Instant::now();
-        let mut last_read = opened;
+        let mut last_active = opened;
         let first_look = self.login.due().unwrap_or(self.limits.idle);
         let idle = tokio::time::sleep(first_look.min(self.limits.idle));
         tokio::pin!(idle);
@@ -296,17 +219,19 @@ impl Connection {
             }
             if let Err(closed) = self.take_finished() {
                 // Send the responses to earlier requests first.
-                while !self.outbox.is_empty() {
-                    self.send(shutdown).await?;
-                }
+                self.flush(shutdown).await?;
                 return Err(closed);
             }
             if !self.outbox.is_empty() {
-                self.send(shutdown).await?;
+                self.flush(shutdown).await?;
+                last_active = Instant::now();
                 continue;
             }
             let continues = !stopping && ending.is_none() && self.refused.is_none();
-            if continues && self.may_start() && self.holds_whole_frame() {
+            if continues
+                && self.may_start()
+                && (self.inbox.holds_whole_frame() || self.check_length().is_err())
+            {
                 // Requests that need no response have finished, so the next buffered request can start. Do not wait, because no more data may arrive
                 // to wake this task.
                 tokio::task::consume_budget().await;
@@ -323,17 +248,16 @@ impl Connection {
                     return Err(ending);
                 }
             }
-            let may_read = self.refused.is_none() && self.prepare_to_read();
+            let may_lease = continues && self.may_start();
             tokio::select! {
                 () = self.pipeline.finish(), if !self.pipeline.is_empty() => {}
-                read = self.transport.read(&mut self.inbox), if may_read => {
+                read = self.inbox.read(&mut self.transport, may_lease), if self.refused.is_none() => {
                     let read = read?;
                     if read == 0 {
                         return self.finish_after_client_closed().await;
                     }
                     self.node.metrics.network_bytes_in(read);
-                    last_read = Instant::now();
-                    self.adapt_room();
+                    last_active = Instant::now();
                 }
                 _ = shutdown.changed(), if !stopping => {}
                 () = rest(self.muted_until), if self.muted_until.is_some() => {
@@ -343,8 +267,8 @@ impl Connection {
                     if self.login.due().is_some_and(|due| opened + due <= Instant::now()) {
                         return Err(self.login.login_failure("authentication did not complete within login.timeout.ms"));
                     }
-                    let deadline = last_read + self.limits.idle;
-                    if self.pipeline.is_empty() && deadline <= Instant::now() {
+                    let deadline = last_active + self.limits.idle;
+                    if self.pipeline.is_empty() && !self.inbox.waits_for_memory() && deadline <= Instant::now() {
                         return Err(Closed::Idle);
                     }
                     // A connection with a waiting request is not idle, so check again soon.
@@ -363,30 +287,6 @@ impl Connection {
         }
     }
 
-    /// A client that does not read cannot delay shutdown.
-    async fn send(&mut self, shutdown: &mut watch::Receiver<bool>) -> Result<(), Closed> {
-        let unread = async {
-            // A dropped sender also means shutdown.
-            let _ = shutdown.wait_for(|stopping| *stopping).await;
-            tokio::time::sleep(UNREAD_AT_SHUTDOWN).await;
-        };
-        tokio::select! {
-            biased;
-            sent = self.send_some() => sent,
-            () = unread => Err(Closed::Shutdown),
-        }
-    }
-
-    /// Sends as much as possible with at most one wait for the disk.
-    async fn send_some(&mut self) -> Result<(), Closed> {
-        let prepared = self.outbox.prepare(&self.node.cold_reads).await;
-        prepared.map_err(Closed::Disk)?;
-        let sending = self.transport.send(&mut self.outbox, &self.node.cold_reads);
-        let sent = sending.await?;
-        self.node.metrics.network_bytes_out(sent);
-        Ok(())
-    }
-
     /// The client has closed its side. Its complete requests are still executed, which is all that `acks=0` needs, but get no responses.
     async fn finish_after_client_closed(&mut self) -> Result<Closed, Closed> {
         self.muted_until = None;
@@ -395,23 +295,25 @@ impl Connection {
             if let Some(refused) = self.refused.take() {
                 return Err(refused);
             }
-            if self.pipeline.is_empty() || !self.holds_whole_frame() {
+            let has_unappended = self.unsettled.is_any() && self.pipeline.ends_with(produce::KEY);
+            if self.pipeline.is_empty() || !(self.inbox.holds_whole_frame() || has_unappended) {
                 return Ok(Closed::ByClient);
             }
             self.pipeline.finish().await;
             while let Some(outcome) = self.pipeline.pop() {
                 outcome?;
             }
+            self.memory.responses.lock().clear();
         }
     }
 
     /// Whether the next request may start, judging by the bytes received so far.
     fn may_start(&self) -> bool {
-        if self.muted_until.is_some() {
+        // A throttled client must not hold memory while it waits.
+        if self.muted_until.is_some() && !self.inbox.holds_lease() {
             return false;
         }
-        let key = self.inbox.get(4..).and_then(|rest| rest.first_chunk());
-        let key = key.map_or(-1, |key| i16::from_be_bytes(*key));
+        let key = self.inbox.next_key();
         // A flush report overtakes the follower's waiting fetch, because producers are waiting for the report.
         key == REPORT_KEY || (!self.unsettled.is_any() && self.pipeline.admits(key))
     }
@@ -428,9 +330,17 @@ impl Connection {
 
     /// Returns whether a complete frame was available.
     async fn start_next(&mut self) -> Result<bool, Closed> {
-        let Some(frame) = self.next_frame()? else {
+        self.check_length()?;
+        let Some(Frame {
+            bytes: frame,
+            lease,
+        }) = self.inbox.next_frame()
+        else {
             return Ok(false);
         };
+        if self.broker_slot.is_some() && !self.login.is_broker_login(&frame) {
+            return Err(Closed::OverLimit);
+        }
         let len = frame.len();
         let frame = match self
             .login
@@ -439,11 +349,7 @@ impl Connection {
             FrameOutcome::Request(frame) => frame,
             FrameOutcome::Answered(answered) => {
                 if let Some(is) = answered.is {
-                    self.principal = is;
-                    self.has_unaudited_certificate = false;
-                    self.audit_login(self.login.mechanism().unwrap_or_default());
-                    let client_id = self.last_client_id.as_ref();
-                    self.activity.is(client_id, &self.principal);
+                    self.on_login(is);
                 }
                 let (api, version) = (answered.api, answered.version);
                 self.pipeline
@@ -464,9 +370,24 @@ impl Connection {
         }
         let limits_time = self.node.metadata().security().quotas().limits_time();
         self.pipeline.measure(limits_time);
-        let (api, served) = api::start(header.api_key, ctx, body)?;
+        let (api, served) = self.memory.start(header.api_key, ctx, body, lease)?;
         self.pipeline.start(api, version, len, served).await;
         Ok(true)
+    }
+
+    fn on_login(&mut self, principal: Principal) {
+        self.principal = principal;
+        self.has_unaudited_certificate = false;
+        self.audit_login(self.login.mechanism().unwrap_or_default());
+        let client_id = self.last_client_id.as_ref();
+        self.activity.is(client_id, &self.principal);
+        if self.principal.is_server() {
+            self.inbox.set_from_broker();
+            self.transport.lift_buffer_limits();
+            if let Some(slot) = self.broker_slot.take() {
+                slot.confirm();
+            }
+        }
     }
 
     fn context(&mut self, header: &RequestHeader) -> RequestContext {
@@ -529,7 +450,7 @@ impl Connection {
                 if done.api.key == produce::KEY {
                     self.last_produce_response = Some(Instant::now());
                 }
-                self.outbox.push(response.parts).map_err(Closed::Disk)?;
+                self.outbox.push(response.parts);
             }
         }
         Ok(())
@@ -548,69 +469,9 @@ impl Connection {
         self.node.quotas.record(&image, monotonic_clock(), used)
     }
 
-    fn holds_whole_frame(&self) -> bool {
-        self.frame_len()
-            .and_then(|len| usize::try_from(len).ok())
-            .is_some_and(|len| self.inbox.len() >= 4 + len)
-    }
-
-    fn frame_len(&self) -> Option<i32> {
-        self.inbox.first_chunk().map(|len| i32::from_be_bytes(*len))
-    }
-
-    /// The next complete frame, if any, without its length prefix.
-    fn next_frame(&mut self) -> Result<Option<Bytes>, Closed> {
-        let Some(len) = self.frame_len() else {
-            return Ok(None);
-        };
-        let max = self.login.limit().unwrap_or(self.limits.request_bytes);
-        if len < 0 || len > max {
-            return Err(Closed::Frame {
-                len,
-                problem: if len < 0 {
-                    "invalid"
-                } else {
-                    "larger than socket.request.max.bytes (or sasl.server.max.receive.size, before authentication)"
-                },
-                sent: frame::sniff(&self.inbox),
-            });
-        }
-        let len = len as usize;
-        if self.inbox.len() < 4 + len {
-            return Ok(None);
-        }
-        self.inbox.advance(4);
-        Ok(Some(self.inbox.split_to(len).freeze()))
-    }
-
-    /// Reserves buffer space for the next read. Returns false while the read-ahead behind a waiting request is full.
-    fn prepare_to_read(&mut self) -> bool {
-        if !self.may_start() && self.inbox.len() >= READ_AHEAD_BYTES {
-            return false;
-        }
-        let missing = match self.frame_len() {
-            Some(len) => (4 + len.max(0) as usize).saturating_sub(self.inbox.len()),
-            None => 0,
-        };
-        // Do not reserve space past the end of a large frame, because the reallocation would copy the whole frame.
-        let room = match missing > 0 && self.inbox.len() > BUSY_BUFFER_BYTES {
-            true => missing.min(GROWTH_BYTES),
-            false => missing.clamp(self.room, GROWTH_BYTES),
-        };
-        if self.inbox.capacity() - self.inbox.len() < room {
-            self.inbox.reserve(room);
-        }
-        true
-    }
-
-    /// Adjusts the read size after a read.
-    fn adapt_room(&mut self) {
-        let small_ones = self.inbox.len() == self.inbox.capacity() && self.holds_whole_frame();
-        self.room = if small_ones {
-            (2 * self.room).min(BUSY_BUFFER_BYTES)
-        } else {
-            (self.room / 2).max(IDLE_BUFFER_BYTES)
-        };
+    fn check_length(&self) -> Result<(), Closed> {
+        self.inbox
+            .check_length(self.login.limit().unwrap_or(self.limits.request_bytes))
     }
 }
 

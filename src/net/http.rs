@@ -30,7 +30,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::failed_login;
-use super::{http_audit, http_logs, http_metrics};
+use super::{http_audit, http_bodies, http_logs, http_metrics};
 use crate::http_access::{Access, Refused, Visitor};
 use crate::http_caller::{Caller, HIDDEN_DETAILS};
 use crate::http_limit::Limited;
@@ -40,6 +40,7 @@ use crate::listener_security::ListenerSecurity;
 use crate::single_sign_on::attach_session;
 use dohle_base::error::ErrorCode;
 use dohle_base::logging::LogLevels;
+use dohle_base::memory::budget;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers;
@@ -130,6 +131,10 @@ pub async fn serve_routes(
     let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
     let hooks = state.access.hooks.clone();
     let pages = router
+        .layer(middleware::from_fn_with_state(
+            budget().clone(),
+            http_bodies::charge,
+        ))
         .layer(guard)
         .layer(sessions)
         .layer(middleware::from_fn_with_state(

@@ -1,4 +1,4 @@
-//! Limits HTTP connections to a share of the file descriptors. At the limit, a new connection evicts the oldest, so that health
+//! Limits HTTP connections to a share of the file descriptors and of the memory budget. At the limit, a new connection evicts the oldest, so that health
 //! probes still succeed when another program leaks connections.
 
 use std::collections::VecDeque;
@@ -11,6 +11,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
 use dohle_base::disk::open_files::process_limit;
+use dohle_base::memory::budget;
+
+/// The HTTP server buffers up to 400 KB per connection.
+const BUDGET_PER_CONNECTION: usize = 1 << 20;
 
 pub(crate) struct Limited<L> {
     listener: L,
@@ -23,7 +27,9 @@ impl<L> Limited<L> {
     pub(crate) fn new(listener: L) -> Self {
         Self {
             listener,
-            most: (process_limit() / 32).clamp(32, 4096),
+            most: (process_limit() / 32)
+                .min(budget().limit_bytes() / BUDGET_PER_CONNECTION)
+                .clamp(32, 4096),
             open: VecDeque::new(),
         }
     }

@@ -1,10 +1,14 @@
 //! Sockets: the Kafka listeners and the HTTP endpoint.
 
+mod broker_slots;
+mod closed;
 mod connection;
 mod failed_login;
+mod frame_pool;
 pub mod http;
 pub mod http_access;
 pub mod http_audit;
+mod http_bodies;
 pub mod http_caller;
 mod http_limit;
 mod http_logs;
@@ -13,6 +17,7 @@ pub mod http_routes;
 pub mod https;
 mod https_client;
 pub mod in_process;
+mod inbox;
 mod kerberos;
 mod kernel_tls;
 pub mod listener;
@@ -24,11 +29,14 @@ pub mod oauth_keys;
 pub mod oauth_tokens;
 mod outbox;
 mod pipeline;
+mod request_memory;
 pub mod same_site;
 mod sasl_exchange;
 pub mod single_sign_on;
+mod socket_buffers;
 mod throttle;
 pub mod tls;
+mod tls_records;
 mod transport;
 
 pub use kerberos::warnings as kerberos_warnings;

@@ -13,13 +13,17 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::kernel_tls;
-use crate::connection::{Authentication, Closed, Connection, Limits};
+use crate::broker_slots::{BrokerSlot, BrokerSlots};
+use crate::closed::Closed;
+use crate::connection::{Authentication, Connection, Limits};
 use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
 use crate::login_audit;
+use crate::socket_buffers::SocketBuffers;
 use crate::transport::Transport;
 use dohle_api::{BrokerHosts, ConnectionEndpoint};
 use dohle_base::config::BrokerConfig;
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_runtime::clients::networks::Networks;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::monitoring::log_limit::{LogLimit, Repeated};
@@ -35,6 +39,10 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Above this many connections, a client that exceeds its connection rate is disconnected immediately instead of after a delay.
 const MAX_DELAYED_REJECTIONS: usize = 5000;
 
+/// The memory of a connection's task and small buffer. With TLS, a connection that waits for memory also holds a decrypted record.
+const CONNECTION_BYTES: usize = 10 * 1024;
+const TLS_CONNECTION_BYTES: usize = 40 * 1024;
+
 /// The connection counts, in total and by address. Shared by all listeners.
 #[derive(Debug)]
 pub struct ConnectionCounts {
@@ -46,6 +54,7 @@ pub struct ConnectionCounts {
     bad_input: Repeated,
     refused: Repeated,
     not_accepted: LogLimit,
+    broker_slots: BrokerSlots,
 }
 
 /// The limit that a connection exceeded.
@@ -67,6 +76,15 @@ struct Admission {
     counts: Arc<ConnectionCounts>,
     of_listener: Arc<AtomicUsize>,
     ip: IpAddr,
+    _memory: Lease,
+}
+
+enum Slot {
+    Client {
+        _admission: Admission,
+    },
+    /// The connection exceeds a limit, and counts toward none.
+    Broker(BrokerSlot, Exceeded),
 }
 
 async fn addresses(host: String) -> Vec<IpAddr> {
@@ -85,6 +103,7 @@ impl ConnectionCounts {
             bad_input: Repeated::default(),
             refused: Repeated::default(),
             not_accepted: LogLimit::seldom(),
+            broker_slots: BrokerSlots::new(files.limit),
         }
     }
 
@@ -115,44 +134,68 @@ impl ConnectionCounts {
             .store(Arc::new(Overrides { of_hosts, by_ip }));
     }
 
-    /// Takes the listener's name and its count of open connections.
+    /// Counts a connection, and returns the limit that it exceeds, if any.
     fn admit(
         self: &Arc<Self>,
         ip: IpAddr,
         config: &BrokerConfig,
-        listener: &str,
-        open: &Arc<AtomicUsize>,
-    ) -> Result<Admission, Exceeded> {
-        let exceeded = |limit, at_most| Err(Exceeded { limit, at_most });
-        let limit = usize::try_from(config.max_connections).unwrap_or(0);
+        listener: &Listener,
+    ) -> (Admission, Option<Exceeded>) {
+        let count = |limit: i32| usize::try_from(limit).unwrap_or(0);
         let per_ip = self.overrides.load().by_ip.get(&ip).copied();
-        let per_ip = per_ip.unwrap_or(config.max_connections_per_ip);
-        let own = config.connection_limits_of(listener).connections;
-        let own = own.map(|own| usize::try_from(own).unwrap_or(0));
+        let per_ip = count(per_ip.unwrap_or(config.max_connections_per_ip));
+        let own = config.connection_limits_of(&listener.name).connections;
+        let is_limited = !config.is_kept_free(&listener.name);
+        let bytes = if listener.security.tls.is_some() {
+            TLS_CONNECTION_BYTES
+        } else {
+            CONNECTION_BYTES
+        };
+        // Only other connections count, so that an operator can connect while other state fills the budget.
+        let memory = budget().usage(Purpose::Connections);
         let mut by_ip = self.by_ip.lock();
-        let counts = !config.is_kept_free(listener);
-        if counts && self.total() >= limit {
-            return exceeded("max.connections", limit);
-        }
-        if let Some(own) = own.filter(|own| open.load(Ordering::Relaxed) >= *own) {
-            return exceeded("max.connections", own);
-        }
-        if counts && self.total() >= self.files.connections() {
-            return exceeded("ulimit -n", self.files.connections());
-        }
-        let here = by_ip.entry(ip).or_default();
-        let per_ip = usize::try_from(per_ip).unwrap_or(0);
-        if *here >= per_ip {
-            return exceeded("max.connections.per.ip", per_ip);
-        }
-        *here += 1;
-        self.total.fetch_add(1, Ordering::Relaxed);
-        open.fetch_add(1, Ordering::Relaxed);
-        Ok(Admission {
+        let of_ip = by_ip.entry(ip).or_default();
+        let total = self.total.fetch_add(1, Ordering::Relaxed);
+        let of_listener = listener.own.open.fetch_add(1, Ordering::Relaxed);
+        let limits = [
+            (
+                "max.connections",
+                total,
+                is_limited.then_some(count(config.max_connections)),
+            ),
+            ("max.connections", of_listener, own.map(count)),
+            (
+                "ulimit -n",
+                total,
+                is_limited.then_some(self.files.connections()),
+            ),
+            ("max.connections.per.ip", *of_ip, Some(per_ip)),
+            (
+                "memory.budget.bytes",
+                memory.used_bytes / bytes,
+                Some(memory.share_bytes / 5 * 4 / bytes),
+            ),
+        ];
+        *of_ip += 1;
+        let exceeded = limits.into_iter().find_map(|(limit, open, at_most)| {
+            at_most
+                .filter(|at_most| open >= *at_most)
+                .map(|at_most| Exceeded { limit, at_most })
+        });
+        let admission = Admission {
             counts: Arc::clone(self),
-            of_listener: Arc::clone(open),
+            of_listener: Arc::clone(&listener.own.open),
             ip,
-        })
+            _memory: budget().charge(Purpose::Connections, bytes),
+        };
+        (admission, exceeded)
+    }
+
+    fn report_refusal(&self, node: &Node, peer: SocketAddr, Exceeded { limit, at_most }: Exceeded) {
+        node.metrics.connection_refused(limit);
+        if let Some(unlogged) = self.refused.admit(limit, Instant::now()) {
+            dohle_base::warn!(client = %peer, limit, at_most, unlogged, "connection rejected: limit reached");
+        }
     }
 }
 
@@ -219,7 +262,12 @@ impl Listener {
         if matches!(self.socket, ConnectionSource::Own(_)) {
             metrics.show_listener(&self.name, &self.own.open);
         }
+        let mut receive_bytes = None;
         loop {
+            if let ConnectionSource::Own(socket) = &self.socket {
+                self.socket_buffers()
+                    .apply_to_listener(socket, &mut receive_bytes);
+            }
             tokio::select! {
                 accepted = self.socket.accept() => match accepted {
                     Ok((stream, peer)) => {
@@ -278,6 +326,14 @@ impl Listener {
         of_all.max(own)
     }
 
+    fn socket_buffers(&self) -> SocketBuffers {
+        SocketBuffers::new(
+            &self.node.config(),
+            budget().limit_bytes(),
+            self.counts.total(),
+        )
+    }
+
     fn welcome(
         &self,
         stream: TcpStream,
@@ -304,18 +360,16 @@ impl Listener {
             }
             return;
         }
-        let admission = match self
-            .counts
-            .admit(peer.ip(), &config, &self.name, &self.own.open)
-        {
-            Ok(admission) => admission,
-            Err(Exceeded { limit, at_most }) => {
-                self.node.metrics.connection_refused(limit);
-                if let Some(unlogged) = self.counts.refused.admit(limit, Instant::now()) {
-                    dohle_base::warn!(client = %peer, limit, at_most, unlogged, "connection rejected: limit reached");
-                }
-                return;
+        let slot = match self.counts.admit(peer.ip(), &config, self) {
+            (admission, None) => Slot::Client {
+                _admission: admission,
+            },
+            (_, Some(exceeded))
+                if config.is_for_brokers(&self.name) && image.brokers().nth(1).is_some() =>
+            {
+                Slot::Broker(self.counts.broker_slots.take(peer.ip()), exceeded)
             }
+            (_, Some(exceeded)) => return self.counts.report_refusal(&self.node, peer, exceeded),
         };
         let segments = self.counts.files.segments_beside(self.counts.total());
         self.node.partitions.logs().limit_open_files(segments);
@@ -323,7 +377,18 @@ impl Listener {
         if let Err(error) = stream.set_nodelay(true) {
             dohle_base::debug!(client = %peer, %error, "cannot set TCP_NODELAY");
         }
-        let limits = Limits::of(&config);
+        connections.spawn(self.serve(stream, peer, slot, shutdown.clone()));
+    }
+
+    fn serve(
+        &self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        slot: Slot,
+        shutdown: watch::Receiver<bool>,
+    ) -> impl Future<Output = ()> + use<> {
+        let config = self.node.config();
+        let (limits, buffers) = (Limits::of(&config), self.socket_buffers());
         let here = stream
             .local_addr()
             .map(|local_ip| local_ip.ip().to_canonical());
@@ -342,28 +407,51 @@ impl Listener {
         };
         let node = Arc::clone(&self.node);
         let (listener, security) = (Arc::clone(&self.name), Arc::clone(&self.security));
-        let shutdown = shutdown.clone();
+        let counts = Arc::clone(&self.counts);
         node.metrics.connection_opened();
-        connections.spawn(async move {
-            let closed = match enter(stream, peer, security).await {
-                Ok((transport, authentication)) => {
-                    let listener = Arc::clone(&listener);
-                    Connection::new(
-                        Arc::clone(&node),
-                        transport,
-                        listener,
-                        broker_hosts,
-                        limits,
-                        authentication,
-                    )
-                    .serve(shutdown)
-                    .await
-                }
-                Err(closed) => login_audit::rejected(&node.hooks, &listener, peer, closed),
+        async move {
+            let broker_slot = match &slot {
+                Slot::Client { .. } => None,
+                Slot::Broker(slot, _) => Some(slot.clone()),
             };
-            report(&node, &listener, peer, &closed, &admission.counts.bad_input);
-            drop(admission);
-        });
+            // The handshake is boxed, so that the task does not keep its memory.
+            let served = std::pin::pin!(async {
+                let (transport, authentication) =
+                    match Box::pin(enter(stream, peer, security)).await {
+                        Ok(entered) => entered,
+                        Err(closed) => {
+                            return login_audit::rejected(&node.hooks, &listener, peer, closed);
+                        }
+                    };
+                let (node, listener) = (Arc::clone(&node), Arc::clone(&listener));
+                let transport = transport.with_buffer_limits(buffers);
+                Connection::new(
+                    node,
+                    transport,
+                    listener,
+                    broker_hosts,
+                    limits,
+                    authentication,
+                )
+                .with_broker_slot(broker_slot)
+                .serve(shutdown)
+                .await
+            });
+            let closed = match &slot {
+                Slot::Client { .. } => served.await,
+                Slot::Broker(slot, exceeded) => {
+                    let closed = tokio::select! {
+                        closed = served => closed,
+                        () = Box::pin(slot.lost()) => Closed::OverLimit,
+                    };
+                    if !slot.is_confirmed() {
+                        counts.report_refusal(&node, peer, *exceeded);
+                    }
+                    closed
+                }
+            };
+            report(&node, &listener, peer, &closed, &counts.bad_input);
+        }
     }
 }
 
@@ -412,7 +500,7 @@ pub(crate) fn report(
     node.metrics.connection_closed(closed.reason());
     if closed.is_own_fault() {
         dohle_base::error!(client = %peer, listener, reason = %closed, "connection closed");
-    } else if closed.is_bad_input() {
+    } else if closed.is_client_fault() {
         let who = format!("{} {closed}", peer.ip());
         let Some(unlogged) = limit.admit(&who, Instant::now()) else {
             return;

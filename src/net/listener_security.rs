@@ -17,7 +17,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::failed_login::{self};
 use super::tls::{self};
-use crate::connection::Closed;
+use crate::closed::Closed;
 use crate::failed_login::FailedLogin;
 use crate::kerberos::Kerberos;
 use crate::oauth_keys::Authority;

@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::failed_login::{self};
-use crate::connection::Closed;
+use crate::closed::Closed;
 use crate::failed_login::FailedLogin;
 use crate::listener_security::{ListenerSecurity, Sasl};
 use crate::sasl_exchange::{Exchange, SaslMechanism};
@@ -264,6 +264,19 @@ impl Login {
             mechanism: mechanism.map(|mechanism| mechanism.name().to_owned()),
             ..FailedLogin::new(reason)
         }))
+    }
+
+    /// Whether a frame starts a broker's login, or continues a login.
+    pub(crate) fn is_broker_login(&self, frame: &Bytes) -> bool {
+        match RequestHeader::parse(frame.clone()) {
+            Ok((header, body)) if header.api_key == SASL_HANDSHAKE && header.api_version > 0 => {
+                let request =
+                    api::read::<SaslHandshakeRequest>(SASL_HANDSHAKE, header.api_version, body);
+                request
+                    .is_ok_and(|(_, request)| Mechanism::of_servers(&request.mechanism).is_some())
+            }
+            _ => matches!(self.stage, Stage::Tokens(_)),
+        }
     }
 
     /// Intercepts each frame before it is handled as a request.

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::connection::Closed;
+use crate::closed::Closed;
 use dohle_audit_events::{Actor, Event};
 use dohle_runtime::hooks::Hooks;
 use dohle_security::Principal;

@@ -11,6 +11,8 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use dohle_api::{FileRange, ResponsePart};
 use dohle_base::disk::storage::{is_cached, read_exact_at, read_exact_cached_at};
+use dohle_base::memory::{Budget, Purpose};
+use dohle_client::tls_io::{BATCH_BYTES, RECORD_BYTES};
 use dohle_log::NotCached;
 use dohle_runtime::storage::cold_reads::ColdReads;
 
@@ -24,6 +26,20 @@ const PIECE_BYTES: usize = 1024 * 1024;
 
 /// The number of pieces to read ahead for a reader of old records. It is enough to keep the disk busy while the reader processes the previous data.
 const AHEAD_PIECES: u64 = 4;
+
+/// The maximum number of buffers in one `sendmsg`.
+pub(crate) const SLICES: usize = 32;
+
+/// An empty outbox keeps space for this many parts.
+const IDLE_CAPACITY: usize = 16;
+
+/// The memory that a response needs in the outbox.
+pub(crate) fn heap_bytes(parts: &[ResponsePart]) -> usize {
+    let buffers = parts
+        .iter()
+        .filter(|part| matches!(part, ResponsePart::Bytes(_)));
+    buffers.map(ResponsePart::len).sum::<usize>() + parts.len() * size_of::<Part>()
+}
 
 #[derive(Debug)]
 pub(crate) enum Part {
@@ -156,6 +172,11 @@ impl Sending {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     pub(crate) parts: VecDeque<Part>,
+    /// The size and the memory of all responses since the last `release`. Their parts share buffers, so sending some of them frees nothing.
+    pushed_bytes: usize,
+    pushed_heap_bytes: usize,
+    /// The size of the copies of short ranges.
+    copied_bytes: usize,
 }
 
 impl Outbox {
@@ -163,22 +184,57 @@ impl Outbox {
         self.parts.is_empty()
     }
 
-    /// Copies short file ranges that are cached. An error therefore comes from the disk, not the socket.
-    pub(crate) fn push(&mut self, parts: Vec<ResponsePart>) -> io::Result<()> {
-        for part in parts {
-            let part = match part {
-                part if part.is_empty() => continue,
+    pub(crate) fn push(&mut self, parts: Vec<ResponsePart>) {
+        self.pushed_heap_bytes += heap_bytes(&parts);
+        self.parts.reserve(parts.len());
+        for part in parts.into_iter().filter(|part| !part.is_empty()) {
+            self.pushed_bytes += part.len();
+            self.parts.push_back(match part {
                 ResponsePart::Bytes(bytes) => Part::Bytes(bytes),
-                ResponsePart::File(range) => {
-                    let sending = Sending::new(range);
-                    match sending.copy_if_cached()? {
-                        Some(copy) => Part::Bytes(copy),
-                        None => Part::File(sending),
-                    }
-                }
-            };
-            self.parts.push_back(part);
+                ResponsePart::File(range) => Part::File(Sending::new(range)),
+            });
         }
+    }
+
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.pushed_heap_bytes + self.copied_bytes
+    }
+
+    /// Frees the memory of an outbox that has been sent.
+    pub(crate) fn release(&mut self) {
+        self.parts.shrink_to(IDLE_CAPACITY);
+        (self.pushed_bytes, self.pushed_heap_bytes, self.copied_bytes) = (0, 0, 0);
+    }
+
+    /// How much to copy ahead of the socket. A client that stops reading keeps the copy, so batches shrink with the available memory.
+    pub(crate) fn batch_bytes(&self, budget: &Budget, is_client: bool) -> usize {
+        if self.pushed_bytes <= RECORD_BYTES {
+            return self.pushed_bytes;
+        }
+        if !is_client {
+            return BATCH_BYTES;
+        }
+        let records = budget.available_bytes(Purpose::Responses) / 64 / RECORD_BYTES;
+        (records * RECORD_BYTES).clamp(RECORD_BYTES, BATCH_BYTES)
+    }
+
+    /// Copies the short, cached file ranges that the next `sendmsg` can include. Errors are disk errors.
+    pub(crate) fn copy_short_ranges(&mut self, batch_bytes: usize) -> io::Result<()> {
+        let mut ahead = 0;
+        for part in self.parts.iter_mut().take(SLICES) {
+            if let Part::File(sending) = part
+                && ahead < batch_bytes
+                && let Some(copy) = sending.copy_if_cached()?
+            {
+                self.copied_bytes += copy.len();
+                *part = Part::Bytes(copy);
+            }
+            match part {
+                Part::Bytes(bytes) => ahead += bytes.len(),
+                Part::File(_) => break,
+            }
+        }
+        self.copied_bytes = self.copied_bytes.min(ahead);
         Ok(())
     }
 

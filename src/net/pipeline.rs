@@ -8,15 +8,23 @@ use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use crate::outbox::heap_bytes;
+use crate::request_memory::SMALL_RESPONSE_BYTES;
 use dohle_api::{Api, Overlap, RequestError, Response, ServedRequest};
+use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_base::metrics::Stages;
 
 /// The limit on the total size of overlapping requests of one API. A single request may exceed it.
 const ALIKE_BYTES: usize = 1024 * 1024;
+/// This many requests may always overlap. It is the Java producer's default.
+const MIN_DEPTH: usize = 5;
+/// The lease for each further request.
+const REQUEST_BYTES: usize = 2048;
 
 pub(crate) struct Pipeline {
     in_flight: VecDeque<InFlight>,
     most: usize,
+    memory: Lease,
     /// Whether the thread time of requests is measured.
     measures: bool,
 }
@@ -53,10 +61,11 @@ pub(crate) struct CompletedRequest {
 }
 
 impl Pipeline {
-    pub(crate) fn new(most: usize) -> Self {
+    pub(crate) fn new(most: usize, budget: &Budget) -> Self {
         Self {
             in_flight: VecDeque::new(),
             most,
+            memory: budget.charge(Purpose::DecodedRequests, 0),
             measures: false,
         }
     }
@@ -70,11 +79,25 @@ impl Pipeline {
         self.in_flight.is_empty()
     }
 
-    /// Whether a request of this API may start now.
+    fn leased_depth(&self) -> usize {
+        MIN_DEPTH + self.memory.bytes() / REQUEST_BYTES
+    }
+
+    pub(crate) fn ends_with(&self, key: i16) -> bool {
+        self.in_flight
+            .back()
+            .is_some_and(|last| last.api.key == key)
+    }
+
+    /// Whether a request of this API may start now. Large responses must be sent first.
     pub(crate) fn admits(&self, key: i16) -> bool {
-        let mut alike = 0;
-        self.in_flight.len() < self.most
+        let (mut alike, mut unsent) = (0, 0);
+        self.in_flight.len() < self.most.min(self.leased_depth())
             && self.in_flight.iter().all(|earlier| match &earlier.state {
+                State::Finished(Ok(Some(response))) => {
+                    unsent += heap_bytes(&response.parts);
+                    unsent <= SMALL_RESPONSE_BYTES
+                }
                 State::Finished(outcome) => outcome.is_ok(),
                 State::Waiting(_) => match earlier.api.overlap {
                     Overlap::Nothing => false,
@@ -115,6 +138,12 @@ impl Pipeline {
             State::Waiting(_) => in_flight.started.elapsed(),
         };
         self.in_flight.push_back(in_flight);
+        if self.in_flight.len() == self.leased_depth() {
+            // If memory is short, the next request waits for an earlier one.
+            let _ = self
+                .memory
+                .try_resize((2 * self.leased_depth() - MIN_DEPTH) * REQUEST_BYTES);
+        }
     }
 
     /// Waits for the oldest request, which must exist. Later requests that are ready finish too, so that one socket write sends all their responses.
@@ -127,6 +156,13 @@ impl Pipeline {
                 }
                 outcome = Poll::Ready(());
             }
+            // The newest produce request may not have appended yet. It must not hold its memory until earlier requests are replicated.
+            if self.in_flight.len() > 1
+                && let Some(last) = self.in_flight.back_mut()
+                && last.api.overlap == Overlap::Anything
+            {
+                last.poll(cx);
+            }
             outcome
         })
         .await;
@@ -136,6 +172,10 @@ impl Pipeline {
     pub(crate) fn pop(&mut self) -> Option<Result<CompletedRequest, RequestError>> {
         let is_finished = |in_flight: &mut InFlight| matches!(in_flight.state, State::Finished(_));
         let done = self.in_flight.pop_front_if(is_finished)?;
+        if self.in_flight.is_empty() {
+            self.in_flight.shrink_to(MIN_DEPTH.next_power_of_two());
+            self.memory.resize(0);
+        }
         let State::Finished(outcome) = done.state else {
             return None;
         };

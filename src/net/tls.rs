@@ -346,15 +346,18 @@ impl HandshakeThread {
         Ok(Self(Some(builder.enable_all().build()?)))
     }
 
-    /// Runs the handshake on that thread, and waits for it.
+    /// Runs the handshake on that thread, and waits for it. Dropping the future aborts the handshake, which closes its socket.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         handshake: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> io::Result<T> {
-        match &self.0 {
-            Some(runtime) => runtime.spawn(handshake).await.map_err(io::Error::other)?,
-            None => handshake.await,
-        }
+        let Some(runtime) = &self.0 else {
+            return handshake.await;
+        };
+        let mut task = tokio::task::JoinSet::new();
+        task.spawn_on(handshake, runtime.handle());
+        let joined = task.join_next().await.ok_or(io::ErrorKind::Interrupted)?;
+        joined.map_err(io::Error::other)?
     }
 }
 

@@ -6,6 +6,7 @@
 use std::io::{self, IoSlice, Write};
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use rustix::net::{SendFlags, Shutdown};
@@ -13,13 +14,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::connection::Closed;
-use crate::outbox::{Outbox, Part, Sending};
+use crate::closed::Closed;
+use crate::outbox::{Outbox, Part, SLICES, Sending};
+use crate::socket_buffers::SocketBuffers;
+use crate::tls_records::RecordReader;
 use dohle_client::tls_io;
 use dohle_runtime::storage::cold_reads::ColdReads;
-
-/// The maximum number of buffers in one `sendmsg`.
-const SLICES: usize = 32;
 
 #[derive(Debug)]
 enum Stream {
@@ -30,21 +30,44 @@ enum Stream {
     InProcess(DuplexStream),
 }
 
+impl Stream {
+    fn tcp(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Plain(stream) => Some(stream),
+            Self::Tls(stream) | Self::KernelTls(stream, _) => Some(stream.get_ref().0),
+            Self::InProcess(_) => None,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct Transport {
     stream: Stream,
     pub(crate) peer: SocketAddr,
+    buffers: SocketBuffers,
+    /// The unread bytes of the current TLS record.
+    record_remaining: usize,
 }
 
 impl Transport {
     pub(crate) fn new(stream: TcpStream, peer: SocketAddr) -> Self {
         let stream = Stream::Plain(stream);
-        Self { stream, peer }
+        Self {
+            stream,
+            peer,
+            buffers: SocketBuffers::default(),
+            record_remaining: 0,
+        }
     }
 
     pub(crate) fn in_process(stream: DuplexStream, peer: SocketAddr) -> Self {
         let stream = Stream::InProcess(stream);
-        Self { stream, peer }
+        Self {
+            stream,
+            peer,
+            buffers: SocketBuffers::default(),
+            record_remaining: 0,
+        }
     }
 
     /// `by_kernel` is the key's limit in bytes, if the kernel encrypts the output.
@@ -60,17 +83,42 @@ impl Transport {
             Some(most) => Stream::KernelTls(stream, most),
             None => Stream::Tls(stream),
         };
-        Self { stream, peer }
+        Self {
+            stream,
+            peer,
+            buffers: SocketBuffers::default(),
+            record_remaining: 0,
+        }
     }
 
     pub(crate) fn socket(&self) -> Option<RawFd> {
-        match &self.stream {
-            Stream::Plain(stream) => Some(stream.as_raw_fd()),
-            Stream::Tls(stream) | Stream::KernelTls(stream, _) => {
-                Some(stream.get_ref().0.as_raw_fd())
-            }
-            Stream::InProcess(_) => None,
+        self.stream.tcp().map(AsRawFd::as_raw_fd)
+    }
+
+    pub(crate) fn with_buffer_limits(self, buffers: SocketBuffers) -> Self {
+        if let Some(socket) = self.stream.tcp() {
+            buffers.limit_unsent(socket);
         }
+        Self { buffers, ..self }
+    }
+
+    pub(crate) fn lift_buffer_limits(&mut self) {
+        if let Some(socket) = self.stream.tcp() {
+            self.buffers.lift(socket);
+        }
+    }
+
+    /// Resets the connection when it closes. The kernel would otherwise keep the unsent data for minutes.
+    pub(crate) fn discard_unsent(&self) {
+        if let Some(socket) = self.stream.tcp() {
+            // The socket is closed in any case.
+            let _ = rustix::net::sockopt::set_socket_linger(socket, Some(Duration::ZERO));
+        }
+    }
+
+    /// Whether `send` holds a copy of one batch while it waits.
+    pub(crate) fn copies_output(&self) -> bool {
+        matches!(self.stream, Stream::Tls(_) | Stream::InProcess(_))
     }
 
     /// Whether the kernel's key has reached its usage limit.
@@ -80,13 +128,31 @@ impl Transport {
 
     /// Appends the available input to `buffer`. Returns 0 when the client has closed the connection.
     pub(crate) async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
-        match &mut self.stream {
+        let read = match &mut self.stream {
             Stream::Plain(stream) => stream.read_buf(buffer).await,
             Stream::Tls(stream) | Stream::KernelTls(stream, _) => {
                 let (socket, session) = stream.get_mut();
-                tls_io::read(socket, session, buffer).await
+                let (socket, output) = socket.split();
+                let is_small = buffer.capacity() < tls_io::RECORD_BYTES;
+                let input = RecordReader {
+                    socket,
+                    remaining: &mut self.record_remaining,
+                    is_small,
+                };
+                tls_io::read(&mut tokio::io::join(input, output), session, buffer).await
             }
             Stream::InProcess(stream) => stream.read_buf(buffer).await,
+        }?;
+        if let Some(socket) = self.stream.tcp() {
+            self.buffers.on_read(socket, read);
+        }
+        Ok(read)
+    }
+
+    /// Prepares for a time without reads.
+    pub(crate) fn release_read_buffer(&mut self) {
+        if let Stream::Tls(stream) | Stream::KernelTls(stream, _) = &mut self.stream {
+            tls_io::release_record_buffer(stream.get_mut().1);
         }
     }
 
@@ -103,27 +169,28 @@ impl Transport {
         Ok(())
     }
 
-    /// Sends data from the front of the outbox, and returns its length. Stops at a file range that is not in the page cache.
+    /// Sends some data from the front of the outbox, which must be prepared, and returns its length.
     pub(crate) async fn send(
         &mut self,
         outbox: &mut Outbox,
         cold: &ColdReads,
+        batch_bytes: usize,
     ) -> Result<usize, Closed> {
         match &mut self.stream {
-            Stream::Plain(socket) => Ok(send_all(socket, outbox).await?),
+            Stream::Plain(socket) => Ok(send_when_writable(socket, outbox).await?),
             Stream::KernelTls(stream, left) => {
-                let sent = send_all(stream.get_ref().0, outbox).await?;
+                let sent = send_when_writable(stream.get_ref().0, outbox).await?;
                 *left = left.saturating_sub(sent as u64);
                 Ok(sent)
             }
             Stream::Tls(stream) => {
-                let sent = copy_batch(outbox, cold, &mut stream.get_mut().1.writer())?;
+                let sent = copy_batch(outbox, cold, batch_bytes, &mut stream.get_mut().1.writer())?;
                 stream.flush().await?;
                 Ok(sent)
             }
             Stream::InProcess(stream) => {
                 let mut batch = Vec::new();
-                let sent = copy_batch(outbox, cold, &mut batch)?;
+                let sent = copy_batch(outbox, cold, batch_bytes, &mut batch)?;
                 stream.write_all(&batch).await?;
                 Ok(sent)
             }
@@ -135,22 +202,21 @@ impl Transport {
 fn copy_batch(
     outbox: &mut Outbox,
     cold: &ColdReads,
+    batch_bytes: usize,
     output: &mut impl Write,
 ) -> Result<usize, Closed> {
     tls_io::with_batch_buffer(|batch| {
+        let batch = batch.split_at_mut(batch_bytes.min(batch.len())).0;
         let len = outbox.copy_into(batch, cold).map_err(Closed::Disk)?;
         output.write_all(batch.split_at(len).0)?;
         Ok(len)
     })
 }
 
-async fn send_all(socket: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
-    let mut sent = 0;
-    while outbox.can_send() {
-        let step = socket.async_io(Interest::WRITABLE, || send_some(socket, outbox));
-        sent += step.await?;
-    }
-    Ok(sent)
+async fn send_when_writable(socket: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
+    socket
+        .async_io(Interest::WRITABLE, || send_some(socket, outbox))
+        .await
 }
 
 /// The bytes up to the next file range.

@@ -196,7 +196,7 @@ impl<'a> Gzip<'a> {
 /// xerial's framing: this header, followed by chunks that consist of a big-endian length and raw snappy data.
 pub(crate) const XERIAL_MAGIC: [u8; 8] = [0x82, b'S', b'N', b'A', b'P', b'P', b'Y', 0];
 /// The magic, the version and the oldest compatible version.
-const XERIAL_HEAD: usize = 16;
+pub(crate) const XERIAL_HEAD: usize = 16;
 
 enum Snappy<'a> {
     /// One block without a frame.

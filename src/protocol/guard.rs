@@ -14,6 +14,11 @@ use crate::varint;
 /// Kafka rejects longer strings, even in the compact encoding.
 const MAX_STRING: usize = i16::MAX as usize;
 
+/// The typical memory of a decoded array element together with its entry in the response.
+const ENTRY_BYTES: usize = 256;
+/// The same for a partition or broker id.
+const ID_ENTRY_BYTES: usize = 64;
+
 /// Where and why a body does not match its version's schema.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GuardError {
@@ -70,6 +75,14 @@ pub fn check(message: &Message, version: i16, body: &[u8]) -> Result<usize, Guar
     walk(message, version, body, &mut |_| {})
 }
 
+/// Estimates the memory that a request's array elements and unknown tagged fields need while it is served. Counting stops at malformed input.
+pub fn entry_bytes(message: &Message, version: i16, body: &[u8]) -> usize {
+    let mut ignore = |_| {};
+    let mut guard = Guard::new(message, version, body, &mut ignore);
+    let _ = guard.structure(&message.body);
+    guard.entry_bytes
+}
+
 /// Visits the error codes in a response body in order, including zeros.
 pub fn error_codes(message: &Message, version: i16, body: &[u8], each: &mut dyn FnMut(i16)) {
     // The broker's own responses are well formed. If a part cannot be parsed anyway, its error codes are not counted.
@@ -83,14 +96,8 @@ pub fn throttle_time(message: &Message, version: i16, body: &[u8]) -> Option<usi
 
 /// The position of a field in a response body, or `None` if the version has no such field.
 pub fn place_of(message: &Message, version: i16, body: &[u8], name: &str) -> Option<usize> {
-    let mut guard = Guard {
-        rest: body,
-        total: body.len(),
-        version,
-        flexible: message.is_flexible(version),
-        place: (message.body.name, ""),
-        on_error_code: &mut |_| {},
-    };
+    let mut ignore = |_| {};
+    let mut guard = Guard::new(message, version, body, &mut ignore);
     let fields = message.body.fields.iter();
     for field in fields.filter(|field| field.tag.is_none() && field.versions.contains(version)) {
         if field.name == name {
@@ -108,14 +115,7 @@ fn walk(
     body: &[u8],
     on_error_code: &mut dyn FnMut(i16),
 ) -> Result<usize, GuardError> {
-    let mut guard = Guard {
-        rest: body,
-        total: body.len(),
-        version,
-        flexible: message.is_flexible(version),
-        place: (message.body.name, ""),
-        on_error_code,
-    };
+    let mut guard = Guard::new(message, version, body, on_error_code);
     if !message.versions.contains(version) {
         return Err(guard.error(Reason::UnknownVersion(version)));
     }
@@ -143,11 +143,29 @@ struct Guard<'a> {
     flexible: bool,
     place: (&'static str, &'static str),
     on_error_code: &'a mut dyn FnMut(i16),
+    entry_bytes: usize,
 }
 
 type Outcome<T = ()> = Result<T, GuardError>;
 
 impl<'a> Guard<'a> {
+    fn new(
+        message: &Message,
+        version: i16,
+        body: &'a [u8],
+        on_error_code: &'a mut dyn FnMut(i16),
+    ) -> Self {
+        Self {
+            rest: body,
+            total: body.len(),
+            version,
+            flexible: message.is_flexible(version),
+            place: (message.body.name, ""),
+            on_error_code,
+            entry_bytes: 0,
+        }
+    }
+
     fn error(&self, reason: Reason) -> GuardError {
         GuardError {
             place: self.place,
@@ -226,6 +244,7 @@ impl<'a> Guard<'a> {
                 }
                 None => {
                     self.take(size)?;
+                    self.entry_bytes += ENTRY_BYTES;
                 }
             }
         }
@@ -310,6 +329,11 @@ impl<'a> Guard<'a> {
         let place = self.place;
         for _ in 0..count {
             self.value(element, false)?;
+            self.entry_bytes += if matches!(element, Kind::Int32) {
+                ID_ENTRY_BYTES
+            } else {
+                ENTRY_BYTES
+            };
             self.place = place;
         }
         Ok(())

@@ -8,6 +8,7 @@ pub mod compression;
 pub mod compressor;
 pub mod consumer_protocol;
 pub mod current_leader;
+pub mod decompression_memory;
 pub mod decompressor;
 pub mod durable_offsets;
 pub mod end_txn_marker;

@@ -34,6 +34,7 @@ mod links_of_clusters;
 mod load;
 pub mod log_code;
 pub mod log_dirs;
+pub mod memory;
 mod metadata_damage;
 mod metadata_recovery;
 mod object_stores;
@@ -340,6 +341,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(on_call::listed());
     tests.extend(unfit_brokers::listed());
     tests.extend(hostile::listed());
+    tests.extend(memory::listed());
     tests.extend(kill::listed());
     tests.extend(log_code::listed());
     tests.extend(avro_verdicts::listed());

@@ -11,7 +11,7 @@ const RUNS: [(&str, u64, &str); 4] = [
     (
         "repairs_under_compaction",
         1,
-        "tombstones,late-cleaners,transactions,racks,two-log-dirs,damage-replica,move-log-dirs,slow-follower",
+        "tombstones,late-cleaners,transactions,racks,two-log-dirs,memory-limit,damage-replica,move-log-dirs,slow-follower",
     ),
     (
         "growth_and_skipped_markers",

@@ -184,6 +184,7 @@ impl Cluster {
         };
         add(true, OPTIONS);
         add(has(Feature::SmallLimits), SMALL_LIMITS);
+        add(has(Feature::MemoryLimit), "memory.budget.bytes=16777216");
         add(
             has(Feature::Acls),
             &format!("{ACLS} http.token={HTTP_TOKEN}"),

@@ -5,7 +5,7 @@
 
 pub mod campaign;
 mod checks;
-mod client;
+pub(crate) mod client;
 mod cluster;
 mod model;
 mod network;

@@ -56,6 +56,8 @@ named! {
         ClassicGroup = "classic-group",
         ConsumerGroup = "consumer-group",
         Schemas = "schemas",
+        /// The smallest memory budget, and clients that occupy it.
+        MemoryLimit = "memory-limit",
     }
 }
 
@@ -122,6 +124,8 @@ impl Feature {
             Self::FiveNodes => &[Self::ObserverBroker],
             // These exclude each other, because in the previous release a follower without a fetch session falls out of the ISR.
             Self::PreviousRelease => &[Self::SmallLimits],
+            // The previous release has no memory budget.
+            Self::MemoryLimit => &[Self::PreviousRelease],
             _ => &[],
         }
     }
@@ -233,7 +237,7 @@ impl Choice {
             .collect()
     }
 
-    fn features(&self, random: &mut StdRng, actions: &[Action]) -> BTreeSet<Feature> {
+    fn features(&self, seed: u64, random: &mut StdRng, actions: &[Action]) -> BTreeSet<Feature> {
         let is_required = |feature: &Feature| self.with.contains(feature.name());
         let mut required: BTreeSet<Feature> =
             Feature::ALL.iter().copied().filter(is_required).collect();
@@ -245,7 +249,14 @@ impl Choice {
                 .flat_map(|feature| feature.requires()),
         );
         let mut features = required;
+        // Features from `MemoryLimit` on have their own generator, so that adding one does not change the steps of pinned runs.
+        let mut separate = StdRng::seed_from_u64(!seed);
         for &feature in Feature::ALL {
+            let random = if feature < Feature::MemoryLimit {
+                &mut *random
+            } else {
+                &mut separate
+            };
             let conflicts = |other: &Feature| {
                 other.excludes().contains(&feature) || feature.excludes().contains(other)
             };
@@ -291,7 +302,7 @@ impl Plan {
             .clone()
             .filter(|action| choice.with.contains(action.name()))
             .collect();
-        let features = choice.features(&mut random, &actions);
+        let features = choice.features(seed, &mut random, &actions);
         if actions.is_empty() {
             actions.extend(all.filter(|action| {
                 !choice.without.contains(action.name())

@@ -4,7 +4,7 @@
 //! transaction (KIP-890); v13 topic ids (KIP-516). Versions 0–2 are advertised because old librdkafka releases look for them, but are
 //! never served.
 //!
-//! Unless a topic validates schemas, the appends happen before the handler first waits.
+//! Unless a topic validates schemas or decompression waits for memory, the appends happen before the handler first waits.
 //! The client's timeout for `acks=all` covers only the wait for other replicas, not
 //! this node's own disk: as in Kafka, a timeout means that the other replicas do not have the records yet. `acks=0` gets no response, so
 //! a failed append closes the connection instead, which makes the client look up the leader again.
@@ -17,9 +17,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::append_hooks::{self, Verdicts};
-use super::copied_producers;
 use super::refused_batches::{Sequenced, Target};
 use super::transactional_produce::{self, DeferredBatch, has_several_producers, new_transaction};
+use super::{copied_producers, decompression};
 use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
@@ -56,6 +56,7 @@ struct Pending {
     postponed: Vec<DeferredBatch>,
     /// The results of schema validation.
     verdicts: Verdicts,
+    decompression_bytes: usize,
 }
 
 /// A partition whose response waits for its records to be committed.
@@ -112,6 +113,8 @@ pub(crate) async fn handle(
     if !checked.is_empty() {
         pending.verdicts = Box::pin(append_hooks::check(&ctx, checked)).await;
     }
+    pending.decompression_bytes = decompression::needed_bytes(&request, &mut pending.verdicts);
+    let memory = decompression::lease(&ctx, pending.decompression_bytes).await;
     // Each partition may have to create or open its files.
     let partitions = request
         .topics
@@ -120,14 +123,13 @@ pub(crate) async fn handle(
         .sum();
     let mut response =
         long_work::for_partitions(partitions, || append_all(&ctx, request, &mut pending));
+    drop(memory);
     if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
-        let postponed = std::mem::take(&mut pending.postponed);
-        let waiting = &mut pending.committing;
         let options = RequestOptions {
             transactional_id: &id,
             acks,
         };
-        append_postponed(&ctx, options, postponed, &mut response, waiting).await;
+        append_postponed(&ctx, options, &mut pending, &mut response).await;
     }
     let rest_ms = ctx.used(QuotaKey::ProducerByteRate, len as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
@@ -416,19 +418,20 @@ async fn append_postponed(
         transactional_id,
         acks,
     }: RequestOptions<'_>,
-    postponed: Vec<DeferredBatch>,
+    pending: &mut Pending,
     response: &mut ProduceResponse,
-    committing: &mut Vec<Waiting>,
 ) {
+    let postponed = std::mem::take(&mut pending.postponed);
     let _unsettled = ctx.unsettled.hold();
     let verified = transactional_produce::verify(ctx, transactional_id, &postponed).await;
+    let _memory = decompression::lease(ctx, pending.decompression_bytes).await;
     long_work::for_partitions(postponed.len(), || {
         append_verified(
             ctx,
             acks,
             postponed.into_iter().zip(verified),
             response,
-            committing,
+            &mut pending.committing,
         );
     });
 }

@@ -46,7 +46,8 @@ async fn one_connection_waits_for_the_disk_and_another_sends() {
     disk.take_access_counts();
     disk.hold();
     let mut waits = Outbox::default();
-    waits.push(vec![range(&file, 10, 5000, true)]).unwrap();
+    waits.push(vec![range(&file, 10, 5000, true)]);
+    waits.copy_short_ranges(BATCH_BYTES).unwrap();
     assert!(!waits.can_send());
     let waiting = {
         let cold = Arc::clone(&cold);
@@ -62,7 +63,8 @@ async fn one_connection_waits_for_the_disk_and_another_sends() {
     let hot = file_of(&disk, Path::new("/g"), 100);
     for maybe_cold in [false, true] {
         let mut sends = Outbox::default();
-        sends.push(vec![range(&hot, 20, 30, maybe_cold)]).unwrap();
+        sends.push(vec![range(&hot, 20, 30, maybe_cold)]);
+        sends.copy_short_ranges(BATCH_BYTES).unwrap();
         assert!(sends.can_send());
         sends.prepare(&cold).await.unwrap();
         assert_eq!(front(&sends), &pattern(100)[20..50]);
@@ -144,12 +146,10 @@ async fn a_real_file_that_was_forgotten_is_read_in() {
     }
     assert!(!is_cached(&*file, 0, PIECE_BYTES as u64));
     let mut outbox = Outbox::default();
-    outbox
-        .push(vec![
-            range(&file, 3, 100, true),
-            range(&file, 70_000, PIECE_BYTES - 70_000, true),
-        ])
-        .unwrap();
+    outbox.push(vec![
+        range(&file, 3, 100, true),
+        range(&file, 70_000, PIECE_BYTES - 70_000, true),
+    ]);
     outbox.prepare(&cold).await.unwrap();
     assert_eq!(front(&outbox), &pattern(103)[3..]);
     outbox.advance(100);
@@ -168,7 +168,7 @@ async fn a_batch_ends_before_a_range_that_is_not_cached() {
     let (cold, mut outbox, mut batch) = (cold_reads(), Outbox::default(), vec![0; 60_000]);
     let header = ResponsePart::Bytes(Bytes::from_static(b"header"));
     let parts = vec![header, range(&file, 0, 50_000, true)];
-    outbox.push(parts).unwrap();
+    outbox.push(parts);
     assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 6);
     assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 0);
     assert!(disk.take_access_counts().is_empty());
@@ -177,4 +177,18 @@ async fn a_batch_ends_before_a_range_that_is_not_cached() {
     assert_eq!(outbox.copy_into(&mut batch, &cold).unwrap(), 50_000);
     assert_eq!(batch[..50_000], pattern(50_000));
     assert!(outbox.is_empty());
+}
+
+#[test]
+fn short_ranges_are_copied_only_one_batch_ahead() {
+    let disk = ColdStorage::default();
+    disk.create_dir_all(Path::new("/")).unwrap();
+    let file = file_of(&disk, Path::new("/f"), 10_000);
+    let mut outbox = Outbox::default();
+    outbox.push(vec![range(&file, 0, 10_000, false); 1000]);
+    while !outbox.is_empty() {
+        outbox.copy_short_ranges(RECORD_BYTES).unwrap();
+        assert_eq!(outbox.heap_bytes(), 1000 * size_of::<Part>() + 20_000);
+        outbox.advance(20_000);
+    }
 }

@@ -22,7 +22,7 @@ struct Requests {
 impl Requests {
     fn of(keys: &[i16]) -> Self {
         let mut requests = Self {
-            pipeline: Pipeline::new(8),
+            pipeline: Pipeline::new(8, &Budget::new(1 << 20)),
             ends: Vec::new(),
         };
         for key in keys {
@@ -146,4 +146,14 @@ fn how_many_wait_and_how_long_they_are_together_is_bounded() {
     let mut produced = Requests::of(&[]);
     produced.start(PRODUCE, ALIKE_BYTES);
     assert_eq!(produced.admitted().len(), 4);
+}
+
+#[test]
+fn a_deep_pipeline_needs_memory() {
+    for (budget_bytes, admits) in [(0, false), (1 << 20, true)] {
+        let mut requests = Requests::of(&[]);
+        requests.pipeline = Pipeline::new(8, &Budget::new(budget_bytes));
+        (0..MIN_DEPTH).for_each(|_| requests.start(PRODUCE, 100));
+        assert_eq!(requests.pipeline.admits(PRODUCE), admits);
+    }
 }

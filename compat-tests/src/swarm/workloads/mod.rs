@@ -3,6 +3,7 @@
 mod consumer;
 mod producer;
 pub mod registers;
+mod slow_senders;
 mod transactions;
 mod watcher;
 
@@ -145,6 +146,9 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
         if shared.has(feature) {
             all.push((feature.name(), Box::new(registers::Updater::new(feature))));
         }
+    }
+    if shared.has(Feature::MemoryLimit) {
+        all.push(("slow-senders", Box::<slow_senders::SlowSenders>::default()));
     }
     for (number, (name, workload)) in (1..).zip(all) {
         let random = StdRng::seed_from_u64(shared.cluster.plan.seed ^ (number << 48));

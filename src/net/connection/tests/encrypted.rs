@@ -1,10 +1,11 @@
 //! Counts the system calls and TLS records that bulk data takes, and checks how an encrypted stream ends.
 
-use std::io::{IoSlice, Write};
+use std::io::{self, IoSlice, Write};
 use std::path::Path;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use bytes::{Bytes, BytesMut};
 use rustls::ClientConnection;
 use tokio::io::{AsyncRead, ReadBuf};
 
@@ -151,7 +152,7 @@ async fn a_response_of_many_partitions_is_sent_in_full_batches() {
             ResponsePart::Bytes(header.into()),
             ResponsePart::File(range),
         ];
-        outbox.push(parts).unwrap();
+        outbox.push(parts);
     }
 
     let (mut client, server) = tls().await;
@@ -161,7 +162,12 @@ async fn a_response_of_many_partitions_is_sent_in_full_batches() {
     let send = async {
         let mut batches = Vec::new();
         while !outbox.is_empty() {
-            batches.push(transport.send(&mut outbox, &cold).await.unwrap());
+            batches.push(
+                transport
+                    .send(&mut outbox, &cold, BATCH_BYTES)
+                    .await
+                    .unwrap(),
+            );
         }
         batches
     };
