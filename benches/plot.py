@@ -111,7 +111,9 @@ def chart(row, figure, lines, left, top, width, height):
 
 def charts(results, columns, top):
     parts, across, width, height = [], 3, 190, 110
-    wanted = [(row, figure, sides) for rows, *sides in columns for row, figure in growing(results, rows)]
+    # A logarithmic scale cannot show a figure that is always zero.
+    wanted = [(row, figure, sides) for rows, *sides in columns for row, figure in growing(results, rows)
+              if any(series(results, side, row, figure) for side in sides)]
     if wanted:
         parts.append(text(10, top, "What it costs to have more of something", size=14))
         top += 45
