@@ -84,11 +84,11 @@ impl Mutation {
         (Mutation::AnswerBeforeFlush, 21),
         (Mutation::ReportBeforeFlush, 26),
         (Mutation::CommitInMemory, 38),
-        (Mutation::ReplaceDiskUnseen, 56),
+        (Mutation::ReplaceDiskUnseen, 61),
         (Mutation::ForgetSequences, 1),
         (Mutation::ShowEverything, 1),
         (Mutation::EndWaitsWithEpoch, 6),
-        (Mutation::BelieveNames, 119),
+        (Mutation::BelieveNames, 295),
     ];
 
     /// Whether a leader gives up its leadership to a replica with more records. The brokers that had these bugs did not do so, and it would mask some
