@@ -30,12 +30,12 @@ use dohle_security::{certificate, first_users};
 /// How often to check whether all nodes have been upgraded.
 const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to check for changed keys and certificates.
-const REFRESH_EVERY: Duration = Duration::from_secs(5);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum interval between refreshes of token signing keys.
 const SOON: Duration = Duration::from_millis(10);
 /// A certificate that expires within this time causes a daily warning.
 const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
-const WARN_EVERY: Duration = Duration::from_secs(24 * 3600);
+const WARN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// A dummy expiry time under which `WarningTimes` stores keytab warnings. No certificate expires at this time.
 const KEYTAB_WARNING: i64 = i64::MIN;
 
@@ -227,7 +227,7 @@ pub(crate) async fn refresh(
             }
         }
         tokio::select! {
-            () = tokio::time::sleep(REFRESH_EVERY) => {}
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
             Ok(()) = options.changed() => {}
             _ = shutdown.changed() => return,
         }
@@ -242,7 +242,7 @@ impl WarningTimes {
     /// Returns true, and records the warning, if it has not been logged for a day.
     fn is_due(&mut self, listener: &str, ends: Option<i64>, now: Instant) -> bool {
         self.0
-            .retain(|_, logged_at| now.duration_since(*logged_at) < WARN_EVERY);
+            .retain(|_, logged_at| now.duration_since(*logged_at) < WARN_INTERVAL);
         let of = (listener.to_owned(), ends);
         let is_due = !self.0.contains_key(&of);
         self.0.entry(of).or_insert(now);
@@ -284,7 +284,7 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
             return;
         };
         warned = until_now;
-        tokio::time::sleep(wait.clamp(SOON, REFRESH_EVERY)).await;
+        tokio::time::sleep(wait.clamp(SOON, REFRESH_INTERVAL)).await;
     }
 }
 
@@ -403,7 +403,7 @@ mod tests {
     fn each_listener_is_warned_of_once_a_day() {
         let mut warned = WarningTimes::default();
         let started = Instant::now();
-        let day = WARN_EVERY;
+        let day = WARN_INTERVAL;
         let table = [
             ("A", Some(1), started, true),
             ("A", Some(1), started, false),

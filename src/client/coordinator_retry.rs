@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::ClientError;
 use dohle_base::error::ErrorCode;
 
-const COORDINATOR_WITHIN: Duration = Duration::from_secs(30);
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The retry deadline of one request to a coordinator.
@@ -17,7 +17,7 @@ pub struct RetryDeadline(Instant);
 
 impl Default for RetryDeadline {
     fn default() -> Self {
-        Self(Instant::now() + COORDINATOR_WITHIN)
+        Self(Instant::now() + COORDINATOR_TIMEOUT)
     }
 }
 

@@ -25,7 +25,7 @@ use dohle_protocol::messages::{
 };
 
 /// How long to wait for a coordinator that is loading or being elected.
-const COORDINATOR_WITHIN: Duration = Duration::from_secs(15);
+const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -149,7 +149,7 @@ impl Client {
     pub fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<i32, ClientError>> {
         Box::pin(async move {
             let request = FindCoordinatorRequest::default().with_key(text(group));
-            let deadline = Instant::now() + COORDINATOR_WITHIN;
+            let deadline = Instant::now() + COORDINATOR_TIMEOUT;
             loop {
                 let response = self.call(To::Any, &request).await?;
                 let message = response.error_message.as_deref();

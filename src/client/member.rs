@@ -26,7 +26,7 @@ use dohle_protocol::messages::{
 /// Kafka's defaults of `session.timeout.ms` and `max.poll.interval.ms`.
 const SESSION_MS: i32 = 45_000;
 const REBALANCE_MS: i32 = 300_000;
-const BEAT_EVERY: Duration = Duration::from_secs(1);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Fail with the last error if no coordinator responds for this long.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -206,7 +206,7 @@ impl<'a> Member<'a> {
     /// Whether the member still owns its assignment. Sends a heartbeat at most once per second.
     pub fn is_current(&mut self) -> BoxFuture<'_, Result<bool, ClientError>> {
         Box::pin(async move {
-            if self.beat.elapsed() < BEAT_EVERY {
+            if self.beat.elapsed() < HEARTBEAT_INTERVAL {
                 return Ok(true);
             }
             self.beat = Instant::now();

@@ -11,8 +11,8 @@ use dohle_security::scram::ScramMechanism;
 use dohle_security::scram_client::ScramUser;
 
 /// Kafka's default request timeout. The connect timeout is shorter, because a user is waiting at a prompt.
-const REQUEST_WITHIN: Duration = Duration::from_secs(30);
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone)]
 pub struct ClientOptions {
@@ -53,8 +53,8 @@ impl Default for ClientOptions {
             login: None,
             tls: BrokerConfig::default(),
             checks_host: true,
-            connect_within: CONNECT_WITHIN,
-            answer_within: REQUEST_WITHIN,
+            connect_within: CONNECT_TIMEOUT,
+            answer_within: REQUEST_TIMEOUT,
         }
     }
 }

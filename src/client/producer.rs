@@ -31,9 +31,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Retries are reported after this long, which is longer than a typical leader change takes.
 const REPORT_RETRIES_AFTER: Duration = Duration::from_secs(2);
 /// Kafka's `delivery.timeout.ms`.
-const DELIVER_WITHIN: Duration = Duration::from_secs(120);
+const DELIVER_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long brokers wait for replicas.
-const REPLICAS_WITHIN_MS: i32 = 30_000;
+const REPLICAS_TIMEOUT_MS: i32 = 30_000;
 
 /// Which replicas must have a record before it counts as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -129,7 +129,7 @@ impl<'a> Producer<'a> {
             without_key: rand::random::<u16>().into(),
             transactions: None,
             waits: None,
-            delivery_timeout: DELIVER_WITHIN,
+            delivery_timeout: DELIVER_TIMEOUT,
         };
         let found = match options.creates_topic {
             true => client.topic_soon(topic).await,
@@ -216,7 +216,7 @@ impl<'a> Producer<'a> {
             let request = InitProducerIdRequest::default()
                 .with_transactional_id(None)
                 .with_transaction_timeout_ms(i32::MAX);
-            let deadline = Instant::now() + DELIVER_WITHIN;
+            let deadline = Instant::now() + DELIVER_TIMEOUT;
             loop {
                 let response = self.client.call(To::Any, &request).await?;
                 let Some(refusal) = Refusal::of(response.error_code, None) else {
@@ -400,7 +400,7 @@ impl<'a> Producer<'a> {
                 Acks::Leader => 1,
                 Acks::All => -1,
             })
-            .with_timeout_ms(REPLICAS_WITHIN_MS)
+            .with_timeout_ms(REPLICAS_TIMEOUT_MS)
             .with_topic_data(vec![topic])
     }
 

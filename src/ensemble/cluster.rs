@@ -15,7 +15,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 
 /// The longest that a request for an unknown resource waits for this node to sync its metadata.
-const SYNC_WITHIN: Duration = Duration::from_millis(500);
+const SYNC_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The cluster, as one node sees it. `peers/broker_pool.rs` has the methods that send requests to brokers.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl Cluster {
         if self.metadata.leader().is_none() {
             return self.metadata();
         }
-        let current = self.current_metadata_with(is_found, SYNC_WITHIN).await;
+        let current = self.current_metadata_with(is_found, SYNC_TIMEOUT).await;
         current.unwrap_or_else(|| self.metadata())
     }
 

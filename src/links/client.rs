@@ -12,7 +12,7 @@ use dohle_client::{Client, ClientOptions, servers};
 use dohle_controller::links::Link;
 use dohle_tls::server_certificates;
 
-const CHECK_FILES_EVERY: Duration = Duration::from_secs(1);
+const CHECK_FILES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Creates a client from the options of a link, without connecting.
 pub fn connect(link: &Link) -> Result<Client, String> {
@@ -66,7 +66,7 @@ impl OptionFiles {
 
     /// A file that has become unreadable does not count, so the link keeps the options that it has.
     pub(super) fn have_changed(&mut self, link: &Link) -> bool {
-        if self.checked_at.elapsed() < CHECK_FILES_EVERY {
+        if self.checked_at.elapsed() < CHECK_FILES_INTERVAL {
             return false;
         }
         self.checked_at = Instant::now();

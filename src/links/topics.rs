@@ -30,7 +30,7 @@ use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-const OPTIONS_EVERY: Duration = Duration::from_secs(10);
+const OPTIONS_INTERVAL: Duration = Duration::from_secs(10);
 /// The pause between polls is this multiple of a poll's duration, so many topics are polled less often.
 const LOOKING_SHARE: u32 = 4;
 /// The most topics per request to the source, and the most concurrent controller commands.
@@ -123,7 +123,7 @@ pub(super) async fn run(
         if let Some(error) = state.record_outcome(link, Part::Topics, outcome) {
             return error;
         }
-        let pause = (started.elapsed() * LOOKING_SHARE).clamp(POLL_INTERVAL, OPTIONS_EVERY);
+        let pause = (started.elapsed() * LOOKING_SHARE).clamp(POLL_INTERVAL, OPTIONS_INTERVAL);
         sleep(pause).await;
     }
 }
@@ -147,7 +147,7 @@ async fn sync_topics(
         let mirrored = topics.filter(|topic| topic.state != MirrorState::Own);
         let names: Vec<&str> = mirrored.map(|topic| topic.name.as_str()).collect();
         configs.last_notes = follow_options(node, client, &names).await?;
-        configs.next_at = Instant::now() + OPTIONS_EVERY;
+        configs.next_at = Instant::now() + OPTIONS_INTERVAL;
     }
     notes.extend(configs.last_notes.iter().cloned());
     Ok(notes)

@@ -24,11 +24,11 @@ use dohle_ensemble::peers::broker_connection::endpoint_for_brokers;
 use dohle_host::{long_work, monotonic_clock};
 use dohle_replication::admission::{Isolated, Standing};
 
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The minimum time without a fetch after which a follower counts as silent. A healthy follower fetches several times in this period, even when there
 /// are no records.
 const MIN_SILENT_MS: i64 = 3_000;
-const CONNECT_WITHIN: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// If no check completes for this long, a partition's lock or every worker thread is stuck.
 const STUCK_AFTER_MS: i64 = 2_000;
 
@@ -105,7 +105,7 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
     let mut down: Option<Vec<NodeId>> = None;
     loop {
         tokio::select! {
-            () = tokio::time::sleep(CHECK_EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
             _ = shutdown.wait_for(|stopping| *stopping) => return,
         }
         if lease.holds() && !replicas.isolated.any() && !disk_monitor::any_slow(&replicas) {
@@ -164,7 +164,7 @@ async fn refusing_brokers(replicas: &Replicas) -> Vec<NodeId> {
     let attempts = others.map(async |broker| {
         let endpoint = endpoint_for_brokers(broker, &config)?;
         let connecting = tokio::net::TcpStream::connect((endpoint.host.as_str(), endpoint.port));
-        let connected = tokio::time::timeout(CONNECT_WITHIN, connecting)
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
             .await
             .ok()?;
         (connected.err()?.kind() == ErrorKind::ConnectionRefused).then_some(broker.id)

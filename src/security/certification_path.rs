@@ -77,7 +77,7 @@ impl From<CertificateRejection> for Error {
 
 /// The maximum path length, and the maximum number of signatures to check while building a path.
 const LONGEST: usize = 10;
-const MOST_SIGNATURES: usize = 32;
+const MAX_SIGNATURES: usize = 32;
 
 /// A trust store.
 #[derive(Debug)]
@@ -151,7 +151,7 @@ impl Trusted {
             trusted: self,
             shown: above.iter().take(LONGEST).filter_map(parse).collect(),
             now,
-            signatures_left: MOST_SIGNATURES,
+            signatures_left: MAX_SIGNATURES,
             rejection: CertificateRejection::Unknown,
         };
         match search.leads_to_root(&[&client], &[]) {

@@ -10,7 +10,7 @@ use super::is_same;
 use crate::scram::ScramMechanism;
 
 /// The highest iteration count that this client accepts from a broker. Apache Kafka's own credentials use at most 16,384.
-const MOST_ITERATIONS: u32 = 1_000_000;
+const MAX_ITERATIONS: u32 = 1_000_000;
 
 /// The credentials for a login. For a delegation token, the name is the token id and the password is its HMAC.
 #[derive(Clone, PartialEq, Eq)]
@@ -67,7 +67,7 @@ impl Begun<'_> {
         if !nonce.starts_with(self.nonce) || nonce == self.nonce {
             return Err("the broker's SCRAM nonce does not match the client's nonce");
         }
-        let iterations = NonZeroU32::new(iterations).filter(|count| count.get() <= MOST_ITERATIONS);
+        let iterations = NonZeroU32::new(iterations).filter(|count| count.get() <= MAX_ITERATIONS);
         let iterations =
             iterations.ok_or("the broker requested an unreasonable number of SCRAM iterations")?;
 

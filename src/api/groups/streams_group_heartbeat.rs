@@ -32,7 +32,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 /// How long a heartbeat waits for its topics to be created. Creation may still complete later.
-const CREATES_WITHIN_MS: i32 = 1_000;
+const CREATE_TIMEOUT_MS: i32 = 1_000;
 /// The controller's limit on partitions per command. The next heartbeat requests the rest.
 const MAX_PARTITIONS_PER_COMMAND: i64 = 10_000;
 /// The most failures that a status lists.
@@ -313,7 +313,7 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
         validate_only: false,
     });
     let (Ok(Reply::CreateTopics(results)), _) =
-        submit_with_quota(ctx, command, CREATES_WITHIN_MS, 0).await
+        submit_with_quota(ctx, command, CREATE_TIMEOUT_MS, 0).await
     else {
         return None;
     };

@@ -19,7 +19,7 @@ use crate::println_line;
 use crate::selection::Cluster;
 use crate::terminal::output::{OutputArgs, Rows};
 
-const WITHIN_MS: i32 = 30_000;
+const TIMEOUT_MS: i32 = 30_000;
 
 #[derive(Debug, Args)]
 pub struct Reassign {
@@ -156,7 +156,7 @@ pub struct Moving {
 /// The ongoing reassignments, sorted.
 pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
     let request = ListPartitionReassignmentsRequest::default()
-        .with_timeout_ms(WITHIN_MS)
+        .with_timeout_ms(TIMEOUT_MS)
         .with_topics(None);
     let response = client.call(To::Controller, &request).await?;
     if let Some(refusal) = Refusal::of(response.error_code, response.error_message.as_deref()) {
@@ -203,7 +203,7 @@ pub async fn alter(
         }
     }
     let request = AlterPartitionReassignmentsRequest::default()
-        .with_timeout_ms(WITHIN_MS)
+        .with_timeout_ms(TIMEOUT_MS)
         .with_allow_replication_factor_change(may_change_factor)
         .with_topics(topics);
     let response = client.call(To::Controller, &request).await?;

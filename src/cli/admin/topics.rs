@@ -28,7 +28,7 @@ use crate::terminal::output::{OutputArgs, Rows};
 use crate::{print_text, println_line};
 
 /// The timeout for creating or deleting topics.
-const WITHIN_MS: i32 = 30_000;
+const TIMEOUT_MS: i32 = 30_000;
 /// The config source code of a topic override.
 const OF_TOPIC: i8 = 1;
 /// Only the rows of tiered topics have these columns.
@@ -365,7 +365,7 @@ async fn create(
         .map(|name| requested.clone().with_name(topic_name(name)));
     let request = CreateTopicsRequest::default()
         .with_topics(topics.collect())
-        .with_timeout_ms(WITHIN_MS);
+        .with_timeout_ms(TIMEOUT_MS);
     let response = client.call(To::Controller, &request).await?;
     let mut rows = Rows::new(&["created", "partitions", "replicas"]);
     let mut failed = Vec::new();
@@ -402,7 +402,7 @@ fn known(count: i64) -> Value {
 async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(), Failure> {
     let request = DeleteTopicsRequest::default()
         .with_topic_names(topics.iter().map(|name| topic_name(name)).collect())
-        .with_timeout_ms(WITHIN_MS);
+        .with_timeout_ms(TIMEOUT_MS);
     let response = client.call(To::Controller, &request).await?;
     let mut failed = Vec::new();
     for topic in response.responses {
@@ -434,7 +434,7 @@ async fn alter(
         let request = CreatePartitionsRequest::default()
             .with_topics(vec![requested])
             .with_validate_only(validate_only)
-            .with_timeout_ms(WITHIN_MS);
+            .with_timeout_ms(TIMEOUT_MS);
         let response = client.call(To::Controller, &request).await?;
         let mut results = response.results.iter();
         match results

@@ -14,7 +14,7 @@ use dohle_net::https;
 use dohle_security::http_login;
 use serde::de::DeserializeOwned;
 
-const WITHIN: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fetches a page over plain HTTP. Errors name the option that sets the address.
 pub(crate) fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
@@ -217,7 +217,7 @@ fn failed(address: &str, error: &std::io::Error) -> String {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
             format!(
                 "http.listen: {address}: no response within {} s",
-                WITHIN.as_secs()
+                TIMEOUT.as_secs()
             )
         }
         ErrorKind::ConnectionRefused => format!(
@@ -246,7 +246,7 @@ fn exchange<S: Stream>(
 ) -> Result<HttpResponse, String> {
     let failed = |error: std::io::Error| failed(address, &error);
     let stream = connect(address)?;
-    stream.set_read_timeout(Some(WITHIN)).map_err(failed)?;
+    stream.set_read_timeout(Some(TIMEOUT)).map_err(failed)?;
     let stream = Box::new(open(stream).map_err(failed)?);
     // This is a header rather than a query parameter, because release 0.1 rejects a promotion request that has an unknown query parameter.
     let mut headers = vec![(AUTHENTICATED_READS_HEADER, "true")];

@@ -23,7 +23,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
     ("path-to-json-file", Arity::Value),
 ];
 
-const WITHIN_MS: i32 = 30_000;
+const TIMEOUT_MS: i32 = 30_000;
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
@@ -95,7 +95,7 @@ fn request(kind: i8, partitions: Option<Vec<TopicPartition>>) -> ElectLeadersReq
     ElectLeadersRequest::default()
         .with_election_type(kind)
         .with_topic_partitions(topics)
-        .with_timeout_ms(WITHIN_MS)
+        .with_timeout_ms(TIMEOUT_MS)
 }
 
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {

@@ -35,7 +35,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
 ];
 
 /// How long a new controller may take to catch up.
-const WITHIN_MS: i32 = 30_000;
+const TIMEOUT_MS: i32 = 30_000;
 
 pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
     if !["bootstrap-server", "bootstrap-controller"]
@@ -335,7 +335,7 @@ fn add(args: &ToolArgs) -> Result<(), ToolExit> {
     }
     let request = AddRaftVoterRequest {
         cluster_id: None,
-        timeout_ms: WITHIN_MS,
+        timeout_ms: TIMEOUT_MS,
         voter_id: id,
         voter_directory_id: directory.0,
         listeners,

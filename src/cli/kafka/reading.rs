@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::ToolExit;
 
 /// Kafka's `auto.commit.interval.ms`.
-const COMMIT_EVERY: Duration = Duration::from_secs(5);
+const COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 /// How often to check for new topics and partitions.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a reader without partitions sleeps between polls.
@@ -152,7 +152,7 @@ impl<'a> ReadSession<'a> {
         if self.has_changed().await? {
             self.commit().await?;
             self.take_share().await?;
-        } else if self.saved.elapsed() > COMMIT_EVERY {
+        } else if self.saved.elapsed() > COMMIT_INTERVAL {
             self.commit().await?;
         }
         let Some(reader) = &mut self.reader else {

@@ -84,7 +84,7 @@ const TOPIC_THROTTLES: [&str; 2] = [
 
 /// How long to wait for a move between log directories to start (`--timeout`).
 const TIMEOUT_MS: u64 = 10_000;
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 fn action(args: &ToolArgs) -> Result<&'static str, ToolExit> {
     let action = args.action(&ACTIONS.map(|(name, ..)| name))?;
@@ -610,7 +610,7 @@ async fn move_dirs(
             )));
         }
         if !waiting.is_empty() {
-            tokio::time::sleep(AGAIN_AFTER).await;
+            tokio::time::sleep(RETRY_BACKOFF).await;
         }
     }
     Ok(())

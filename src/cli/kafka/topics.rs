@@ -52,7 +52,7 @@ pub const FLAGS: &[(&str, Arity)] = &[
 ];
 
 const ACTIONS: [&str; 5] = ["list", "create", "delete", "alter", "describe"];
-const WITHIN_MS: i32 = 30_000;
+const TIMEOUT_MS: i32 = 30_000;
 /// The config source code of a default value.
 const DEFAULT: i8 = 5;
 
@@ -268,7 +268,7 @@ async fn create(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
         .with_configs(configs.collect::<Result<_, ToolExit>>()?);
     let request = CreateTopicsRequest::default()
         .with_topics(vec![topic])
-        .with_timeout_ms(WITHIN_MS);
+        .with_timeout_ms(TIMEOUT_MS);
     let response = client.call(To::Controller, &request).await?;
     let mut results = response.topics.iter();
     let refusal =
@@ -293,7 +293,7 @@ async fn delete(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let names = topics.iter().map(|name| TopicName(text(name)));
     let request = DeleteTopicsRequest::default()
         .with_topic_names(names.collect())
-        .with_timeout_ms(WITHIN_MS);
+        .with_timeout_ms(TIMEOUT_MS);
     let response = client.call(To::Controller, &request).await?;
     let mut results = response.responses.iter();
     let refusal =
@@ -324,7 +324,7 @@ async fn alter(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     }
     let request = CreatePartitionsRequest::default()
         .with_topics(changed)
-        .with_timeout_ms(WITHIN_MS);
+        .with_timeout_ms(TIMEOUT_MS);
     let response = client.call(To::Controller, &request).await?;
     let mut results = response.results.iter();
     let refusal =

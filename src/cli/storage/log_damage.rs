@@ -19,9 +19,9 @@ use crate::terminal::output::{OutputArgs, Rows};
 use crate::terminal::progress::Progress;
 use crate::{NodeArgs, lines, print_error, println_line};
 
-const POLL_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the remaining repairs, counted from the end of the most recent repair.
-const REPAIRED_WITHIN: Duration = Duration::from_secs(60);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Args)]
 pub(crate) struct Verify {
@@ -140,7 +140,7 @@ fn run_job(
             return Ok(report);
         }
         on_poll(&report);
-        std::thread::sleep(POLL_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -157,11 +157,11 @@ fn remaining_damage(session: &Session<'_>, scope: &Scope) -> Result<Vec<DamagedR
         if ranges < fewest {
             (fewest, since) = (ranges, Instant::now());
         }
-        if ranges == 0 || since.elapsed() > REPAIRED_WITHIN {
+        if ranges == 0 || since.elapsed() > REPAIR_TIMEOUT {
             return Ok(replicas);
         }
         progress.update_if_due(|_| format!("waiting for repairs; damaged ranges: {ranges}"));
-        std::thread::sleep(POLL_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

@@ -19,7 +19,7 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::record::Header;
 
 /// After this timeout, the write restarts with the current group config and brokers.
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The approximate limits on the size and record count of a batch of dead letters.
 const BATCH_BYTES: usize = 128 << 10;
@@ -178,7 +178,7 @@ impl LedShare {
             }
             return;
         }
-        let written = tokio::time::timeout(WITHIN, self.write_letters(context, &options, &dead));
+        let written = tokio::time::timeout(TIMEOUT, self.write_letters(context, &options, &dead));
         let group = &*self.key.group;
         match written.await.unwrap_or(Err(DeadLetterError::TooLong)) {
             Ok(()) => {}

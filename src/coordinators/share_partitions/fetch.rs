@@ -26,7 +26,7 @@ use dohle_replicas::partition::{Isolation, NotRead, Partition, ReadOutcome, Read
 /// The maximum number of bytes read from one partition at a time. A member fetches again before it has processed this much.
 const PARTITION_BYTES: usize = 1 << 20;
 /// The smallest read. Reading less saves nothing.
-const LEAST_BYTES: usize = 64 << 10;
+const MIN_BYTES: usize = 64 << 10;
 /// The limit on consecutive reads that find no deliverable records.
 const READS: usize = 16;
 
@@ -330,7 +330,7 @@ impl Reader<'_> {
 fn estimate_read_bytes(records: i64, record_bytes: Option<usize>) -> usize {
     let records = usize::try_from(records).unwrap_or(0);
     let likely = record_bytes.map_or(usize::MAX, |bytes| bytes.saturating_mul(records));
-    likely.saturating_mul(2).clamp(LEAST_BYTES, PARTITION_BYTES)
+    likely.saturating_mul(2).clamp(MIN_BYTES, PARTITION_BYTES)
 }
 
 /// Reads cached data directly, and other data on a blocking thread.
@@ -428,7 +428,7 @@ mod tests {
     fn no_more_is_read_than_a_member_is_likely_to_take() {
         let table = [
             (500, None, PARTITION_BYTES),
-            (1, Some(100), LEAST_BYTES),
+            (1, Some(100), MIN_BYTES),
             (500, Some(100), 100_000),
             (500, Some(10_000), PARTITION_BYTES),
             (i64::MAX, Some(usize::MAX), PARTITION_BYTES),

@@ -14,7 +14,7 @@ use super::broker_pool::IDLE;
 use dohle_base::types::NodeId;
 
 /// The maximum number of items per batched request.
-const MOST_QUESTIONS: usize = 500;
+const MAX_QUESTIONS: usize = 500;
 
 #[derive(Debug)]
 struct Request<Q, A> {
@@ -68,7 +68,7 @@ impl<K: Clone + Eq + Hash, Q: Clone, A: Clone> RequestBatcher<K, Q, A> {
             open: HashMap::new(),
         });
         let open = way.open.get(kind).and_then(Weak::upgrade);
-        let open = open.filter(|open| open.questions.lock().len() < MOST_QUESTIONS);
+        let open = open.filter(|open| open.questions.lock().len() < MAX_QUESTIONS);
         let request = open.unwrap_or_else(|| {
             // Remove the requests that all callers have abandoned.
             if way.open.len() == way.open.capacity() {
@@ -142,7 +142,7 @@ mod tests {
         );
         let requests = doubler.requests.lock();
         assert!(requests.len() <= 2 * IDLE, "{requests:?}");
-        assert!(requests.iter().all(|size| *size <= MOST_QUESTIONS));
+        assert!(requests.iter().all(|size| *size <= MAX_QUESTIONS));
         assert_eq!(requests.iter().sum::<usize>(), 1_200);
     }
 

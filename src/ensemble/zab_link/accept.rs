@@ -26,7 +26,7 @@ use dohle_host::log_limit::LogLimit;
 const MAX_HANDSHAKES: usize = 64;
 /// The pause in accepting when the process runs out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-const PEEK_AGAIN_AFTER: Duration = Duration::from_millis(10);
+const PEEK_INTERVAL: Duration = Duration::from_millis(10);
 const BACKLOG: i32 = 128;
 /// How often a repeated rejection is logged. A rejected peer retries every second.
 const REPEAT_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -194,7 +194,7 @@ async fn is_tool(tcp: &TcpStream) -> std::io::Result<bool> {
             0 => return Ok(false),
             len if len == first.len() => return Ok(first.last() == Some(&0)),
             // Poll, because peeked bytes keep the socket readable, so it cannot signal that more have arrived.
-            _ => tokio::time::sleep(PEEK_AGAIN_AFTER).await,
+            _ => tokio::time::sleep(PEEK_INTERVAL).await,
         }
     }
 }

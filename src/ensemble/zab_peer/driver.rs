@@ -47,9 +47,9 @@ use dohle_zab_log::ZabLogError;
 /// The limits on the input that one round of the driver processes. The round's output is written and sent together, so it needs only one flush on
 /// each node.
 const ROUND_MESSAGES: usize = 4096;
-const STATUS_EVERY_MS: i64 = 100;
+const STATUS_INTERVAL_MS: i64 = 100;
 /// How long a stopping node waits for replies to its pending requests.
-const CLOSE_WITHIN_MS: i64 = 1000;
+const CLOSE_TIMEOUT_MS: i64 = 1000;
 
 pub(super) struct Driver {
     pub(super) peer: Peer,
@@ -298,7 +298,7 @@ impl Driver {
             Message::Status(reply) => {
                 let _ = reply.send(self.peer.status());
             }
-            Message::Close => self.closing = Some(now.plus_ms(CLOSE_WITHIN_MS)),
+            Message::Close => self.closing = Some(now.plus_ms(CLOSE_TIMEOUT_MS)),
         }
         Ok(())
     }
@@ -595,7 +595,7 @@ impl Driver {
     fn show(&mut self) {
         let tick = self.now();
         if tick >= self.status_due {
-            self.status_due = tick.plus_ms(STATUS_EVERY_MS);
+            self.status_due = tick.plus_ms(STATUS_INTERVAL_MS);
             self.status.show(self.peer.status());
             self.show_preview();
             self.show_waiting();

@@ -8,12 +8,12 @@ use super::{MetadataHandle, Quorum};
 use dohle_base::types::Zxid;
 
 /// Short, because users often check the status when the leader is not responding.
-const LEADER_WITHIN: Duration = Duration::from_secs(2);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns `None` if the metadata thread has stopped.
 pub async fn of(metadata: &MetadataHandle) -> Option<Value> {
     let status = metadata.status().await.ok()?;
-    let quorum = tokio::time::timeout(LEADER_WITHIN, metadata.describe_quorum()).await;
+    let quorum = tokio::time::timeout(LEADER_TIMEOUT, metadata.describe_quorum()).await;
     let quorum = quorum.ok().and_then(Result::ok);
     let image = metadata.image();
     let brokers = image.brokers().map(|broker| {

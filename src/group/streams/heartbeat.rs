@@ -24,7 +24,7 @@ use dohle_base::error::ErrorCode;
 /// The maximum size of a member's metadata.
 const MAX_MEMBER_BYTES: usize = 64 * 1024;
 /// How long a member has to send the description before another member is asked.
-const DESCRIBES_WITHIN_MS: i64 = 30_000;
+const DESCRIBE_TIMEOUT_MS: i64 = 30_000;
 
 fn invalid(reason: impl Into<String>) -> Refusal {
     Refusal::new(ErrorCode::InvalidRequest, reason)
@@ -362,7 +362,7 @@ fn requests_description(draft: &mut Draft) -> bool {
     let is_wanted = draft.settings.stores_descriptions && draft.seen.description.is_none();
     let is_due = is_wanted && draft.seen.next_request_at <= draft.now.tick;
     if is_due {
-        draft.seen.next_request_at = draft.now.tick.plus_ms(DESCRIBES_WITHIN_MS);
+        draft.seen.next_request_at = draft.now.tick.plus_ms(DESCRIBE_TIMEOUT_MS);
     }
     is_due
 }

@@ -15,7 +15,7 @@ use dohle_base::types::{LeaderEpoch, NodeId, TopicId};
 use dohle_runtime::replicas::partition::CommitOutcome;
 
 /// The maximum number of broken connections whose last batches may still arrive.
-const MOST_STRAYS: usize = 8;
+const MAX_STRAYS: usize = 8;
 
 #[derive(Debug)]
 struct ProduceReply {
@@ -72,7 +72,7 @@ impl Client {
             30..=64 => deliver(self.connection.as_mut(), cluster),
             65..=94 => return self.poll_responses(cluster, history),
             95..=97 if !is_calm => {
-                let stray = cluster.chance.below(MOST_STRAYS as u64) as usize;
+                let stray = cluster.chance.below(MAX_STRAYS as u64) as usize;
                 deliver(self.strays.get_mut(stray), cluster);
             }
             98 if !is_calm && cluster.chance.permille(200) => self.break_off(),
@@ -114,7 +114,7 @@ impl Client {
     fn break_off(&mut self) {
         self.producer.begins_again();
         if let Some(connection) = self.connection.take() {
-            if self.strays.len() == MOST_STRAYS {
+            if self.strays.len() == MAX_STRAYS {
                 self.strays.remove(0);
             }
             self.strays.push(connection);

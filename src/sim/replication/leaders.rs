@@ -27,7 +27,7 @@ const INTERVAL: u64 = 5;
 const SECONDS: u64 = 120;
 /// The number of preferred leader elections per command. It models a limit of 1,000 in a cluster with many more partitions.
 const BATCH_SIZE: u32 = 2;
-const MOST_BROKERS: i32 = 6;
+const MAX_BROKERS: i32 = 6;
 
 struct World {
     chance: Chance,
@@ -136,7 +136,7 @@ impl World {
         match self.chance.below(40) {
             0..=2 => self.decide(Command::ChangeBroker(change)),
             3..=30 if broker.fenced => self.decide(Command::ChangeBroker(change)),
-            31 if brokers < MOST_BROKERS => {
+            31 if brokers < MAX_BROKERS => {
                 self.decide(Command::RegisterBroker(registration(brokers + 1, None)))
             }
             32 => {

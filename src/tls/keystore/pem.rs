@@ -104,7 +104,7 @@ fn unlock_as_pkcs12(encrypted: &[u8], password: &str) -> Option<Vec<u8>> {
     let encrypted_key = EncryptedKey {
         content: outer.der().ok()?,
         salt,
-        rounds: (rounds <= MOST_ROUNDS).then_some(rounds)?,
+        rounds: (rounds <= MAX_ROUNDS).then_some(rounds)?,
     };
     match named {
         [3] => encrypted_key.open::<TdesEde3>(password, 24),
@@ -115,7 +115,7 @@ fn unlock_as_pkcs12(encrypted: &[u8], password: &str) -> Option<Vec<u8>> {
 }
 
 /// Limits how long a key file can delay startup.
-const MOST_ROUNDS: i32 = 10_000_000;
+const MAX_ROUNDS: i32 = 10_000_000;
 
 struct EncryptedKey<'a> {
     content: &'a [u8],

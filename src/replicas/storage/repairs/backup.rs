@@ -15,7 +15,7 @@ use dohle_controller::tiers::cluster_directory;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_protocol::record_batch::Batches;
 
-const DOWNLOAD_WITHIN: Duration = Duration::from_secs(60);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) struct Backup<'a> {
     replicas: &'a Replicas,
@@ -50,7 +50,7 @@ impl<'a> Backup<'a> {
         let download = remote.read_backup(cluster, self.partition.tier_key(), offset);
         self.runtime.block_on(async {
             tokio::select! {
-                result = tokio::time::timeout(DOWNLOAD_WITHIN, download) => result.ok()?.ok(),
+                result = tokio::time::timeout(DOWNLOAD_TIMEOUT, download) => result.ok()?.ok(),
                 () = self.replicas.cluster.waits_given_up() => None,
             }
         })

@@ -15,8 +15,8 @@ use dohle_log::{AbortedTxn, FetchedSlice};
 
 pub(super) const REMOTE_TIER: NodeId = NodeId(OBJECT_STORE);
 /// How long a repair waits for a download. The download continues after this time, so the next attempt may find it complete.
-const DOWNLOAD_WITHIN: Duration = Duration::from_secs(20);
-const POLL_EVERY: Duration = Duration::from_millis(5);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Blocks until the download ends. A missing object counts as unreachable, since the store's options may be wrong.
 pub(super) fn read(replicas: &Replicas, partition: &Partition, offset: Offset) -> ReplicaAnswer {
@@ -41,12 +41,12 @@ pub(super) fn read(replicas: &Replicas, partition: &Partition, offset: Offset) -
         last_fetched_epoch: LeaderEpoch::UNKNOWN,
         any_replica: true,
     };
-    let (deadline, repairs) = (Instant::now() + DOWNLOAD_WITHIN, &replicas.repairs);
+    let (deadline, repairs) = (Instant::now() + DOWNLOAD_TIMEOUT, &replicas.repairs);
     loop {
         return match remote.read(&range, &request) {
             RemoteRead::Ready(slice, aborted) => records(&slice, &aborted),
             RemoteRead::Loading
-                if Instant::now() < deadline && repairs.scrubber.sleep(POLL_EVERY) =>
+                if Instant::now() < deadline && repairs.scrubber.sleep(POLL_INTERVAL) =>
             {
                 continue;
             }
