@@ -207,6 +207,12 @@ pub(crate) fn clean_while<'a>(
     };
     let result = cleaner.clean(&plan, now, &host);
     let cleaned_to = result.as_ref().ok().map(|stats| stats.cleaned_to);
+    if result
+        .as_ref()
+        .is_ok_and(|stats| stats.oversized_batches > 0)
+    {
+        host.log.borrow_mut().on_batches_skipped();
+    }
     host.log.borrow_mut().end_cleaning(cleaned_to);
     for pending_deletions in host.doomed.take() {
         pending_deletions.remove(&*storage).unwrap();

@@ -106,9 +106,12 @@ impl Cleaner {
         }
     }
 
-    /// Like `new`, but the map gets at most half of `memory_bytes`, and a decompressed batch a quarter. A smaller map needs more passes.
+    /// Like `new`, but the maps of all `workers` get at most half of `memory_bytes`. A smaller map needs more passes.
+    ///
+    /// A decompressed batch gets a quarter with any number of workers, because that limit must not rise while a log is open: see `on_batches_skipped`.
     pub fn within(
         memory_bytes: usize,
+        workers: usize,
         dedupe_bytes: u64,
         load_factor: f64,
         io_buffer_bytes: usize,
@@ -119,9 +122,9 @@ impl Cleaner {
             max_decompressed_bytes: (memory_bytes / 4)
                 .clamp(MIN_DECOMPRESSED_BYTES, MAX_DECOMPRESSED_BYTES),
             ..Self::new(
-                dedupe_bytes.min(memory_bytes as u64 / 2),
+                dedupe_bytes.min((memory_bytes / workers) as u64 / 2),
                 load_factor,
-                io_buffer_bytes.min(memory_bytes / 16),
+                io_buffer_bytes.min(memory_bytes / workers / 16),
             )
         }
     }

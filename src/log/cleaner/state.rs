@@ -30,6 +30,8 @@ enum Phase {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Cleaning {
     checkpoint: Option<Offset>,
+    /// The checkpoint before the first cleaning that skipped an oversized batch.
+    incomplete_from: Option<Offset>,
     phase: Phase,
     uncleanable: bool,
 }
@@ -53,6 +55,7 @@ impl Cleaning {
     pub(crate) fn on_truncated(&mut self, end: Offset) {
         self.abort();
         self.checkpoint = self.checkpoint.map(|clean| clean.min(end));
+        self.incomplete_from = self.incomplete_from.map(|from| from.min(end));
     }
 }
 
@@ -116,9 +119,21 @@ impl CleaningPlan {
 }
 
 impl PartitionLog {
-    /// The offset up to which the log is clean, or `None` if it was never cleaned. Stored in the log directory's cleaner checkpoint.
+    /// The offset up to which the log is clean, or `None` if it was never cleaned.
     pub fn cleaner_checkpoint(&self) -> Option<Offset> {
         self.cleaning.checkpoint
+    }
+
+    /// The offset for the log directory's cleaner checkpoint.
+    pub(crate) fn storable_cleaner_checkpoint(&self) -> Option<Offset> {
+        self.cleaning.incomplete_from.or(self.cleaning.checkpoint)
+    }
+
+    /// Call before `end_cleaning` if the cleaning skipped an oversized batch. The next process may have the memory to open that batch. It must then map
+    /// these keys again, or it would remove tombstones and keep the records that they delete.
+    pub fn on_batches_skipped(&mut self) {
+        let from = self.cleaning.checkpoint.unwrap_or(Offset::ZERO);
+        self.cleaning.incomplete_from.get_or_insert(from);
     }
 
     /// Restores the offset from a checkpoint. An offset beyond the log end predates a truncation and is ignored. Otherwise, new records would

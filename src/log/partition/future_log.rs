@@ -73,7 +73,7 @@ impl PartitionLog {
         self.producers_unknown_from = log.producers_unknown_from;
         self.is_tiered = log.is_tiered;
         self.track_like(log);
-        self.set_cleaner_checkpoint(log.cleaner_checkpoint());
+        self.set_cleaner_checkpoint(log.storable_cleaner_checkpoint());
         self.snapshot_offset = None;
         if let Some(snapshot) = self.write_producer_snapshot()? {
             self.unsynced.push(snapshot);

@@ -213,6 +213,9 @@ impl LogCleaner {
         match &result {
             Ok(stats) => {
                 log_cleaning(&partition, &plan, stats, elapsed);
+                if stats.oversized_batches > 0 {
+                    partition.with_log(|log| log.on_batches_skipped());
+                }
                 let mut totals = self.totals.lock();
                 totals.cleanings += 1;
                 totals.bytes_read += stats.bytes_read + stats.map_bytes_read;
@@ -306,7 +309,8 @@ impl LogCleaner {
             .budget()
             .usage(Purpose::Cleaner);
         Cleaner::within(
-            memory.share_bytes / workers as usize,
+            memory.share_bytes,
+            workers as usize,
             dedupe.min(MOST_DEDUPE_BYTES),
             config.log_cleaner_io_buffer_load_factor,
             usize::try_from(io).unwrap_or(0),

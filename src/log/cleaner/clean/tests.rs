@@ -554,6 +554,37 @@ fn a_batch_that_becomes_too_much_stays_and_the_log_is_cleaned_around_it() {
     }
 }
 
+#[test]
+fn a_restart_with_more_memory_revives_no_deleted_key() {
+    let mut config = compacted();
+    config.compaction.delete_retention_ms = 50;
+    config.compaction.min_dirty_ratio = 0.0;
+    config.segment_bytes = 1 << 20;
+    config.max_decompressed_bytes = 8 << 20;
+    let storage = storage();
+    let mut log = test_log::log(&storage, config);
+    let (key, value) = ("a".to_owned(), "x".repeat(128 << 10));
+    let mut large = BatchBuilder::new(Offset::ZERO, Compression::Zstd);
+    large.append(
+        TimestampMs(100),
+        Some(key.as_bytes()),
+        Some(value.as_bytes()),
+        &[],
+    );
+    append(&mut log, &large.build());
+    append(&mut log, &keyed(&[("a", None)]));
+    for (memory_bytes, now, skipped) in [(64 << 10, 1000, 1), (8 << 20, 2000, 0)] {
+        log.roll().unwrap();
+        let bound = append(&mut log, &keyed(&[("x", Some("y"))])).last_offset.0 + 1;
+        flush(&mut log);
+        let mut cleaner = Cleaner::within(memory_bytes, 1, 1 << 20, 0.9, 600);
+        let stats = clean(&mut log, &mut cleaner, bound, now).unwrap().unwrap();
+        assert_eq!(stats.oversized_batches, skipped);
+        log.set_cleaner_checkpoint(log.storable_cleaner_checkpoint());
+    }
+    assert!(contents(&log).iter().all(|(_, found, _)| *found != key));
+}
+
 /// A crash after the cleaning lost the log's tail. Records appended since then are not clean.
 #[test]
 fn a_checkpoint_beyond_the_end_of_a_shorter_log_does_not_count() {

@@ -221,7 +221,7 @@ impl CheckpointDraft {
             _ if log.is_future() => None,
             CheckpointKind::RecoveryPoint => Some(log.recovery_point()),
             CheckpointKind::HighWatermark => Some(high_watermark),
-            CheckpointKind::Cleaner => log.cleaner_checkpoint(),
+            CheckpointKind::Cleaner => log.storable_cleaner_checkpoint(),
         };
         let Some(offset) = offset else {
             return;
