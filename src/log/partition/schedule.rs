@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::partition_log::{PartitionLog, RecentBatch};
 use crate::integrity::blocks::{BLOCK_BYTES, Block};
+use crate::producers::rejected_batches::RejectedBatches;
 use crate::segment::log_segment::LogSegment;
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_base::types::{PartitionId, TimestampMs, TopicId};
@@ -52,6 +53,7 @@ pub struct LogSchedule {
     queues: [Mutex<Queue>; LogTask::ALL.len()],
     next_number: AtomicU64,
     budget: Budget,
+    rejected: Mutex<RejectedBatches>,
 }
 
 impl LogSchedule {
@@ -60,6 +62,7 @@ impl LogSchedule {
             queues: Default::default(),
             next_number: AtomicU64::new(0),
             budget: budget.clone(),
+            rejected: Mutex::default(),
         }
     }
 
@@ -209,17 +212,17 @@ impl PartitionLog {
             .resize(self.producers.heap_bytes() + self.verifications.heap_bytes());
     }
 
-    /// Whether a batch is the first of an idempotent producer, and producer state has exhausted its share of the memory budget.
-    pub fn lacks_memory_for(&self, batch: &[u8]) -> bool {
-        let is_new = BatchHeader::parse(batch).is_ok_and(|header| {
-            header.has_producer_id() && self.producers.entry(header.producer_id).is_none()
-        });
-        self.tracking
-            .as_ref()
-            .filter(|_| is_new)
-            .is_some_and(|tracking| {
-                let usage = tracking.schedule.budget.usage(Purpose::ProducerState);
-                usage.used_bytes >= usage.share_bytes
-            })
+    /// Whether to reject the batch of a new idempotent producer: producer state has exhausted its share of the memory budget, or had at the previous batch.
+    pub fn lacks_memory_for(&self, batch: &[u8], now: TimestampMs) -> bool {
+        let (Ok(header), Some(tracking)) = (BatchHeader::parse(batch), &self.tracking) else {
+            return false;
+        };
+        if !header.has_producer_id() || self.producers.entry(header.producer_id).is_some() {
+            return false;
+        }
+        let usage = tracking.schedule.budget.usage(Purpose::ProducerState);
+        let is_full = usage.used_bytes >= usage.share_bytes;
+        let mut rejected = tracking.schedule.rejected.lock();
+        rejected.rejects(tracking.number, &header, is_full, now)
     }
 }

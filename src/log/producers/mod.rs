@@ -3,4 +3,5 @@
 pub(crate) mod producer_recovery;
 pub mod producer_snapshot;
 pub(crate) mod producer_state_manager;
+pub(crate) mod rejected_batches;
 pub(crate) mod verification;

@@ -50,9 +50,10 @@ impl Partition {
         state: &State,
         origin: AppendOrigin,
         records: &[u8],
+        now: TimestampMs,
     ) -> Result<(), ProduceError> {
         static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
-        if origin != AppendOrigin::Client || !state.log.lacks_memory_for(records) {
+        if origin != AppendOrigin::Client || !state.log.lacks_memory_for(records, now) {
             return Ok(());
         }
         if let Some(unlogged) = LINES.admit(Instant::now()) {

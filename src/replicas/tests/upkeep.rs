@@ -229,5 +229,8 @@ fn producer_state_stays_within_its_share() {
     assert_eq!(produce(partition, 1000, 0), None);
     maintain(&partitions, TimestampMs(DAY_MS / 24));
     assert_eq!(budget.usage(Purpose::ProducerState).used_bytes, 0);
+    // A pipelined batch must not overtake the rejected one.
+    assert_eq!(produce(partition, 1000, 1), None);
     assert!(produce(partition, 1000, 0).is_some());
+    assert!(produce(partition, 1000, 1).is_some());
 }
