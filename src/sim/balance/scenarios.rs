@@ -415,3 +415,17 @@ fn new_partitions_follow_disk_sizes_and_avoid_loaded_brokers() {
         assert_eq!(placed(&mut world, 1, 1)[id as usize - 1], 1);
     }
 }
+
+#[test]
+fn uneven_load_moves_nothing_to_a_drained_broker() {
+    let mut world = even_cluster(1);
+    world.drain(3);
+    world.settle(10 * MINUTE);
+    world.change(&world.led_by(1), |load| load.traffic *= 3.0);
+    let mut reassignments = 0;
+    for _ in 0..120 {
+        reassignments += world.run_for(MINUTE).reassignments;
+        assert_eq!(world.image.load(NodeId(3)).replicas, 0);
+    }
+    assert!(reassignments > 0);
+}

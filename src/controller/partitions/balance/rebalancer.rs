@@ -302,7 +302,7 @@ impl Rebalancer {
             causes.extend(due.map(|(_, goal)| cause_of(goal)));
             causes.dedup();
         }
-        let leaving = task.map(|task| task.leaving).unwrap_or_default();
+        let leaving = task.map_or_else(|| steps::drained_brokers(image), |task| task.leaving);
         let mut candidates = causes.into_iter().map(|cause| Premises {
             cause,
             leaving: leaving.clone(),

@@ -20,13 +20,19 @@ pub struct Task {
     pub leaving: BTreeSet<NodeId>,
 }
 
+/// The brokers that must have no replicas, including those that are already empty.
+pub(super) fn drained_brokers(image: &MetadataImage) -> BTreeSet<NodeId> {
+    image
+        .brokers()
+        .filter(|broker| broker.draining || broker.observes)
+        .map(|broker| broker.id)
+        .collect()
+}
+
 /// Returns a task if a broker is new or has changed racks, or if a broker to be drained still has replicas. `gone` lists brokers that are not
 /// expected to return. If `enabled` is false, only work that a user requested counts.
 pub fn task(image: &MetadataImage, gone: &BTreeSet<NodeId>, enabled: bool) -> Option<Task> {
-    let draining = image
-        .brokers()
-        .filter(|broker| broker.draining || broker.observes);
-    let mut leaving: BTreeSet<NodeId> = draining.map(|broker| broker.id).collect();
+    let mut leaving = drained_brokers(image);
     if enabled {
         leaving.extend(gone);
     }
