@@ -9,7 +9,7 @@
 //! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Brokers whose log directories are
 //! all cordoned are never used.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::image::node_list::NodeList;
 use crate::image::topic_image::TopicImage;
@@ -79,6 +79,8 @@ pub type BrokerWeights = BTreeMap<NodeId, BrokerWeight>;
 
 struct Candidate<'a> {
     weight: BrokerWeight,
+    /// As the leader, this broker would add an unnecessary replica to a filling disk.
+    avoids_leading: bool,
     id: NodeId,
     rack: Option<&'a str>,
     passive: bool,
@@ -140,6 +142,7 @@ impl<'a> Placer<'a> {
                 left_out: left_out(image),
             });
         }
+        mark_avoided_leaders(&mut candidates, wanted);
         let first = existing.map_or(0, TopicImage::partition_count);
         let placed = (first..first + count).map(|partition| {
             let seed = mix(seed as u64 ^ (seed >> 64) as u64 ^ mix(partition as u64));
@@ -158,6 +161,7 @@ fn candidates<'a>(image: &'a MetadataImage, existing: Option<&TopicImage>) -> Ve
             let load = image.load(broker.id);
             Candidate {
                 weight: BrokerWeight::default(),
+                avoids_leading: false,
                 id: broker.id,
                 rack: broker.rack.as_deref().filter(|_| has_racks),
                 passive: !broker.is_active(),
@@ -182,6 +186,25 @@ fn candidates<'a>(image: &'a MetadataImage, existing: Option<&TopicImage>) -> Ve
     candidates
 }
 
+/// A leader needs no more space than a follower, so brokers with filling disks lead if the replication factor or the racks require them anyway.
+fn mark_avoided_leaders(candidates: &mut [Candidate<'_>], wanted: usize) {
+    let (mut racks, mut racks_with_space) = (BTreeSet::new(), BTreeSet::new());
+    let mut brokers_with_space = 0;
+    for candidate in candidates.iter() {
+        racks.insert(candidate.rack);
+        if !candidate.passive && !candidate.weight.is_filling {
+            racks_with_space.insert(candidate.rack);
+            brokers_with_space += 1;
+        }
+    }
+    let lacks_racks = racks_with_space.len() < racks.len().min(wanted);
+    for candidate in candidates {
+        let is_required = brokers_with_space < wanted
+            || lacks_racks && !racks_with_space.contains(&candidate.rack);
+        candidate.avoids_leading = candidate.weight.is_filling && !is_required;
+    }
+}
+
 fn place_one(candidates: &mut [Candidate<'_>], wanted: usize, seed: u64) -> NodeList {
     let mut chosen: Vec<NodeId> = Vec::with_capacity(wanted);
     let mut racks: Vec<Option<&str>> = Vec::with_capacity(wanted);
@@ -198,7 +221,12 @@ fn place_one(candidates: &mut [Candidate<'_>], wanted: usize, seed: u64) -> Node
                 let topic_replicas = per_disk(candidate.topic_replicas.into());
                 let replicas =
                     per_disk(i64::from(candidate.replicas) + i64::from(weight.extra_replicas));
-                let avoided = (candidate.passive, weight.is_filling);
+                let is_avoided = if position == 0 {
+                    candidate.avoids_leading
+                } else {
+                    weight.is_filling
+                };
+                let avoided = (candidate.passive, is_avoided);
                 if position == 0 {
                     // Balance leaders first, because they do most of the work: within the topic, then across the cluster.
                     let leaders = [

@@ -429,3 +429,20 @@ fn uneven_load_moves_nothing_to_a_drained_broker() {
     }
     assert!(reassignments > 0);
 }
+
+#[test]
+fn brokers_with_filling_disks_lead_partitions_that_they_must_store_anyway() {
+    for (brokers, racks, filling) in [(3, 0, [1, 2]), (6, 3, [1, 4])] {
+        let mut world = World::new(1, &[DISK; 6][..brokers], racks);
+        for id in filling {
+            world.broker(id).other_files_bytes = 81.0 * GIB;
+        }
+        world.step();
+        let weights = world.machine.broker_weights(&world.image);
+        let lists = Placer::new(&world.image, Some(&weights))
+            .place(None, 12, 3, 7)
+            .unwrap();
+        let led = lists.iter().filter(|list| list[0] == NodeId(1));
+        assert_eq!(led.count(), 12 / brokers);
+    }
+}
