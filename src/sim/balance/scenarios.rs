@@ -446,3 +446,14 @@ fn brokers_with_filling_disks_lead_partitions_that_they_must_store_anyway() {
         assert_eq!(led.count(), 12 / brokers);
     }
 }
+
+#[test]
+fn a_move_that_cannot_catch_up_does_not_block_other_moves() {
+    let mut world = even_cluster(1);
+    world.change(&world.led_by(1)[..1], |load| load.traffic = 300.0 * MIB);
+    for id in [1, 2] {
+        world.drain(id);
+        world.run_for(HOUR);
+    }
+    assert_eq!(world.led_by(3).len(), 35);
+}

@@ -155,7 +155,7 @@ impl Rollout {
         let (mut free_slots, mut free_turns) = (max_moves.saturating_sub(self.copying), TURNS);
         let mut in_flight = InFlight::default();
         for entry in &self.running {
-            in_flight.add(entry, load);
+            in_flight.add(entry, config, load);
         }
         let mut partitions = Vec::new();
         for entry in &mut self.pending {
@@ -175,7 +175,7 @@ impl Rollout {
             }
             *free -= 1;
             entry.attempts += 1;
-            in_flight.add(entry, load);
+            in_flight.add(entry, config, load);
             partitions.extend(image.topic_by_id(entry.key.0).map(|topic| Reassignment {
                 topic: topic.name.to_string(),
                 partition: entry.key.1,
@@ -237,20 +237,27 @@ struct InFlight {
     /// The bytes that have yet to arrive, by `Disk::pool`.
     bytes: BTreeMap<Option<usize>, f64>,
     produce_rate: f64,
+    /// The producers of a moving partition exceed the throttled rate. Such a move may never finish, so `produce_rate` excludes it.
+    has_stalled_move: bool,
 }
 
 impl InFlight {
-    fn add(&mut self, entry: &Entry, load: &ClusterLoad) {
+    fn add(&mut self, entry: &Entry, config: &BrokerConfig, load: &ClusterLoad) {
+        let rate = load.rates(entry.key).recent_produced;
         for id in entry.added() {
             let pool = load.disks.get(&id).map(|disk| disk.pool);
             *self.bytes.entry(pool).or_default() += load.uncopied_bytes(id, entry.key) as f64;
-            self.produce_rate += load.rates(entry.key).recent_produced;
+            if rate > config.auto_rebalance_throttled_rate as f64 {
+                self.has_stalled_move = true;
+            } else {
+                self.produce_rate += rate;
+            }
         }
     }
 
     fn admits(&self, entry: &Entry, config: &BrokerConfig, load: &ClusterLoad) -> bool {
         let rate = load.rates(entry.key).recent_produced;
-        let can_catch_up = self.produce_rate == 0.0
+        let can_catch_up = self.produce_rate == 0.0 && !self.has_stalled_move
             || rate == 0.0
             || self.produce_rate + rate <= max_produce_rate(config);
         let mut disks = entry.added().filter_map(|id| load.disks.get(&id));
