@@ -1,6 +1,6 @@
 //! Counts a partition's client traffic for load reports. A partition lists itself when it has traffic, so a report need not visit idle ones.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -25,13 +25,21 @@ pub(crate) struct LoadCounters {
     list: OnceLock<Arc<BusyPartitions>>,
     /// A user has chosen the log's directory since this broker started.
     pub(crate) has_manual_directory: AtomicBool,
-    /// The balancer started the last move between directories.
-    pub(crate) has_automatic_move: AtomicBool,
+    /// The log end offset when the balancer started the last move between directories. 0 if a user started it.
+    pub(crate) throttled_below: AtomicI64,
 }
 
 impl Partition {
     pub(crate) fn report_traffic_to(&self, list: &Arc<BusyPartitions>) {
         self.load.list.get_or_init(|| Arc::clone(list));
+    }
+
+    /// Whether `auto.rebalance.throttled.rate` limits the next step of a move between directories. Records that arrive during the move are exempt,
+    /// because the copy of a busy log would otherwise never catch up.
+    pub(crate) fn is_move_throttled(&self) -> bool {
+        let below = self.load.throttled_below.load(Ordering::Relaxed);
+        self.future()
+            .is_some_and(|future| future.with_log(|log| log.log_end_offset().0) < below)
     }
 
     pub(super) fn count_produced(&self, bytes: u64) {

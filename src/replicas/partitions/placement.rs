@@ -194,8 +194,9 @@ impl Partitions {
         };
         let _one_at_a_time = self.altering.lock();
         let load = &partition.load;
-        load.has_automatic_move
-            .store(is_automatic, Ordering::Relaxed);
+        let log_end = partition.with_log(|log| log.log_end_offset().0);
+        load.throttled_below
+            .store(if is_automatic { log_end } else { 0 }, Ordering::Relaxed);
         load.has_manual_directory
             .store(!is_automatic, Ordering::Relaxed);
         match partition.future_dir() {

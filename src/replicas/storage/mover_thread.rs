@@ -1,7 +1,5 @@
 //! The threads that run the steps of `replica_mover` in a running node.
 
-use std::sync::atomic::Ordering;
-
 use super::directory_reports;
 use super::replica_mover::{MoveContext, ReplicaMover};
 use crate::Replicas;
@@ -15,14 +13,10 @@ impl ReplicaMover {
             |assignment| runtime.block_on(directory_reports::assign(replicas, vec![assignment]));
         while let Some(next) = self.take_next() {
             let config = replicas.cluster.config();
-            let is_automatic = next
-                .partition
-                .load
-                .has_automatic_move
-                .load(Ordering::Relaxed);
+            let is_throttled = next.partition.is_move_throttled();
             let limits = [
                 Some(config.replica_alter_log_dirs_io_max_bytes_per_second),
-                is_automatic.then_some(config.auto_rebalance_throttled_rate),
+                is_throttled.then_some(config.auto_rebalance_throttled_rate),
             ];
             let context = MoveContext {
                 partitions: &replicas.partitions,

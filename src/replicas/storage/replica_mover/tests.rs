@@ -701,3 +701,17 @@ fn a_move_that_stops_after_it_was_reported_is_reverted() {
         );
     }
 }
+
+#[tokio::test]
+async fn an_automatic_move_throttles_only_the_records_that_preceded_it() {
+    let (_disk, node) = memory();
+    drop(node.append(3));
+    let (partition, to) = (node.partition(), &node.partitions.logs().dirs()[2]);
+    node.partitions
+        .move_automatically(&partition, to, NOW)
+        .unwrap();
+    assert!(partition.is_move_throttled());
+    assert!(node.step());
+    drop(node.append(3));
+    assert!(partition.future().is_some() && !partition.is_move_throttled());
+}
