@@ -4,6 +4,7 @@
 //! again once its lease is granted. A waiter thus holds no response, and small responses never wait.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -20,6 +21,9 @@ const SMALL_REQUEST_BYTES: usize = 1024;
 pub(crate) const SMALL_RESPONSE_BYTES: usize = 16 * 1024;
 /// A smaller produce request has too few partitions to be worth a second pass.
 const SMALL_PRODUCE_BYTES: usize = 32 * 1024;
+const JOIN_GROUP: i16 = 11;
+/// A join that takes longer is assumed to wait for the other members of its group.
+const JOIN_WAITS_AFTER: Duration = Duration::from_millis(50);
 
 /// The leases of a connection's unsent responses.
 pub(crate) type ResponseLeases = Arc<Mutex<Vec<Lease>>>;
@@ -88,6 +92,9 @@ impl RequestMemory {
         if let Some((ctx, body)) = repeat {
             served = self.lease_response(served, key, ctx, body);
         }
+        if let Some(lease) = lease.take_if(|_| key == JOIN_GROUP) {
+            served = hold_during_join(self.budget.clone(), served, lease);
+        }
         if let Some(lease) = lease {
             served = Box::pin(async move {
                 let _lease = lease;
@@ -123,6 +130,24 @@ impl RequestMemory {
     }
 }
 
+/// A join completes only after the other members' joins have been read, so it must not block their queue. Its lease therefore becomes a charge,
+/// unless requests already use half of the budget.
+fn hold_during_join(budget: Budget, mut served: ServedRequest, lease: Lease) -> ServedRequest {
+    Box::pin(async move {
+        loop {
+            if let Ok(outcome) = tokio::time::timeout(JOIN_WAITS_AFTER, &mut served).await {
+                return outcome;
+            }
+            if budget.usage(lease.purpose()).used_bytes <= budget.limit_bytes() / 2 {
+                break;
+            }
+        }
+        let _charge = budget.charge(lease.purpose(), lease.bytes());
+        drop(lease);
+        served.await
+    })
+}
+
 /// The memory that a request needs until it completes, or 0 if that is negligible.
 fn decoded_bytes(key: i16, version: i16, body: &[u8]) -> usize {
     let entries =
@@ -154,4 +179,26 @@ fn unshared_bytes(response: &Response) -> usize {
         .filter(unshared)
         .map(ResponsePart::len)
         .sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_waiting_join_stays_charged_but_admits_the_next_member() {
+        let (budget, purpose) = (Budget::new(8000), Purpose::DecodedRequests);
+        let lease = budget.acquire(purpose, 1500).await;
+        let next = budget.acquire(purpose, 1500);
+        assert!(!next.is_immediate());
+        tokio::spawn(hold_during_join(
+            budget.clone(),
+            Box::pin(std::future::pending()),
+            lease,
+        ));
+        let _next = tokio::time::timeout(Duration::from_secs(30), next)
+            .await
+            .unwrap();
+        assert_eq!(budget.usage(purpose).used_bytes, 3000);
+    }
 }
