@@ -21,8 +21,10 @@ use bytes::Bytes;
 
 use self::reader::Reader;
 use self::session_state::SessionState;
+use super::long_polls;
 use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::budget;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_log::FetchedSlice;
 use dohle_protocol::current_leader::NodeEndpoint;
@@ -71,11 +73,15 @@ pub(crate) async fn handle(
     ctx: RequestContext,
     body: Bytes,
 ) -> Result<Option<Response>, RequestError> {
+    let body_bytes = body.len();
     let (request, unflushed) = FetchRequest::parse_pipelined(body, ctx.version)?;
     let from_follower = request.replica_id.0 >= 0;
     let unflushed = durable_offsets(&ctx, unflushed.filter(|_| from_follower))?;
     let (is_pipelined, unflushed) = (unflushed.is_some(), unflushed.as_ref());
     let mut params = params(&ctx, &request);
+    if !ctx.principal.is_server() {
+        params.max_wait = long_polls::max_wait(budget(), body_bytes, params.max_wait);
+    }
     let is_paced =
         !from_follower && ctx.node.config().fetch_pacing_enable && ctx.activity.is_librdkafka();
     if is_paced {

@@ -8,6 +8,7 @@ pub(crate) mod describe_producers;
 pub(crate) mod fetch;
 pub(crate) mod flush_report;
 pub(crate) mod list_offsets;
+mod long_polls;
 pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod produce;
 pub(crate) mod refused_batches;
