@@ -5,16 +5,20 @@ use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use axum::serve::Listener;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
+use tokio::time::{Sleep, sleep};
 
 use dohle_base::disk::open_files::process_limit;
 use dohle_base::memory::budget;
 
 /// The HTTP server buffers up to 400 KB per connection.
 const BUDGET_PER_CONNECTION: usize = 1 << 20;
+/// An unread response keeps a memory lease that other requests need.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Limited<L> {
     listener: L,
@@ -53,6 +57,7 @@ impl<L: Listener> Listener for Limited<L> {
             Admitted {
                 stream,
                 place: Some(place),
+                write_deadline: None,
             },
             from,
         )
@@ -66,9 +71,30 @@ impl<L: Listener> Listener for Limited<L> {
 pub(crate) struct Admitted<S> {
     stream: S,
     place: Option<oneshot::Receiver<()>>,
+    /// Set while a write waits for the client.
+    write_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: Unpin> Admitted<S> {
+    /// Fails a write that has been pending for `WRITE_TIMEOUT`.
+    fn with_timeout(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        if written.is_ready() {
+            self.write_deadline = None;
+            return written;
+        }
+        let deadline = self
+            .write_deadline
+            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
+        deadline
+            .as_mut()
+            .poll(cx)
+            .map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+
     /// Returns the stream, unless the connection has been evicted.
     fn kept(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
         self.place
@@ -96,7 +122,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Admitted<S> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().kept(cx)?.poll_write(cx, buf)
+        let this = self.get_mut();
+        let written = this.kept(cx)?.poll_write(cx, buf);
+        this.with_timeout(cx, written)
     }
 
     fn poll_write_vectored(
@@ -104,7 +132,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Admitted<S> {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.get_mut().kept(cx)?.poll_write_vectored(cx, bufs)
+        let this = self.get_mut();
+        let written = this.kept(cx)?.poll_write_vectored(cx, bufs);
+        this.with_timeout(cx, written)
     }
 
     /// Without vectored writes, the server copies each response into a buffer that no lease covers, and that the connection keeps.
@@ -127,6 +157,22 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_write_times_out_if_the_client_does_not_read() {
+        let (stream, _client) = tokio::io::duplex(1);
+        let (_eviction, place) = oneshot::channel();
+        let mut server = Admitted {
+            stream,
+            place: Some(place),
+            write_deadline: None,
+        };
+        assert!(futures_util::FutureExt::now_or_never(server.write_all(b"ab")).is_none());
+        let deadline = server.write_deadline.as_mut().unwrap();
+        deadline.as_mut().reset(tokio::time::Instant::now());
+        let error = server.write_all(b"b").await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
 
     #[tokio::test]
     async fn the_oldest_connection_makes_way() {
