@@ -227,12 +227,12 @@ impl Queue {
         self.lines.push_back((class, line.into()));
     }
 
-    /// A clock that was set back also ends the window.
     /// Lowers the limits of the classes in proportion, so that they add up to about `bytes`.
     pub fn set_capacity(&mut self, bytes: usize) {
         self.capacity_bytes = bytes;
     }
 
+    /// A clock that was set back also ends the window.
     pub fn is_window_over(&self, now: TimestampMs) -> bool {
         now.0.abs_diff(self.window_start.0) >= self.window_ms
     }
