@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::command::{JoinGroup, OffsetCommit, Request};
+use crate::command::{JoinGroup, OffsetCommit, Request, SyncGroup};
 use crate::coordinator::Growth;
 use crate::heap_size::HeapSize;
 use crate::offset_store::ENTRY_BYTES;
@@ -15,7 +15,7 @@ use crate::{GroupCoordinatorShard, GroupCoordinatorState};
 
 /// A new member, without its subscription.
 const MEMBER_BYTES: usize = 1 << 10;
-/// Subscriptions and commit metadata vary in size during normal operation. They count as growth only if they grow beyond these sizes.
+/// Subscriptions, assignments and commit metadata vary in size during normal operation. They count as growth only if they grow beyond these sizes.
 const ORDINARY_SUBSCRIPTION_BYTES: usize = 16 << 10;
 const ORDINARY_COMMIT_METADATA_BYTES: usize = 128;
 
@@ -36,6 +36,7 @@ impl GroupCoordinatorShard {
     ) -> Option<(&'a Arc<str>, usize)> {
         Some(match request {
             Request::JoinGroup(join) => (&join.group_id, self.join_bytes(hard, join)),
+            Request::SyncGroup(sync) => (&sync.group_id, assignment_bytes(hard, sync)),
             Request::OffsetCommit(commit) => (&commit.group_id, commit_bytes(hard, commit)),
             Request::TxnOffsetCommit(txn) => {
                 (&txn.commit.group_id, commit_bytes(hard, &txn.commit))
@@ -124,6 +125,23 @@ fn member_bytes(stored: Option<usize>, subscription_bytes: usize) -> usize {
     }
 }
 
+/// Compares the totals, because a rebalance can give one member the partitions of all others.
+fn assignment_bytes(hard: &GroupCoordinatorState, sync: &SyncGroup) -> usize {
+    let large: usize = sync
+        .assignments
+        .iter()
+        .map(|(_, assignment)| member_bytes(Some(0), assignment.len()))
+        .sum();
+    if large == 0 {
+        return 0;
+    }
+    large.saturating_sub(
+        hard.groups()
+            .get(&sync.group_id)
+            .map_or(0, HeapSize::heap_bytes),
+    )
+}
+
 fn commit_bytes(hard: &GroupCoordinatorState, commit: &OffsetCommit) -> usize {
     let mut bytes = 0;
     for topic in &commit.topics {
@@ -145,4 +163,29 @@ fn commit_bytes(hard: &GroupCoordinatorState, commit: &OffsetCommit) -> usize {
         }
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_assignments_count_as_growth() {
+        let added = |bytes: usize| {
+            let sync = SyncGroup {
+                group_id: "g".into(),
+                generation: 1,
+                member_id: "m".into(),
+                group_instance_id: None,
+                protocol_type: None,
+                protocol_name: None,
+                assignments: vec![("m".into(), vec![0_u8; bytes].into())],
+            };
+            assignment_bytes(&GroupCoordinatorState::default(), &sync)
+        };
+        assert_eq!(
+            [1000, ORDINARY_SUBSCRIPTION_BYTES + 500].map(added),
+            [0, 500]
+        );
+    }
 }
