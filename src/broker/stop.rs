@@ -115,10 +115,12 @@ pub fn close_logs(partitions: &Partitions, epoch: Option<Zxid>) {
         if !dir.is_online() || unclean.contains(dir.path()) {
             continue;
         }
-        partitions.write_summary(store);
         if let Err(error) = partitions.logs().mark_clean(dir, epoch) {
             dohle_base::error!(dir = %dir.path().display(), %error, "cannot write the clean shutdown marker");
+            continue;
         }
+        // The summary is optional, so it must not take the disk space or the time that the marker needs.
+        partitions.write_summary(store);
     }
 }
 

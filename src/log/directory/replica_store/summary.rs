@@ -102,7 +102,7 @@ fn get_field<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
 }
 
 impl ReplicaStore {
-    /// Call this after the logs are closed and the checkpoints are written, and before the directory is marked clean.
+    /// Call this after the logs are closed and the checkpoints are written. Startup uses the complete frames of an unfinished summary.
     pub fn begin_summary(&self) -> io::Result<SummaryWriter> {
         self.remove_summary()?;
         let file = self
