@@ -19,7 +19,7 @@ use crate::coordinators::share_coordinator::ShareCoordinators;
 use crate::coordinators::share_partitions::SharePartitions;
 use crate::coordinators::txn_coordinator::TxnCoordinators;
 use crate::coordinators::{ShareContext, TxnContext};
-use crate::ensemble::balancer::Balancing;
+use crate::ensemble::balancer_state::Balancing;
 use crate::ensemble::zab_peer::{AddVoter, MetadataHandle, Quorum, RemoveVoter, SubmitError};
 use crate::links::Links;
 use crate::monitoring::rates::Rates;

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-pub(crate) use self::exchange::Balancing;
 pub use self::exchange::register_handlers;
 pub use self::status::Status;
 use super::zab_settings;

@@ -3,13 +3,11 @@
 //! The controller sends both, because a dedicated controller has no listener for requests from brokers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, join_all};
-use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
+use crate::ensemble::balancer_state::{LastReport, Published};
 use crate::hooks::Hooks;
 use crate::node::Node;
 use crate::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
@@ -20,40 +18,6 @@ use dohle_controller::balance::reports::{LoadReport, NoReport, ReportRequest};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The balancer's state on every node.
-#[derive(Debug, Default)]
-pub(crate) struct Balancing {
-    /// Locked while a report is built, so that a hanging disk blocks only one thread.
-    last_report: Mutex<LastReport>,
-    overview: Mutex<Option<Published>>,
-    /// The planned work; 0 unless this node is the active controller.
-    pub(crate) replicas_to_copy: AtomicUsize,
-    pub(crate) remaining_bytes: AtomicU64,
-    pub(crate) plans: AtomicU64,
-}
-
-#[derive(Debug)]
-struct LastReport {
-    at: Instant,
-    cluster_uptime_ms: u64,
-}
-
-impl Default for LastReport {
-    fn default() -> Self {
-        Self {
-            at: Instant::now(),
-            cluster_uptime_ms: 0,
-        }
-    }
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct Published {
-    /// The ensemble's epoch. An overview is stale once there is a new controller.
-    epoch: u32,
-    overview: Overview,
-}
 
 impl PeerRequest for ReportRequest {
     const NAME: &'static str = "balance.report";
