@@ -243,10 +243,14 @@ pub fn explain(report: &Report) -> Vec<Finding> {
 /// For a broker without a report.
 pub fn unknown(broker: i32) -> Finding {
     Finding {
-cause: format!("the memory use of broker {broker} is unknown"),
-evidence: vec!["the broker did not respond, runs Apache Kafka or an earlier dohle release, or you lack Describe on the cluster".to_owned()],
-next: format!("run `dohle explain broker {broker}`"),
-}
+        cause: format!("the memory use of broker {broker} is unknown"),
+        evidence: vec![
+            "you lack Describe on the cluster, or the broker did not respond, \
+             or it runs Apache Kafka or an earlier dohle release"
+                .to_owned(),
+        ],
+        next: format!("check your ACLs, then run `dohle explain broker {broker}`"),
+    }
 }
 
 #[cfg(test)]

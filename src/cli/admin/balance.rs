@@ -215,6 +215,13 @@ fn text(shown: &Spread) -> String {
     text
 }
 
+fn size(bytes: u64) -> String {
+    match bytes {
+        0..1024 => format!("{bytes}B"),
+        _ => short_size(bytes),
+    }
+}
+
 fn overview_text(overview: &Overview) -> String {
     let mut sections = Vec::new();
     if !overview.loads.is_empty() {
@@ -222,25 +229,28 @@ fn overview_text(overview: &Overview) -> String {
         rows.extend(overview.loads.iter().map(|load| {
             [
                 load.id.to_string(),
-                short_size(load.bytes),
-                short_size(load.target_bytes),
+                size(load.bytes),
+                size(load.target_bytes),
                 format!("{}%", load.disk_percent),
-                format!("{}/s", short_size(load.traffic_bytes_per_second)),
+                format!("{}/s", size(load.traffic_bytes_per_second)),
             ]
         }));
         sections.push(table(&rows));
     }
     if let Some(plan) = &overview.plan {
+        // Balancing by counts does not know the sizes, and leader changes copy nothing.
+        let copied = match plan.total_bytes {
+            0 => String::new(),
+            total => format!("copied {} of {}, ", size(plan.copied_bytes), size(total)),
+        };
         sections.push(format!(
-            "{} because {}\ncopied {} of {}, completed {} of {} moves\n",
+            "{} because {}\n{copied}completed {} of {} moves\n",
             if plan.is_preview {
                 "a rebalance is due"
             } else {
                 "rebalancing"
             },
             plan.cause.describe(),
-            short_size(plan.copied_bytes),
-            short_size(plan.total_bytes),
             plan.completed_moves,
             plan.completed_moves + plan.running_moves + plan.pending_moves,
         ));
@@ -250,7 +260,10 @@ fn overview_text(overview: &Overview) -> String {
             [
                 format!("{}-{}", listed.topic, listed.partition),
                 listed.describe_replicas(),
-                short_size(listed.bytes),
+                match listed.bytes {
+                    0 => "-".to_owned(),
+                    bytes => size(bytes),
+                },
                 listed.describe_progress(),
                 listed.reason.describe().to_owned(),
             ]
