@@ -156,6 +156,14 @@ impl RequestContext {
         self.node.quotas.record(&image, monotonic_clock(), used)
     }
 
+    /// `fetch.max.bytes`, or less under a quota, so that one response cannot throttle the client for minutes.
+    pub(crate) fn max_fetch_bytes(&self) -> i32 {
+        let (quotas, image) = (&self.node.quotas, self.node.metadata());
+        let burst = quotas.fetch_burst_bytes(&image, &self.principal, self.client_id());
+        let configured = self.node.config().fetch_max_bytes;
+        burst.map_or(configured, |bytes| bytes.min(configured))
+    }
+
     fn requester(&self) -> Requester<'_> {
         Requester {
             principal: &self.principal,

@@ -124,14 +124,9 @@ async fn bytes_beyond_a_quota_are_waited_for() {
         assert_eq!(produced.responses[0].partition_responses[0].error_code, 0);
         let mut stream = connect(&broker).await;
         let fetched: FetchResponse = call(&mut stream, 1, 4, &fetch).await;
-        assert!(
-            fetched.responses[0].partitions[0]
-                .records
-                .as_ref()
-                .unwrap()
-                .len()
-                >= LEN
-        );
+        // The quota limits the response to its first batch.
+        let records = fetched.responses[0].partitions[0].records.as_ref();
+        assert_eq!(records.unwrap().len() / LEN, 1);
         for throttled_ms in [produced.throttle_time_ms, fetched.throttle_time_ms] {
             assert_eq!(throttled_ms > 1000, told, "{throttled_ms}");
         }

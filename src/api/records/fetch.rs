@@ -167,7 +167,7 @@ fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a
     };
     let is_repair = request.replica_id == REPAIR_REPLICA_ID
         && ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
-    let max_bytes = request.max_bytes.min(ctx.node.config().fetch_max_bytes);
+    let max_bytes = request.max_bytes.min(ctx.max_fetch_bytes());
     FetchParams {
         max_wait: Duration::from_millis(request.max_wait_ms.max(0) as u64),
         min_bytes: request.min_bytes.clamp(0, max_bytes.max(0)) as usize,

@@ -221,10 +221,7 @@ async fn fetch(
     if allowed.is_empty() || request.max_records <= 0 || request.max_bytes <= 0 {
         return answers;
     }
-    let max_bytes = request
-        .max_bytes
-        .min(ctx.node.config().fetch_max_bytes)
-        .max(0);
+    let max_bytes = request.max_bytes.min(ctx.max_fetch_bytes()).max(0);
     let at_least_0 = |value: i32| usize::try_from(value).unwrap_or(0);
     let fetch = ShareFetch {
         group: Arc::clone(&key.group),

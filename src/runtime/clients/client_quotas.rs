@@ -137,6 +137,23 @@ impl ClientQuotas {
         }
     }
 
+    /// The bytes that an idle consumer can fetch without being throttled. `None` if it has no quota.
+    pub fn fetch_burst_bytes(
+        &self,
+        image: &MetadataImage,
+        by: &Principal,
+        client_id: &str,
+    ) -> Option<i32> {
+        let quotas = image.security().quotas();
+        if quotas.is_empty() || by.is_server() {
+            return None;
+        }
+        let (_, limit) = quotas.of_client(QuotaKey::ConsumerByteRate, by.name(), client_id)?;
+        let span_ms = (self.windows.count - 1).max(1) * self.windows.size_ms;
+        let bytes = (limit * span_ms as f64 / 1000.0) as i32;
+        (bytes > 0).then_some(bytes)
+    }
+
     fn meters(&self, now: Tick) -> MutexGuard<'_, Meters> {
         let mut meters = self.meters.lock();
         meters.forget_silent(self.windows, now);
