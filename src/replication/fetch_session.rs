@@ -459,6 +459,14 @@ impl SessionCache {
                     session.id,
                 )
             });
+        // The session of an idle consumer is almost always checked out by a waiting fetch.
+        if from_follower
+            && weakest.is_none_or(|session| session.from_follower)
+            && let Some(id) = self.waiting_consumer()
+        {
+            self.evict(id);
+            return true;
+        }
         let Some(session) = weakest else {
             return false;
         };
@@ -470,6 +478,13 @@ impl SessionCache {
             return true;
         }
         false
+    }
+
+    fn waiting_consumer(&self) -> Option<i32> {
+        self.sessions.iter().find_map(|(id, slot)| match slot {
+            Slot::CheckedOut { from_follower, .. } if !*from_follower => Some(*id),
+            _ => None,
+        })
     }
 
     pub fn evict(&mut self, id: i32) {

@@ -248,6 +248,18 @@ fn room_is_made_for_the_stale_the_weaker_and_the_smaller() {
 }
 
 #[test]
+fn a_follower_evicts_a_consumer_whose_fetch_is_waiting() {
+    let mut cache = SessionCache::new(1);
+    let id = open(&mut cache, &["a"], 0);
+    let waiting = incremental(cache.begin_fetch(request(id, 1, vec![]), TimestampMs(0)));
+    assert_eq!(open(&mut cache, &["b"], 0), 0);
+    let answered = vec![(key("z", 0), fetch_at(0), state(0, false))];
+    let follower = cache.open(answered, FOLLOWER, 1, TimestampMs(0));
+    cache.finish(waiting);
+    assert!(cache.sessions.keys().eq(&[follower]));
+}
+
+#[test]
 fn an_evicted_session_does_not_come_back() {
     let mut cache = SessionCache::new(1);
     let id = open(&mut cache, &["a"], 0);
