@@ -40,12 +40,12 @@ async fn create_and_write(brokers: [&Broker; 3], name: &str) {
     }
 }
 
-async fn accepted_connections(broker: &Broker) -> String {
+async fn accepted_connections(broker: &Broker) -> u32 {
     let (_, metrics) = ask(broker, "GET /metrics", "", "").await;
     let line = metrics
         .lines()
-        .find(|line| line.starts_with("dohle_connections_accepted_total"));
-    line.unwrap().to_owned()
+        .find_map(|line| line.strip_prefix("dohle_connections_accepted_total "));
+    line.unwrap().parse().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,5 +67,7 @@ async fn a_follower_keeps_its_connection_when_it_gains_partitions() {
         create_and_write(brokers, &format!("new-{number}")).await;
         assert!(started.elapsed() < FETCH_WAIT / 2);
     }
-    assert_eq!(accepted_connections(brokers[0]).await, before);
+    // The controller connects once, for load reports. Followers that reconnect would add ten connections.
+    let added = accepted_connections(brokers[0]).await - before;
+    assert!(added <= 1, "{added} new connections");
 }

@@ -224,9 +224,10 @@ mod tests {
             let again = body(schema, message.version, &text.to_value(), &mut names);
             let again =
                 again.unwrap_or_else(|error| panic!("{} v{}: {error}", api.name, message.version));
+            // Record headers are written in alphabetical order.
             assert_eq!(
-                text,
-                read(&again, &mut names),
+                text.to_value(),
+                read(&again, &mut names).to_value(),
                 "{} v{}",
                 api.name,
                 message.version

@@ -89,7 +89,7 @@ impl Driver<'_> {
                 .filter(|_| !actions.commands.is_empty())
             {
                 dohle_base::info!(
-                    cause = %plan.cause.describe(),
+                    reason = %plan.cause.describe(),
                     moving = plan.running_moves,
                     to_come = plan.pending_moves,
                     bytes = plan.total_bytes,
