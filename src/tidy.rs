@@ -507,9 +507,8 @@ fn import_cycles_are_small() {
     report("too many modules import each other", broken.collect());
 }
 
-/// Whether any code outside the option tables reads this field of an options struct.
-fn is_read(sources: &[Source], field: &str) -> bool {
-    let read = format!(".{field}");
+/// The names of the fields that code outside the option tables reads.
+fn read_fields(sources: &[Source]) -> BTreeSet<&str> {
     sources
         .iter()
         // Validation does not count as a use, but some options take effect only in these files.
@@ -520,28 +519,30 @@ fn is_read(sources: &[Source], field: &str) -> bool {
         })
         .filter(|source| !source.is_test())
         .flat_map(Source::code_lines)
-        .any(|(_, line)| {
-            line.match_indices(&read).any(|(at, found)| {
-                let behind = line[at + found.len()..].chars().next();
-                !behind.is_some_and(|c| c.is_alphanumeric() || c == '_' || c == '(')
-            })
+        .flat_map(|(_, line)| line.split('.').skip(1))
+        .filter_map(|text| {
+            let end = text.find(|c: char| !c.is_alphanumeric() && c != '_');
+            let (name, rest) = text.split_at(end.unwrap_or(text.len()));
+            (!rest.starts_with('(')).then_some(name)
         })
+        .collect()
 }
 
 #[test]
 fn an_unused_option_is_documented_as_unused() {
     let sources = sources();
-    let field = |name: &str| name.replace('.', "_");
+    let fields = read_fields(&sources);
+    let is_read = |name: &str| fields.contains(name.replace('.', "_").as_str());
     let topics: Vec<_> = TOPIC_OPTIONS
         .iter()
-        .map(|spec| (spec, is_read(&sources, &field(spec.name))))
+        .map(|spec| (spec, is_read(spec.name)))
         .collect();
     // Some broker options only supply the default of a topic option.
     let brokers = broker_options().iter().map(|spec| {
         let gives = topics
             .iter()
             .any(|(topic, is_read)| *is_read && topic.synonyms.contains(&spec.name));
-        (spec, gives || is_read(&sources, &field(spec.name)))
+        (spec, gives || is_read(spec.name))
     });
     let broken = brokers
         .chain(topics.iter().copied())

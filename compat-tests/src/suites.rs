@@ -10,7 +10,26 @@ use crate::paths;
 use crate::scenarios::Test;
 
 /// The name prefixes of tests that are in the extended suite only because they are slow, or need root.
-const SLOW: &[&str] = &["manual::"];
+const SLOW: &[&str] = &[
+    "cluster::a_loop_of_three_workers_is_exactly_once",
+    "cluster::five_nodes_are_killed_again_and_again",
+    "cluster::nodes_are_killed_again_and_again",
+    "cluster::what_one_node_has_told_every_other_knows",
+    "damage::files_of_partitions",
+    "dohle::a_loop_of_three_workers_is_exactly_once",
+    "dohle::compaction_keeps_the_last_of_each_key",
+    "dohle::kill_9_again_and_again",
+    "dohle::spoiled_frames_are_answered_or_shut_out",
+    "founding::",
+    "kafka-tools::",
+    "log_dirs::a_full_disk_refuses_producers_and_loses_nothing",
+    "manual::",
+    "memory::producers_wait_with_tls_and_zstd",
+    "moving::",
+    "registry::commands",
+    "swarm::",
+    "transactions::two_million_aborted_records_are_passed_over",
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Suite {

@@ -115,33 +115,32 @@ fn spec(kind: &str, name: &str) -> Option<&'static OptionSpec> {
 }
 
 /// dohle's result of validating the same value.
-fn dohle(verdict: &Verdict) -> Result<String, String> {
+fn dohle(base: &BrokerConfig, verdict: &Verdict) -> Result<String, String> {
     let Verdict {
         kind, name, value, ..
     } = verdict;
     let set = ConfigOverrides::from([(name, value.as_str())]);
-    let base = BrokerConfig::default();
     let (checked, entries) = match kind.as_str() {
         "topic" => (
-            config::topic::validate(&set)
-                .and_then(|()| config::topic::validate_beside(&base, &set)),
-            describe::topic(&base, &set),
+            config::topic::validate(&set).and_then(|()| config::topic::validate_beside(base, &set)),
+            describe::topic(base, &set),
         ),
         "group" => (
-            config::group::validate(&base, &set),
-            config::group::describe(&base, &set),
+            config::group::validate(base, &set),
+            config::group::describe(base, &set),
         ),
         _ => {
             let is_one = kind == "broker";
+            config::broker::validate_overrides(base, &set, is_one)
+                .map_err(|error| error.to_string())?;
             let changed = base.with_dynamic(&ConfigOverrides::new(), &set);
-            let checked = config::broker::validate_overrides(&base, &set, is_one);
             let mut entries = describe::broker(&changed);
             // Clients never receive a sensitive value. Substitute the stored one, to compare it with the recording.
             for entry in entries.iter_mut().filter(|entry| entry.is_sensitive) {
                 assert_eq!(entry.value, None, "{name} is told");
                 entry.value = changed.get(&entry.name);
             }
-            (checked, entries)
+            (Ok(()), entries)
         }
     };
     let shown = entries.into_iter().find(|entry| entry.name == *name);
@@ -156,11 +155,12 @@ fn options_take_and_refuse_what_kafkas_do_in_its_words() {
     let (_, verdicts) = recorded();
     assert!(verdicts.len() > 20_000);
     let mut wrong = Vec::new();
+    let base = BrokerConfig::default();
     for verdict in &verdicts {
         if OTHERWISE.iter().any(|(name, _)| *name == verdict.name) {
             continue;
         }
-        let told = dohle(verdict);
+        let told = dohle(&base, verdict);
         let is_here = spec(&verdict.kind, &verdict.name).is_some();
         let agrees = match (&verdict.kafka, &told) {
             (Ok(kafka), Ok(told)) => kafka == told || !is_here,
