@@ -427,7 +427,7 @@ fn uneven_load_moves_nothing_to_a_drained_broker() {
         reassignments += world.run_for(MINUTE).reassignments;
         assert_eq!(world.image.load(NodeId(3)).replicas, 0);
     }
-    assert!(reassignments > 0);
+    assert!(reassignments > 0, "{:?}", world.overview());
 }
 
 #[test]

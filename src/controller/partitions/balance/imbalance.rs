@@ -23,6 +23,8 @@ pub(super) struct Imbalances(BTreeMap<(Goal, NodeId, bool), Episode>);
 impl Imbalances {
     pub fn observe(&mut self, load: &ClusterLoad, config: &BrokerConfig, elapsed_ms: u64) {
         let window_ms = config.auto_rebalance_window_ms.unsigned_abs();
+        // A plan begins with an extra round of reports, which may be too short to show any traffic. The margin keeps the plan due.
+        let max_confirmed_ms = window_ms + window_ms / 10;
         let previous = std::mem::take(&mut self.0);
         for (id, usage) in &load.usage {
             for (goal, smoothed, latest) in [
@@ -36,7 +38,7 @@ impl Imbalances {
                 let episode = previous.get(&key).map(|episode| Episode {
                     lasted_ms: episode.lasted_ms + elapsed_ms,
                     confirmed_ms: match latest.imbalance(goal) == Some(is_above) {
-                        true => (episode.confirmed_ms + elapsed_ms).min(window_ms),
+                        true => (episode.confirmed_ms + elapsed_ms).min(max_confirmed_ms),
                         false => episode.confirmed_ms.saturating_sub(elapsed_ms),
                     },
                 });
