@@ -170,6 +170,9 @@ pub fn run() -> ExitCode {
     }
     let (cli, invocation) = command_line::parse(std::env::args_os())
         .unwrap_or_else(|error| terminal::exit_with_usage(&error));
+    if matches!(cli.command, None | Some(Command::Run(_))) {
+        launch::allocator::limit_arenas();
+    }
     match dispatch(cli, &invocation) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -1,5 +1,6 @@
 //! Starting and stopping processes: a local cluster, the user of a container, and signals.
 
+pub(crate) mod allocator;
 pub(crate) mod as_owner;
 pub(crate) mod cluster;
 pub(crate) mod signals;
