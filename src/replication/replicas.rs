@@ -226,6 +226,9 @@ impl Replicas {
         let Some(follower) = found else {
             return false;
         };
+        if self.isr.contains(&fetch.node) {
+            follower.set_milestone(leader_end, now);
+        }
         follower.fetched(fetch, durable, leader_end, now)
     }
 

@@ -33,6 +33,9 @@ pub(super) struct Follower {
     /// whose flushes always trail its fetches would never count as caught up.
     unacknowledged: Option<[LogEndAt; 2]>,
     pub(super) last_fetch: Option<LogEndAt>,
+    /// An earlier leader log end that this in-sync follower has yet to acknowledge. If producers keep more in flight than one fetch returns, a
+    /// follower never reaches the log end of its previous fetch, although it lags by only a moment.
+    milestone: Option<LogEndAt>,
 }
 
 impl Follower {
@@ -49,6 +52,7 @@ impl Follower {
             caught_up,
             unacknowledged: None,
             last_fetch: None,
+            milestone: None,
         }
     }
 
@@ -73,6 +77,11 @@ impl Follower {
         self.fetch_id = durable.map(|durable| durable.fetch);
         self.acknowledge(offset);
         std::mem::replace(&mut self.log_start, fetch.log_start) != fetch.log_start
+    }
+
+    /// Only for members of the ISR, because the high watermark must not wait for a replica that is still copying a backlog.
+    pub(super) fn set_milestone(&mut self, leader_end: Offset, now: Tick) {
+        self.milestone.get_or_insert((now, leader_end));
     }
 
     /// Treats a session's heartbeat as a repetition of the last fetch, provided that fetch acknowledged the whole log.
@@ -106,6 +115,9 @@ impl Follower {
     fn acknowledge(&mut self, durable: Offset) {
         let durable = durable.min(self.fetch_offset);
         self.acknowledged = Some(durable);
+        if let Some((at, _)) = self.milestone.take_if(|(_, end)| durable >= *end) {
+            self.caught_up = self.caught_up.max(Some(at));
+        }
         let (at, remaining) = match self.unacknowledged {
             Some([_, (at, end)]) if durable >= end => (at, None),
             Some([(at, end), newest]) if durable >= end => (at, Some([newest; 2])),
@@ -116,7 +128,7 @@ impl Follower {
     }
 
     pub(super) fn forget_catching_up(&mut self) {
-        (self.caught_up, self.unacknowledged) = (None, None);
+        (self.caught_up, self.unacknowledged, self.milestone) = (None, None, None);
     }
 
     pub(super) fn has_caught_up(&self, log: LeaderLog) -> bool {

@@ -89,6 +89,21 @@ fn lagging_followers_leave_the_isr_and_caught_up_followers_join() {
 }
 
 #[test]
+fn a_constant_backlog_shrinks_the_isr_only_if_it_takes_too_long() {
+    for (backlog, expected) in [(20, None), (120, Some(vec![1]))] {
+        let mut replicas = replicas(&[1, 2]);
+        for offset in 0..500 {
+            for node in [2, 3] {
+                let now = Tick(10 * offset as u64);
+                replicas.on_fetch(fetch(node, offset), Offset(offset + backlog), now);
+            }
+        }
+        assert_eq!(wanted(&replicas, log(499 + backlog, 499), 5_000), expected);
+        assert_eq!(reached(&replicas, 5_000), [499], "node 3 is not in sync");
+    }
+}
+
+#[test]
 fn a_replica_rejoins_only_by_a_fetch_that_shows_progress() {
     let mut replicas = replicas(&[1, 2, 3]);
     replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
