@@ -94,7 +94,7 @@ def prepare_tiered(with_kafka):
 
 def compile_c(source):
     source = ROOT / "benches" / source
-    run("cc", "-O2", "-Wall", "-o", WORK / source.stem, source)
+    run("cc", "-O2", "-Wall", "-pthread", "-o", WORK / source.stem, source)
 
 
 def prepare_ensembles(with_zookeeper):

@@ -24,6 +24,7 @@ import replication_work
 import scaling
 import tiered_work
 import work
+import write_path
 from brokers import Dohle, Kafka
 from clusters import DohleCluster, KafkaCluster
 from ensembles import DohleEnsemble, ZooKeeper
@@ -38,7 +39,11 @@ def main():
         signal.signal(ending, lambda number, _: sys.exit(128 + number))
     parser = argument_parser(__doc__.splitlines()[0])
     replication_work.add_arguments(parser)
+    write_path.add_arguments(parser)
     options = parser.parse_args()
+    write_path.check_arguments(parser, options)
+    if options.write_path:
+        sys.exit(write_path.compare(options))
     brokers = Suite("kafka", Dohle, Kafka,
                     lambda few: [row for part in (work, group_work, scaling, beside, beside_upkeep, operating, registry_work,
                                                   audit_work)

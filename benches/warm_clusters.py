@@ -85,11 +85,16 @@ class WarmCluster(Ensemble):
             let_the_disk_rest()
         yield name
         franz("in-sync", self, "-topic", name, "-count", partitions)
-        franz("delete", self, "-topic", name)
+        self.delete(name)
+
+    def delete(self, *names: str) -> None:
+        """Deletes topics, and waits until their files are removed."""
+        for name in names:
+            franz("delete", self, "-topic", name)
         deadline = time.monotonic() + REMOVED_WITHIN_S
-        while any(path for member in self.members for path in member.dir.glob(f"data/{name}-*")):
+        while any(path for name in names for member in self.members for path in member.dir.glob(f"data/{name}-*")):
             if time.monotonic() > deadline:
-                raise Failed(f"the files of topic {name} were not removed within {REMOVED_WITHIN_S} s")
+                raise Failed(f"the files of {', '.join(names)} were not removed within {REMOVED_WITHIN_S} s")
             time.sleep(0.05)
 
 

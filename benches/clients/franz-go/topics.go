@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -14,10 +15,16 @@ func create(ctx context.Context, args []string) (figures, error) {
 	set, bootstrap, topic := flags("create")
 	partitions := set.Int("partitions", 1, "partitions")
 	replicas := set.Int("replicas", 1, "replicas of each")
+	configs := map[string]*string{}
+	set.Func("config", "a topic option as KEY=VALUE; may be repeated", func(option string) error {
+		key, value, _ := strings.Cut(option, "=")
+		configs[key] = &value
+		return nil
+	})
 	if err := set.Parse(args); err != nil {
 		return nil, err
 	}
-	return createAndWait(ctx, *bootstrap, []string{*topic}, int32(*partitions), int16(*replicas))
+	return createAndWait(ctx, *bootstrap, []string{*topic}, int32(*partitions), int16(*replicas), configs)
 }
 
 // deleteTopic deletes one topic. The brokers remove its files later.
@@ -47,12 +54,14 @@ func leaders(ctx context.Context, args []string) (figures, error) {
 	for i := range names {
 		names[i] = fmt.Sprintf("%s-%d", *prefix, i)
 	}
-	return createAndWait(ctx, *bootstrap, names, int32(*partitions), 1)
+	return createAndWait(ctx, *bootstrap, names, int32(*partitions), 1, nil)
 }
 
 // createAndWait reports when, counted from the request, the topics were `created` (its reply came), every leader was
 // `known` (Metadata names one without an error for each partition) and every leader `answered` (ListOffsets did).
-func createAndWait(ctx context.Context, bootstrap string, names []string, partitions int32, replicas int16) (figures, error) {
+func createAndWait(
+	ctx context.Context, bootstrap string, names []string, partitions int32, replicas int16, configs map[string]*string,
+) (figures, error) {
 	client, err := connect(bootstrap, kgo.MetadataMinAge(10*time.Millisecond))
 	if err != nil {
 		return nil, err
@@ -64,7 +73,7 @@ func createAndWait(ctx context.Context, bootstrap string, names []string, partit
 	}
 
 	started := time.Now()
-	replies, err := admin.CreateTopics(ctx, partitions, replicas, nil, names...)
+	replies, err := admin.CreateTopics(ctx, partitions, replicas, configs, names...)
 	if err != nil {
 		return nil, err
 	}
