@@ -44,6 +44,7 @@ pub use partition::schedule::{LogSchedule, LogTask};
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};
 pub use producers::verification::{NewTransaction, VerificationGuard};
 pub use segment::segment_reader::{NotCached, Reads};
+pub use segment::tail::TailWrite;
 pub use segment::transaction_index::AbortedTxn;
 pub use startup::recovery::{OpenLog, open};
 pub use startup::recovery_progress::RecoveryProgress;

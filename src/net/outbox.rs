@@ -28,7 +28,7 @@ const PIECE_BYTES: usize = 1024 * 1024;
 const AHEAD_PIECES: u64 = 4;
 
 /// The maximum number of buffers in one `sendmsg`.
-pub(crate) const SLICES: usize = 32;
+const SLICES: usize = 512;
 
 /// An empty outbox keeps space for this many parts.
 const IDLE_CAPACITY: usize = 16;
@@ -85,6 +85,18 @@ impl Sending {
         let sent = usize::try_from(position - self.range.position).unwrap_or(usize::MAX);
         self.range.len = self.range.len.saturating_sub(sent);
         self.range.position = position;
+    }
+
+    /// Whether the range can be sent from a log's tail, and from its file once the tail has been written.
+    fn is_buffered(&self) -> bool {
+        let mut is_found = false;
+        self.range
+            .file
+            .visit_buffered(self.range.position, 1, &mut |_| {
+                is_found = true;
+                false
+            });
+        is_found && self.range.file.fd().is_some()
     }
 
     fn needs_copy(&self) -> bool {
@@ -224,6 +236,7 @@ impl Outbox {
         for part in self.parts.iter_mut().take(SLICES) {
             if let Part::File(sending) = part
                 && ahead < batch_bytes
+                && !sending.is_buffered()
                 && let Some(copy) = sending.copy_if_cached()?
             {
                 self.copied_bytes += copy.len();
@@ -231,6 +244,9 @@ impl Outbox {
             }
             match part {
                 Part::Bytes(bytes) => ahead += bytes.len(),
+                Part::File(sending) if sending.is_buffered() && ahead < batch_bytes => {
+                    ahead += sending.range.len
+                }
                 Part::File(_) => break,
             }
         }
@@ -295,17 +311,45 @@ impl Outbox {
         Ok(filled)
     }
 
-    /// Removes `sent` bytes from the buffers at the front.
-    pub(crate) fn advance(&mut self, mut sent: usize) {
-        while sent > 0 {
-            let Some(Part::Bytes(bytes)) = self.parts.front_mut() else {
-                return;
-            };
-            if bytes.len() > sent {
-                bytes.advance(sent);
-                return;
+    /// The data at the front that is in memory, and whether more follows. The caller must drop it before it waits, so that a client that stops reading
+    /// keeps no log's tail alive.
+    pub(crate) fn buffers(&self) -> (Vec<Bytes>, bool) {
+        let (mut buffers, mut total) = (Vec::new(), 0);
+        for part in &self.parts {
+            if buffers.len() >= SLICES || total >= PIECE_BYTES {
+                return (buffers, true);
             }
-            sent -= bytes.len();
+            match part {
+                Part::Bytes(bytes) => buffers.push(bytes.clone()),
+                Part::File(Sending { range, .. }) => {
+                    let end = total + range.len;
+                    range
+                        .file
+                        .visit_buffered(range.position, range.len, &mut |bytes| {
+                            total += bytes.len();
+                            buffers.push(bytes);
+                            buffers.len() < SLICES && total < PIECE_BYTES
+                        });
+                    if total < end {
+                        return (buffers, true);
+                    }
+                }
+            }
+        }
+        (buffers, false)
+    }
+
+    /// Removes `sent` bytes from the front.
+    pub(crate) fn advance(&mut self, mut sent: usize) {
+        while let Some(part) = self.parts.front_mut() {
+            sent -= match part {
+                Part::Bytes(bytes) if bytes.len() > sent => return bytes.advance(sent),
+                Part::File(sending) if sending.range.len > sent => {
+                    return sending.sent_up_to(sending.range.position + sent as u64);
+                }
+                Part::Bytes(bytes) => bytes.len(),
+                Part::File(sending) => sending.range.len,
+            };
             self.parts.pop_front();
         }
     }

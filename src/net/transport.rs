@@ -1,6 +1,6 @@
 //! A client's socket: reads into a buffer and sends the contents of the outbox.
 //!
-//! Ranges of log files are sent with `sendfile`. When rustls has to encrypt the data, and on in-process connections, the outbox is
+//! Records are sent from their log's tail, or else with `sendfile`. When rustls has to encrypt the data, and on in-process connections, the outbox is
 //! copied in batches instead. A batch spans partitions and responses, so it fills its TLS records and takes one system call.
 
 use std::io::{self, IoSlice, Write};
@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use crate::closed::Closed;
-use crate::outbox::{Outbox, Part, SLICES, Sending};
+use crate::outbox::{Outbox, Part, Sending};
 use crate::socket_buffers::SocketBuffers;
 use crate::tls_records::RecordReader;
 use dohle_client::tls_io;
@@ -219,29 +219,22 @@ async fn send_when_writable(socket: &TcpStream, outbox: &mut Outbox) -> io::Resu
         .await
 }
 
-/// The bytes up to the next file range.
-fn slices(outbox: &Outbox) -> Vec<IoSlice<'_>> {
-    let parts = outbox.parts.iter().take(SLICES);
-    let bytes = parts.map_while(|part| match part {
-        Part::Bytes(bytes) => Some(IoSlice::new(bytes)),
-        Part::File(_) => None,
-    });
-    bytes.collect()
-}
-
-/// Makes one system call: sends the bytes up to the next file range, or a piece of that range.
+/// Makes one system call: sends the data that is in memory, or a piece of a file.
 fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
-    if let Some(Part::File(sending)) = outbox.parts.front_mut() {
+    let (buffers, has_more) = outbox.buffers();
+    if buffers.is_empty()
+        && let Some(Part::File(sending)) = outbox.parts.front_mut()
+    {
         let sent = send_file(stream, sending)?;
         if sending.range().len == 0 {
             outbox.parts.pop_front();
         }
         return Ok(sent);
     }
-    let slices = slices(outbox);
+    let slices: Vec<_> = buffers.iter().map(|bytes| IoSlice::new(bytes)).collect();
     // More data follows immediately, so let the kernel fill the packet.
     let mut flags = SendFlags::NOSIGNAL;
-    if slices.len() < outbox.parts.len() {
+    if has_more {
         flags |= SendFlags::MORE;
     }
     let sent = rustix::net::sendmsg(
@@ -250,7 +243,6 @@ fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
         &mut rustix::net::SendAncillaryBuffer::default(),
         flags,
     )?;
-    drop(slices);
     outbox.advance(sent);
     Ok(sent)
 }

@@ -125,6 +125,8 @@ struct State {
     readable_bytes: u64,
     flushed_bytes: FlushedBytes,
     queued_to_flush: bool,
+    /// See `FlushStep::Files`.
+    is_flushing_files: bool,
     /// The `flush.ms` timer is running.
     flush_timer: bool,
     /// Waiters for the high watermark or, on a follower, for the flush.
@@ -196,6 +198,7 @@ impl Partition {
                 readable_bytes: 0,
                 flushed_bytes: FlushedBytes::default(),
                 queued_to_flush: false,
+                is_flushing_files: false,
                 flush_timer: false,
                 commits: VecDeque::new(),
                 flush_listener: None,
@@ -211,6 +214,14 @@ impl Partition {
             let mut state = self.state.lock();
             state.log.set_config(LogConfig::from(&*config));
             state.config = Arc::clone(&config);
+            // Waiting producers are about to be acknowledged without a flush.
+            if !config.durable_acks
+                && state.usable().is_ok()
+                && let Err(error) = state.log.write_tail()
+            {
+                state.on_failed_write(self, &error);
+                state.fail_waiters(ErrorCode::KafkaStorageError);
+            }
             self.advance_high_watermark(&mut state);
             state.future.clone()
         };
@@ -278,7 +289,12 @@ impl Partition {
                 floor: space.floor(),
             });
         }
-        let mut info = match state.log.append_as_leader(records, epoch, source, now) {
+        // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
+        let is_buffered = wait && state.may_buffer();
+        let appended = state.log.buffering(is_buffered, |log| {
+            log.append_as_leader(records, epoch, source, now)
+        });
+        let mut info = match appended {
             Ok(info) => info,
             Err(error) => {
                 if let AppendError::Disk(cause) = &error {

@@ -247,6 +247,13 @@ impl BrokerConfig {
         self.statics.get(name).map(|(origin, _)| *origin)
     }
 
+    /// Whether the option has a static or dynamic value.
+    pub fn is_set(&self, name: &str) -> bool {
+        self.origin(name).is_some()
+            || self.cluster.contains_key(name)
+            || self.node.contains_key(name)
+    }
+
     /// The options that this origin has set, with per-listener options last.
     pub fn set_by(&self, origin: Origin) -> Vec<&str> {
         let set = self.statics.iter().map(|(name, (from, _))| (*name, from));

@@ -4,7 +4,7 @@
 //! too. The remainder is reserved for metadata, indexes and checkpoints. Writes resume one eighth above the floor, so that a disk near the
 //! floor does not flap.
 
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::storage::Space;
@@ -77,6 +77,7 @@ pub struct SpaceSeen {
 #[derive(Debug, Default)]
 pub struct FreeSpace {
     refused: AtomicU8,
+    is_near_floor: AtomicBool,
     usable: AtomicU64,
     floor: AtomicU64,
     refusals: AtomicU64,
@@ -90,6 +91,11 @@ impl FreeSpace {
             1 => Refused::Producers,
             _ => Refused::CoordinatorsToo,
         }
+    }
+
+    /// Whether the disk could reach the floor within a second.
+    pub fn is_near_floor(&self) -> bool {
+        self.is_near_floor.load(Ordering::Relaxed)
     }
 
     /// Whether an append is allowed. Counts rejections.
@@ -129,6 +135,10 @@ impl FreeSpace {
         let used = self.usable().saturating_sub(space.usable);
         self.usable.store(space.usable, Ordering::Relaxed);
         self.floor.store(floor, Ordering::Relaxed);
+        self.is_near_floor.store(
+            space.usable.saturating_sub(floor) < ASSUMED_RATE,
+            Ordering::Relaxed,
+        );
         self.refused.store(now as u8, Ordering::Relaxed);
         SpaceSeen {
             before,

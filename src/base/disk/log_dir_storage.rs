@@ -339,6 +339,15 @@ impl File for LogDirFile {
         })
     }
 
+    fn visit_buffered(
+        &self,
+        position: u64,
+        len: usize,
+        visit: &mut dyn FnMut(bytes::Bytes) -> bool,
+    ) {
+        self.inner.visit_buffered(position, len, visit);
+    }
+
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
         self.watch("cannot read a file", is_failed_read, |f| {
             f.read_in(position, len)

@@ -115,6 +115,15 @@ pub trait File: Debug + Send + Sync {
     fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         self.read_at(buf, position)
     }
+    /// Visits the consecutive pieces of a range while `visit` returns true, if the range starts in a write buffer. Such bytes cannot be read through `fd`
+    /// yet. `visit` must not block or use this file.
+    fn visit_buffered(
+        &self,
+        _position: u64,
+        _len: usize,
+        _visit: &mut dyn FnMut(bytes::Bytes) -> bool,
+    ) {
+    }
     /// Loads a range into the page cache. Blocks on disk I/O.
     fn read_in(&self, _position: u64, _len: u64) -> io::Result<()> {
         Ok(())

@@ -30,7 +30,7 @@ const MOVED: &[(&str, &str)] = &[
         "dohle::runtime::file_shares",
     ),
     (
-        "dohle_replicas::storage::journal_release",
+        "dohle_replicas::storage::flusher::segment_writer",
         "dohle::runtime::settling",
     ),
     (

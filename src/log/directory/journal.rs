@@ -1,13 +1,13 @@
 //! A journal shared by the logs of one directory, so that flushing all of them takes one write and one sync.
 //!
-//! Batches that were appended to their segments but not yet synced are also written here, in groups. A group is durable once it is synced.
+//! Batches that are not yet synced in their segments are written here, in groups. A group is durable once it is synced.
 //! Two files alternate: when one is full, the other is reused, after every log with batches in it has flushed its own files. The directory's
 //! flusher writes the groups and switches files. Truncating a log voids its entries. Both happen under an internal lock that is held for
 //! at most one group. `journal_replay` reads the files.
 //!
 //! A group consists of: magic, CRC32C of the rest, length of the rest, file generation, sequence number in the file, entry count, and the
-//! entries. All numbers are big-endian. A file is read from the start while groups are intact and consecutive, so leftovers from an earlier
-//! generation are ignored. Kafka ignores the files because they are not directories.
+//! entries. All numbers are big-endian. Each use of a file is a new generation, and leftovers from an earlier
+//! one are ignored. Kafka ignores the files because they are not directories.
 
 use std::collections::HashMap;
 use std::io;
@@ -25,6 +25,8 @@ use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, PartitionId, TopicId};
 
 pub(crate) const MAGIC: u32 = 0x444a_4731;
+/// The range of the first generation. `journal_groups` needs a number that producers cannot guess.
+pub(crate) const RANDOM_GENERATIONS: std::ops::Range<u64> = 1 << 62..1 << 63;
 /// Magic, CRC, length, generation, group, entries.
 pub(crate) const GROUP_HEADER_BYTES: usize = 4 + 4 + 4 + 8 + 4 + 4;
 /// The start of the bytes that the CRC and the length cover.
@@ -96,6 +98,7 @@ struct Writing {
     /// The writer of the active file. `None` until the first write to it.
     writer: Option<BlockWriter>,
     generation: u64,
+    has_switched: bool,
     groups: u32,
     /// A sync failed, so recovery might never find the groups after the failed one.
     failed: bool,
@@ -106,6 +109,7 @@ struct Writing {
 impl Journal {
     /// The directory's journal files must be empty or missing (see `journal_replay::discard`). Each must be prepared before it is written.
     pub fn new(storage: Arc<dyn Storage>, dir: PathBuf, capacity: u64) -> Self {
+        let generation = rand::random_range(RANDOM_GENERATIONS);
         Self {
             storage,
             dir,
@@ -113,12 +117,13 @@ impl Journal {
             writing: Mutex::new(Writing {
                 active: 0,
                 writer: None,
-                generation: 1,
+                generation,
+                has_switched: false,
                 groups: 0,
                 failed: false,
                 buffer: budget().charge(Purpose::Storage, 0),
             }),
-            generation: AtomicU64::new(1),
+            generation: AtomicU64::new(generation),
             left: Mutex::default(),
             coming: Mutex::default(),
         }
@@ -146,6 +151,7 @@ impl Journal {
         writing.buffer.resize(0);
         writing.groups = 0;
         writing.generation += 1;
+        writing.has_switched = true;
         let generation = writing.generation;
         self.generation.store(generation, Ordering::SeqCst);
         drop(writing);
@@ -161,8 +167,16 @@ impl Journal {
         for part in parts.iter().filter(|part| !part.is_stale()) {
             let id = (part.topic_id, part.partition);
             put_entry(group, id, EntryKind::Batches, part.from, part.len);
-            let room = group.push_zeroes(part.bytes());
-            read_exact_at(&*part.file, room, u64::from(part.position))
+            let (position, mut copied) = (u64::from(part.position), 0);
+            part.file
+                .visit_buffered(position, part.bytes(), &mut |bytes| {
+                    group.push(&bytes);
+                    copied += bytes.len();
+                    true
+                });
+            // Batches that were not buffered, or whose tail has just been written, are in the page cache.
+            let room = group.push_zeroes(part.bytes() - copied);
+            read_exact_at(&*part.file, room, position + copied as u64)
                 .map_err(JournalError::Write)?;
             entries += 1;
         }
@@ -173,7 +187,7 @@ impl Journal {
     /// was never written. Extends the file if necessary.
     pub fn void(&self, logs: &[JournalKey]) -> Result<(), JournalError> {
         let mut writing = self.writing.lock();
-        let is_empty = writing.generation == 1 && writing.groups == 0;
+        let is_empty = !writing.has_switched && writing.groups == 0;
         if logs.is_empty() || is_empty && !writing.failed {
             return Ok(());
         }

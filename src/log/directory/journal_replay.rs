@@ -8,13 +8,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::journal::{
-    CRC_FROM, ENTRY_HEADER_BYTES, EntryKind, GROUP_HEADER_BYTES, LENGTH_FROM, MAGIC, path,
-};
+use super::journal::{ENTRY_HEADER_BYTES, EntryKind, path};
+use super::journal_groups::{Group, Groups, u32_at};
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
 use crate::partition::append::AppendError;
 use crate::partition::partition_log::PartitionLog;
-use dohle_base::disk::log_dir_storage::is_unreadable;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_protocol::record_batch::Batches;
@@ -32,103 +30,39 @@ struct Journaled {
 #[derive(Debug, Default)]
 pub struct JournalContents {
     logs: HashMap<(TopicId, PartitionId), Vec<Journaled>>,
-}
-
-/// Iterates over the groups of a journal file.
-struct Groups {
-    file: Arc<dyn File>,
-    len: u64,
-    position: u64,
-    /// The generation and number of the previous group.
-    last: Option<(u64, u32)>,
-}
-
-struct Group {
-    generation: u64,
-    entries: u32,
-    /// The position after the header.
-    position: u64,
-    bytes: Vec<u8>,
-}
-
-impl Groups {
-    /// Returns false if the disk cannot read the bytes. The batches must then come from the logs' own files or from other replicas.
-    fn read(&self, into: &mut [u8], position: u64) -> io::Result<bool> {
-        match read_exact_at(&*self.file, into, position) {
-            Err(error) if is_unreadable(&error) => Ok(false),
-            read => read.map(|()| true),
-        }
-    }
-
-    /// Returns `None` at the end of the file, or at an incomplete group.
-    fn next(&mut self) -> io::Result<Option<Group>> {
-        let mut header = [0; GROUP_HEADER_BYTES];
-        if self.position + GROUP_HEADER_BYTES as u64 > self.len {
-            return Ok(None);
-        }
-        if !self.read(&mut header, self.position)? {
-            return Ok(None);
-        }
-        let fields = header.as_slice();
-        let (magic, crc) = (u32_at(fields, 0), u32_at(fields, 4));
-        let length = u64::from(u32_at(fields, CRC_FROM));
-        let Some(rest) = length.checked_sub((GROUP_HEADER_BYTES - LENGTH_FROM) as u64) else {
-            return Ok(None);
-        };
-        if magic != MAGIC || self.position + LENGTH_FROM as u64 + length > self.len {
-            return Ok(None);
-        }
-        let generation = u64::from(u32_at(fields, 12)) << 32 | u64::from(u32_at(fields, 16));
-        let number = u32_at(fields, 20);
-        let follows = match self.last {
-            None => number == 0,
-            Some((last_generation, last)) => {
-                generation == last_generation && number == last.wrapping_add(1)
-            }
-        };
-        if !follows {
-            return Ok(None);
-        }
-        let mut bytes = vec![0; usize::try_from(rest).unwrap_or(0)];
-        let position = self.position + GROUP_HEADER_BYTES as u64;
-        if !self.read(&mut bytes, position)? {
-            return Ok(None);
-        }
-        let found = crc32c::crc32c(fields.get(CRC_FROM..).unwrap_or_default());
-        if crc32c::crc32c_append(found, &bytes) != crc {
-            return Ok(None);
-        }
-        self.position = position + rest;
-        self.last = Some((generation, number));
-        Ok(Some(Group {
-            generation,
-            entries: u32_at(fields, 24),
-            position,
-            bytes,
-        }))
-    }
-}
-
-fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    bytes
-        .get(at..at + 4)
-        .and_then(|bytes| bytes.try_into().ok())
-        .map_or(0, u32::from_be_bytes)
+    /// Groups are missing, and may have voided some of these entries.
+    has_gaps: bool,
 }
 
 /// Reads the durable entries of a directory's journal. A missing journal is treated as empty.
 pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
-    let mut files = Vec::new();
-    for index in 0..2 {
-        match storage.open(&path(dir, index), OpenMode::Read) {
-            Ok(file) => files.extend(read_file(file)?),
+    let mut opened = Vec::new();
+    for path in [path(dir, 0), path(dir, 1)] {
+        match storage.open(&path, OpenMode::Read) {
+            Ok(file) => opened.push((path, Groups::new(file)?)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
     }
+    let others: Vec<_> = opened
+        .iter()
+        .rev()
+        .map(|(_, groups)| groups.generation())
+        .collect();
+    let (mut files, mut contents) = (Vec::new(), JournalContents::default());
+    for ((path, mut groups), other) in opened.into_iter().zip(others) {
+        other
+            .into_iter()
+            .for_each(|other| groups.expect_next_to(other));
+        files.extend(read_file(&mut groups)?);
+        contents.has_gaps |= groups.skipped > 0;
+        // The start of the older file may be the unfinished first write of its next use.
+        if groups.skipped > 0 && (groups.has_start || groups.generation() >= other) {
+            dohle_base::error!(file = %path.display(), writes = groups.skipped, "the journal is damaged; records that are missing from their segments will be fetched from other replicas. Check the disk");
+        }
+    }
     // The older file first.
     files.sort_by_key(|(generation, _)| *generation);
-    let mut contents = JournalContents::default();
     for (key, entry) in files.into_iter().flat_map(|(_, entries)| entries) {
         match entry {
             Some(entry) => contents.logs.entry(key).or_default().push(entry),
@@ -143,20 +77,14 @@ pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
 /// `None` invalidates the log's earlier entries.
 type Keyed = ((TopicId, PartitionId), Option<Journaled>);
 
-fn read_file(file: Arc<dyn File>) -> io::Result<Option<(u64, Vec<Keyed>)>> {
-    let mut groups = Groups {
-        len: file.len()?,
-        file: Arc::clone(&file),
-        position: 0,
-        last: None,
-    };
+fn read_file(groups: &mut Groups) -> io::Result<Option<(u64, Vec<Keyed>)>> {
     let mut entries = Vec::new();
     let mut generation = None;
     while let Some(group) = groups.next()? {
         generation = Some(group.generation);
         let mut at = 0;
         for _ in 0..group.entries {
-            let Some((key, entry, end)) = parse_entry(&file, &group, at) else {
+            let Some((key, entry, end)) = parse_entry(&groups.file, &group, at) else {
                 return Err(io::Error::new(
                     io::ErrorKind::InvalidData,
                     "cannot decode an intact group of journal entries: it was written by a different version of dohle",
@@ -236,6 +164,10 @@ impl JournalContents {
             }
             let mut bytes = vec![0; entry.len];
             read_exact_at(&*entry.file, &mut bytes, entry.position)?;
+            if self.has_gaps && !has_matching_epochs(log, &bytes) {
+                dohle_base::warn!(partition = %log.topic_partition(), "ignoring journal entries that predate a truncation");
+                break;
+            }
             match append_missing(log, &bytes) {
                 // A stale journal file. Its batches belong to a log that has since been truncated.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -305,6 +237,20 @@ fn repair_from_journal(log: &mut PartitionLog, entries: &[Journaled]) -> io::Res
         }
     }
     log.restore_producers(false)
+}
+
+/// Whether the batches agree with the log's leader epochs where they overlap it, and continue them otherwise.
+fn has_matching_epochs(log: &PartitionLog, bytes: &[u8]) -> bool {
+    Batches::new(bytes)
+        .map_while(Result::ok)
+        .all(
+            |(header, _)| match header.base_offset < log.log_end_offset() {
+                true => log
+                    .epoch_of(header.base_offset)
+                    .is_none_or(|epoch| epoch == header.leader_epoch),
+                false => log.latest_epoch() <= Some(header.leader_epoch),
+            },
+        )
 }
 
 fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {

@@ -261,7 +261,7 @@ impl RepairPlan {
         let end = self.segment.verifier.base_offset;
         for old in &log.segments {
             let is_earlier = old.verifier.base_offset < end;
-            let file = is_earlier.then(|| old.verifier.files().open(".log"));
+            let file = is_earlier.then(|| old.verifier.open_log());
             let Some(file) = file.transpose()?.flatten() else {
                 continue;
             };

@@ -101,7 +101,7 @@ pub(super) fn walk_log(
 ) -> io::Result<()> {
     for segment in segments {
         if segment.blocks.end().offset > from {
-            let file = segment.verifier.files().open(".log")?;
+            let file = segment.verifier.open_log()?;
             if !segment.walk(file.as_deref(), from, depth, visit)? {
                 break;
             }

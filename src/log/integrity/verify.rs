@@ -18,6 +18,7 @@ use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::segment::log_segment::file_name;
 use crate::segment::offset_index;
+use crate::segment::tail::Tail;
 use dohle_base::disk::log_dir_storage::is_unreadable;
 use dohle_base::disk::storage::{File, OpenMode, Storage, is_cached};
 use dohle_base::memory::{Purpose, budget};
@@ -74,6 +75,8 @@ pub struct SegmentState {
     pub is_dense: bool,
     /// The manifest lacks something that verification has learned.
     pub is_changed: bool,
+    /// The last blocks may extend into it.
+    pub(crate) tail: Option<Arc<Tail>>,
     /// Incremented when the files are truncated or renamed, which invalidates verifications in progress.
     generation: u64,
     findings: Vec<Finding>,
@@ -94,6 +97,7 @@ impl SegmentState {
             damaged_index: None,
             is_dense: false,
             is_changed: false,
+            tail: None,
             generation: 0,
             findings: Vec::new(),
             verified: Vec::new(),
@@ -162,7 +166,10 @@ impl SegmentState {
     /// Stops trusting the whole segment if another program has modified one of its files.
     pub(crate) fn on_modified(&mut self, at: TimestampMs) {
         // Ignore a time in the future, because the clock of a file server may be ahead.
-        if at > self.modified && at <= now() {
+        if at > self.modified
+            && at <= now()
+            && !self.tail.as_ref().is_some_and(|tail| tail.explains(at))
+        {
             self.modified = at;
             self.distrust();
         }
@@ -441,6 +448,15 @@ impl SegmentVerifier {
         }
     }
 
+    /// The log file with its tail, opened by name. Call this after choosing the blocks to read.
+    pub(super) fn open_log(&self) -> io::Result<Option<Arc<dyn File>>> {
+        let tail = self.state.lock().tail.clone();
+        Ok(self.files().open(".log")?.map(|file| match tail {
+            Some(tail) => tail.over(file),
+            None => file,
+        }))
+    }
+
     /// Runs `update`, unless the files have changed since this verifier was created.
     fn update<T>(&self, update: impl FnOnce(&mut SegmentState) -> T) -> io::Result<T> {
         let mut state = self.state.lock();
@@ -462,7 +478,7 @@ impl SegmentVerifier {
         wanted: Offset,
     ) -> io::Result<(Point, bool)> {
         let _buffer = budget().charge(Purpose::Storage, CHUNK_BYTES as usize);
-        let file = self.files().open(".log")?;
+        let file = self.open_log()?;
         let modified = file.as_ref().map_or(Ok(None), |file| file.modified())?;
         let (verdict, scanned) =
             self.files()
@@ -534,7 +550,7 @@ impl SegmentVerifier {
     /// One step of a scrub: verifies the block at `position`, and returns where the next one begins. `None` at the end of the segment.
     /// Pages that only this step has brought into the cache are dropped again.
     pub fn scrub(&self, position: u32) -> io::Result<Option<u32>> {
-        let file = self.files().open(".log")?;
+        let file = self.open_log()?;
         let cold = file.filter(|file| !is_cached(&**file, u64::from(position), 1));
         let next = self.verify_at(position, true)?.map(|(next, _)| next);
         if let Some((fd, next)) = cold.as_ref().and_then(|file| file.fd()).zip(next) {

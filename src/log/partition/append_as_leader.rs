@@ -1,6 +1,6 @@
 //! Appends batches from clients and coordinators, and assigns their offsets.
 //!
-//! A batch is validated, written with one positioned write, and then added to the in-memory state, so a failed write has no visible effect.
+//! A batch is validated, written to the segment's tail or file, and then added to the in-memory state, so a failed write has no visible effect.
 //! The producer's bytes are stored unchanged except for the first sixteen.
 
 use std::io::{self, IoSlice};
@@ -140,12 +140,16 @@ impl PartitionLog {
     pub(crate) fn write_at_end(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.ensure_made()?;
         let storage = Arc::clone(&self.storage);
+        let buffered_from = self.is_buffering.then_some(self.log_end);
         let reserve = self.config.preallocate.then_some(self.config.segment_bytes);
         let active = self.active_mut()?;
         if let Some(bytes) = reserve.filter(|_| active.size() == 0) {
             active.reserve(&*storage, bytes)?;
         }
-        let written = active.write(&*storage, slices);
+        let written = match buffered_from {
+            Some(offset) => active.write_buffered(&*storage, offset, slices),
+            None => active.write(&*storage, slices),
+        };
         if written.is_err() {
             self.truncate_unrecorded();
         }

@@ -1,6 +1,6 @@
 //! Flushes a log: collects the files to sync under the log's lock, syncs them outside the lock, and then advances the durable offsets.
 //!
-//! A file flush syncs the segments themselves. A journal flush writes a second copy of the new batches to the log directory's `journal`,
+//! A file flush syncs the segments themselves. A journal flush copies the new batches to the log directory's `journal`,
 //! which many partitions share.
 //!
 //! Invariants: everything below the recovery point is durable in the log's own files, including file names, leader epochs, the topic id and
@@ -16,6 +16,8 @@ use super::epoch_file::NewEpochs;
 use super::partition_log::PartitionLog;
 use crate::directory::checkpoint;
 use crate::integrity::ManifestUpdate;
+use crate::segment::log_segment::LogSegment;
+use crate::segment::tail::{Tail, TailWrite};
 use dohle_base::disk::storage::{File, FileSystem, OpenMode, Storage};
 use dohle_base::types::{Offset, PartitionId, TopicId};
 
@@ -142,8 +144,6 @@ pub struct FlushesInFlight {
     /// The small files that the flushes in progress sync. A later flush may finish first, so it must sync the same files and directories.
     small_files: Vec<Arc<dyn File>>,
     syncs_names: bool,
-    /// Bytes given to the journal since the last flush of the files began.
-    journaled_bytes: u64,
 }
 
 impl FlushesInFlight {
@@ -180,17 +180,53 @@ impl FlushesInFlight {
 }
 
 impl PartitionLog {
+    /// Runs appends. With `is_buffered`, their batches stay in memory, and a crash of the process loses them until they are flushed.
+    pub fn buffering<T>(&mut self, is_buffered: bool, append: impl FnOnce(&mut Self) -> T) -> T {
+        self.is_buffering = is_buffered;
+        let appended = append(self);
+        self.is_buffering = false;
+        appended
+    }
+
+    /// The size of the batches that are not in the active segment's file yet.
+    pub fn tail_bytes(&self) -> usize {
+        self.segments
+            .last()
+            .and_then(LogSegment::tail)
+            .map_or(0, Tail::bytes)
+    }
+
+    /// Returns `None` if the tail is empty.
+    pub fn begin_tail_write(&self) -> io::Result<Option<TailWrite>> {
+        self.active()?.begin_tail_write(&*self.storage)
+    }
+
+    /// Blocks on disk I/O.
+    pub fn write_tail(&self) -> io::Result<()> {
+        self.begin_tail_write()?.map_or(Ok(()), TailWrite::run)
+    }
+
     /// Prepares a flush of the log's files. Returns `None` if they are already flushed.
     pub fn begin_flush(&mut self) -> io::Result<Option<FlushWork>> {
-        if self.flushed >= self.log_end {
-            return Ok(None);
+        self.write_tail()?;
+        self.begin_flush_of_written(self.log_end)
+    }
+
+    /// Like `begin_flush`, but covers only the records that are below `limit` and not in the tail.
+    pub fn begin_flush_of_written(&mut self, limit: Offset) -> io::Result<Option<FlushWork>> {
+        let mut up_to = self.end_point()?;
+        if let Some(start) = self.active()?.tail().and_then(Tail::start) {
+            (up_to.offset, up_to.position) = start;
         }
-        let up_to = self.end_point()?;
-        self.gather(up_to).map(Some)
+        up_to.offset = up_to.offset.min(limit);
+        (self.flushed < up_to.offset)
+            .then(|| self.gather(up_to))
+            .transpose()
     }
 
     /// Prepares a flush unconditionally, for a log that may be empty but must be found after a crash.
     pub fn begin_flush_of_all(&mut self) -> io::Result<FlushWork> {
+        self.write_tail()?;
         let up_to = self.end_point()?;
         self.gather(up_to)
     }
@@ -207,11 +243,6 @@ impl PartitionLog {
     pub fn needs_first_flush(&self) -> bool {
         let active = self.segments.last().map(|active| active.base_offset());
         self.durable_mark.map(|mark| mark.segment) != active
-    }
-
-    /// How many bytes are durable only in the journal, and must still be written to the segment.
-    pub fn journaled_bytes(&self) -> u64 {
-        self.flushes.journaled_bytes
     }
 
     pub fn is_flushing(&self) -> bool {
@@ -231,12 +262,8 @@ impl PartitionLog {
     /// Prepares a flush that advances the recovery point to the durable offset, and leaves the durable offset unchanged. Afterwards, the log no
     /// longer depends on the journal.
     pub fn begin_settling(&mut self) -> io::Result<Option<FlushWork>> {
-        if self.flushed >= self.durable {
-            return Ok(None);
-        }
-        let mut up_to = self.end_point()?;
-        up_to.offset = self.durable;
-        self.gather(up_to).map(Some)
+        self.write_tail()?;
+        self.begin_flush_of_written(self.durable)
     }
 
     fn end_point(&self) -> io::Result<FlushPoint> {
@@ -276,7 +303,6 @@ impl PartitionLog {
             dirs.push(self.dir.to_path_buf());
         }
         self.flushes.syncs_names = !dirs.is_empty();
-        self.flushes.journaled_bytes = 0;
         self.flushes.begin();
         Ok(FlushWork {
             storage: Arc::clone(&self.storage),
@@ -322,7 +348,6 @@ impl PartitionLog {
         };
         let file = self.active()?.file(&*self.storage)?;
         self.flushes.begin();
-        self.flushes.journaled_bytes += u64::from(up_to.position - mark.position);
         self.is_journaled = true;
         Ok(Some(JournalPart {
             topic_id: self.topic_id(),

@@ -143,6 +143,8 @@ pub struct PartitionLog {
     /// Auxiliary files that have been written but not synced. The next flush syncs them.
     pub(crate) unsynced: Vec<Arc<dyn File>>,
     pub(crate) flushes: FlushesInFlight,
+    /// See `buffering`.
+    pub(crate) is_buffering: bool,
     /// The journal may have entries for this log.
     pub(crate) is_journaled: bool,
     /// Determines which checkpoints apply to this log.
@@ -194,6 +196,7 @@ impl PartitionLog {
             unsynced: Vec::new(),
             flushes: FlushesInFlight::default(),
             is_journaled: false,
+            is_buffering: false,
             incarnation: LogIncarnation::default(),
             cleaning: Cleaning::default(),
             verifications: Verifications::default(),
@@ -454,6 +457,7 @@ impl PartitionLog {
     /// be retried.
     pub fn roll(&mut self) -> io::Result<()> {
         self.ensure_made()?;
+        self.write_tail()?;
         let storage = Arc::clone(&self.storage);
         let base_offset = self.log_end;
         let active = self.active_mut()?;

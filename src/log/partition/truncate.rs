@@ -47,6 +47,8 @@ impl PartitionLog {
             self.reset(offset, earlier)?;
             return Ok(true);
         }
+        // The journal's entries will be voided, so the file must have all remaining records.
+        self.write_tail()?;
         self.retract_manifest_from(offset)?;
         let storage = Arc::clone(&self.storage);
         let keep = self
@@ -144,6 +146,8 @@ impl PartitionLog {
 
     /// Cancels all background work on this log. Call it before another log takes this log's name.
     pub(crate) fn mark_out_of_use(&mut self) {
+        // Only reads in progress still need these records.
+        let _ = self.write_tail();
         self.cancel_epochs_in_flight();
         self.manifest.cancel_updates();
         self.flushes.on_truncated(self.log_end);

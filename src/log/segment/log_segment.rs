@@ -3,6 +3,7 @@
 //! The log owns its segments. The last one is active: it receives appends and buffers new index entries. The others are read-only, and
 //! their files are opened on demand. A file that does not exist yet is treated as empty.
 
+mod buffered;
 mod checked;
 mod summary;
 
@@ -16,6 +17,7 @@ pub(crate) use self::checked::WalkStep;
 use super::batch_scan::{BatchScan, ScannedBatch};
 use super::offset_index::{OffsetEntry, OffsetIndex};
 use super::segment_reader::{Reads, SegmentReader};
+use super::tail::Tail;
 use super::time_index::{self, TimeEntry, TimeIndex};
 use super::transaction_index::{AbortedTxn, TransactionIndex, TxnIndexSearchResult};
 use crate::integrity::blocks::Blocks;
@@ -83,6 +85,8 @@ pub struct LogSegment {
     lacks_indexes: bool,
     aborted: TransactionIndex,
     file: Arc<OpenFile>,
+    /// `None` until the first buffered write. Empty unless this is the active segment.
+    tail: Option<Arc<Tail>>,
     /// The offset index file.
     index: Arc<OpenFile>,
     state: Arc<Mutex<SegmentState>>,
@@ -91,6 +95,7 @@ pub struct LogSegment {
 /// Closes the files, so that deleted files release their space.
 impl Drop for LogSegment {
     fn drop(&mut self) {
+        self.tail.iter().for_each(|tail| tail.discard());
         self.file.close();
         self.index.close();
     }
@@ -116,6 +121,7 @@ impl LogSegment {
             lacks_indexes: false,
             aborted: TransactionIndex::default(),
             file: Arc::default(),
+            tail: None,
             index: Arc::default(),
             state: Arc::new(Mutex::new(SegmentState::new(Blocks::of_segment(
                 base_offset,
@@ -191,8 +197,16 @@ impl LogSegment {
         u32::try_from((offset.0 - self.base_offset.0).max(0)).unwrap_or(u32::MAX)
     }
 
-    /// The log file. Opens or creates it if necessary.
+    /// The log file, including the tail. Opens or creates it if necessary.
     pub fn file(&self, storage: &dyn Storage) -> io::Result<Arc<dyn File>> {
+        let file = self.plain_file(storage)?;
+        Ok(match &self.tail {
+            Some(tail) => tail.over(file),
+            None => file,
+        })
+    }
+
+    fn plain_file(&self, storage: &dyn Storage) -> io::Result<Arc<dyn File>> {
         let path = || self.path(".log");
         let (file, opened) = self.file.get(|| storage.open(&path(), OpenMode::Create))?;
         if opened && let Some(files) = storage.open_files() {
@@ -354,6 +368,9 @@ impl LogSegment {
         let largest = self.largest(storage)?.timestamp;
         if largest.0 >= 0 {
             return Ok(Some(largest));
+        }
+        if let Some(tail) = self.begin_tail_write(storage)? {
+            tail.run()?;
         }
         self.file(storage)?.modified()
     }

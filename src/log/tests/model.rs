@@ -279,6 +279,7 @@ impl Life {
     }
 
     fn append_batch(&mut self, batch: ModelBatch, origin: AppendOrigin) {
+        self.log.is_buffering = batch.base % 5 != 0;
         let info = self
             .log
             .append_as_leader(
@@ -407,6 +408,7 @@ impl Life {
             self.flush(false);
             self.log.close_clean().unwrap();
         }
+        self.log.write_tail().unwrap();
         self.start(clean, None);
     }
 

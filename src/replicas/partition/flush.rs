@@ -12,76 +12,134 @@ use crate::storage::flusher::Flusher;
 use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
-use dohle_log::{CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog};
+use dohle_log::{CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, TailWrite};
 
 /// The retry delay for a flush that could not start for lack of resources.
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
 
-/// The interval and number of attempts when waiting for space in order to release a journal file.
-const SETTLE_WAIT: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 1000 });
-const SETTLE_ATTEMPTS: usize = 10;
-
-/// How this flush makes a partition durable.
+/// How a round makes a partition durable.
 #[derive(Debug)]
 pub(crate) enum FlushStep {
     Journal(JournalPart),
-    Files(FlushWork),
+    /// The caller must call `begin_file_flush` and `end_file_flush`. Rounds skip the partition until then.
+    Files,
+}
+
+impl State {
+    /// Whether an append that is acknowledged only after its flush may stay in memory. On a nearly full disk, it is written at once, so that its producer
+    /// gets the error.
+    pub(super) fn may_buffer(&self) -> bool {
+        self.config.durable_acks
+            && !self.place.dir.space().is_near_floor()
+            && !self.place.flusher.monitor().was_out_of_space()
+    }
+
+    /// Removes the partition from its flusher's queue. Returns false while a copy replaces the log: the partition then stays marked as queued, until the end
+    /// of the swap queues it for whichever directory holds the log.
+    fn dequeue(&mut self) -> bool {
+        if !self.flushes_held {
+            (self.queued_to_flush, self.flush_timer) = (false, false);
+            self.flushed_bytes
+                .begin(self.log.log_end_offset(), self.appended_bytes);
+        }
+        !self.flushes_held
+    }
+
+    /// Handles an error that occurred before any sync. Returns whether a retry may succeed.
+    fn on_flush_not_started(&mut self, partition: &Partition, error: &io::Error) -> bool {
+        if !is_disk_full(error) && !is_process_limit(error) {
+            self.flush_failed(error);
+            return false;
+        }
+        if !warn_if_limit(error) {
+            self.place.flusher.monitor().on_no_space();
+            dohle_base::warn!(%partition, %error, "failed to start a flush; retrying");
+        }
+        true
+    }
+
+    /// Whether the next startup needs this log's records. That includes a log that has gone offline on its own.
+    fn is_kept(&self) -> bool {
+        self.place.dir.is_online()
+            && self
+                .closed
+                .is_none_or(|code| code == ErrorCode::KafkaStorageError)
+    }
 }
 
 impl Partition {
-    /// Collects the unflushed data for the flusher `by`, or returns `None` if there is nothing to do.
+    /// Chooses how the flusher `by` makes the new records durable, or returns `None` if there is nothing to do.
     ///
-    /// The journal is used if the data is at most `journal_bytes` and `by` serves the log's directory. It may serve another directory if the log has moved
+    /// The journal is used if they have at most `journal_bytes` and `by` serves the log's directory. It may serve another directory if the log has moved
     /// while it was queued.
-    pub(crate) fn begin_flush(
+    pub(crate) fn begin_round(
         self: &Arc<Self>,
-        by: Option<&Flusher>,
+        by: &Flusher,
         journal_bytes: u32,
     ) -> Option<FlushStep> {
         self.begin(|state| {
-            if state.flushes_held {
-                // The partition stays marked as queued. When the swap ends, it is queued with the flusher of whichever directory then holds the log.
+            if !state.dequeue()
+                || state.is_flushing_files
+                || state.log.durable_offset() >= state.log.log_end_offset()
+            {
                 return Ok(None);
             }
-            let same = by.is_some_and(|by| std::ptr::eq(by, &*state.place.flusher));
-            let journal_bytes = if same { journal_bytes } else { 0 };
-            state.queued_to_flush = false;
-            state.flush_timer = false;
-            let end = state.log.log_end_offset();
-            state.flushed_bytes.begin(end, state.appended_bytes);
-            if journal_bytes > 0
+            if std::ptr::eq(by, &*state.place.flusher)
                 && let Some(part) = state.log.begin_journal(journal_bytes)?
             {
                 return Ok(Some(FlushStep::Journal(part)));
             }
-            Ok(state.log.begin_flush()?.map(FlushStep::Files))
+            state.is_flushing_files = true;
+            Ok(Some(FlushStep::Files))
         })
     }
 
-    /// Collects the data that is durable only in the journal. This must succeed, because the journal file is about to be reused. Waits a
-    /// limited time for space.
-    pub(crate) fn begin_settling(self: &Arc<Self>) -> Option<FlushWork> {
-        for attempt in 1.. {
-            let mut state = self.state.lock();
-            if state.closed.is_some() || !state.place.dir.is_online() {
-                return None;
-            }
-            match state.log.begin_settling() {
-                Ok(work) => return work,
-                Err(error)
-                    if attempt < SETTLE_ATTEMPTS
-                        && (is_disk_full(&error) || is_process_limit(&error)) =>
-                {
-                    drop(state);
-                    dohle_host::clock::sleep(SETTLE_WAIT);
-                }
-                Err(error) => {
-                    state.flush_failed(&error);
-                    return None;
-                }
-            }
+    /// Writes the tail without the lock, and collects the files to sync. Later appends wait for the next flush.
+    pub(crate) fn begin_file_flush(self: &Arc<Self>) -> Option<FlushWork> {
+        let tail = self.begin(|state| {
+            state
+                .dequeue()
+                .then(|| state.log.begin_tail_write())
+                .transpose()
+        })?;
+        let written = tail.map_or(Ok(()), TailWrite::run);
+        self.begin(|state| match state.flushes_held {
+            true => Ok(None),
+            false => written.and_then(|()| state.log.begin_flush_of_written(Offset(i64::MAX))),
+        })
+    }
+
+    pub(crate) fn end_file_flush(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        state.is_flushing_files = false;
+        if state.usable().is_ok() {
+            let durable = state.config.durable_acks;
+            self.queue_flush(&mut state, durable);
         }
-        None
+    }
+
+    /// Writes the log's tail to its segment, without holding the lock.
+    pub(crate) fn write_tail(&self) -> io::Result<()> {
+        let tail = self.unless_removed(|log| log.begin_tail_write())?;
+        let written = tail.map_or(Ok(()), TailWrite::run);
+        written.inspect_err(|error| _ = self.state.lock().on_flush_not_started(self, error))
+    }
+
+    /// Prepares the flush after which the log no longer needs its current journal entries. After an error, the journal must keep them.
+    pub(crate) fn begin_release(&self) -> io::Result<Option<FlushWork>> {
+        self.write_tail()?;
+        self.unless_removed(|log| log.begin_flush_of_written(log.durable_offset()))
+    }
+
+    fn unless_removed<T>(
+        &self,
+        begin: impl FnOnce(&mut PartitionLog) -> io::Result<Option<T>>,
+    ) -> io::Result<Option<T>> {
+        let mut state = self.state.lock();
+        if !state.is_kept() {
+            return Ok(None);
+        }
+        begin(&mut state.log).inspect_err(|error| _ = state.on_flush_not_started(self, error))
     }
 
     fn begin<T>(
@@ -92,31 +150,20 @@ impl Partition {
         if state.closed.is_some() || !state.place.dir.is_online() {
             return None;
         }
-        match gather(&mut state) {
-            Ok(gathered) => gathered,
-            // No fsync has been attempted, so nothing is lost.
-            Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
-                if !warn_if_limit(&error) {
-                    state.place.flusher.monitor().on_no_space();
-                    dohle_base::warn!(partition = %self, %error, "failed to start a flush; retrying");
-                }
-                if let Some(due) = Instant::now().checked_add(FLUSH_RETRY) {
-                    state.queued_to_flush = true;
-                    state.place.flusher.enqueue_at(due, self);
-                }
-                None
+        gather(&mut state).unwrap_or_else(|error| {
+            if state.on_flush_not_started(self, &error)
+                && let Some(due) = Instant::now().checked_add(FLUSH_RETRY)
+            {
+                state.queued_to_flush = true;
+                state.place.flusher.enqueue_at(due, self);
             }
-            Err(error) => {
-                state.flush_failed(&error);
-                None
-            }
-        }
+            None
+        })
     }
 
     /// Called when a flush of the segment files has finished.
     pub(crate) fn finish_flush(self: &Arc<Self>, point: FlushPoint, result: io::Result<()>) {
         let mut state = self.state.lock();
-        state.place.flusher.monitor().flushes.step();
         match result {
             Ok(()) => {
                 state.log.finish_flush(point);
@@ -127,15 +174,19 @@ impl Partition {
         }
     }
 
-    pub(crate) fn finish_journal(self: &Arc<Self>, point: FlushPoint) {
+    /// Returns the size of the log's tail.
+    pub(crate) fn finish_journal(self: &Arc<Self>, point: FlushPoint) -> usize {
         let mut state = self.state.lock();
         state.log.finish_journal(point);
         self.advance_high_watermark(&mut state);
+        state.log.tail_bytes()
     }
 
-    /// Called when the journal did not accept the data, and nothing else has changed.
-    pub(crate) fn abandon_journal(&self) {
-        self.state.lock().log.abandon_flush();
+    /// Called when the journal did not accept the data. Returns whether the caller must continue as for `FlushStep::Files`.
+    pub(crate) fn abandon_journal(&self) -> bool {
+        let mut state = self.state.lock();
+        state.log.abandon_flush();
+        !std::mem::replace(&mut state.is_flushing_files, true)
     }
 
     /// Adds the partition's entry to its directory's checkpoint.
@@ -153,14 +204,10 @@ impl Partition {
 
     /// Flushes the segment files synchronously, bypassing the journal.
     pub fn flush(self: &Arc<Self>) {
-        if let Some(FlushStep::Files(work)) = self.begin_flush(None, 0) {
+        if let Some(work) = self.begin_file_flush() {
             let point = work.up_to;
             self.finish_flush(point, work.run());
         }
-    }
-
-    pub(crate) fn journaled_bytes(&self) -> u64 {
-        self.state.lock().log.journaled_bytes()
     }
 
     pub(crate) fn needs_first_flush(&self) -> bool {

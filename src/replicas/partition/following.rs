@@ -235,9 +235,10 @@ impl Partition {
             return Err(FollowError::Stale);
         }
         if !sent.records.is_empty() {
-            let appended = state
-                .log
-                .append_as_follower(sent.records, sent.leader_epoch, now);
+            let is_buffered = state.may_buffer();
+            let appended = state.log.buffering(is_buffered, |log| {
+                log.append_as_follower(sent.records, sent.leader_epoch, now)
+            });
             if let Err(error) = appended {
                 return Err(match error {
                     AppendError::UnexpectedOffset { found, .. }

@@ -135,7 +135,10 @@ impl Partition {
         if state.log.durable_offset() >= state.log.log_end_offset() {
             return;
         }
-        if (durable || state.log.flush_is_due()) && !state.queued_to_flush {
+        if (durable || state.log.flush_is_due())
+            && !state.queued_to_flush
+            && !state.is_flushing_files
+        {
             state.queued_to_flush = true;
             state.place.flusher.enqueue(Arc::clone(self));
         }

@@ -176,7 +176,10 @@ impl ReplicaFetchers {
                 table.unfollow(key);
                 continue;
             };
-            let each = usize::try_from(self.parts.config.load().num_replica_fetchers).unwrap_or(1);
+            let each = tasks_per_leader(
+                &self.parts.config.load(),
+                self.runtime.metrics().num_workers(),
+            );
             let task = (
                 state.leader,
                 self.first_task(&partition, state, each) + spread(topic.id, index, each.max(1)),
@@ -299,6 +302,14 @@ impl Table {
         self.send(partition, Change::Unfollow(partition));
         self.followed.remove(&partition);
         self.handovers.remove(&partition);
+    }
+}
+
+/// One task can keep only one core busy, so the default grows with the machine.
+fn tasks_per_leader(config: &BrokerConfig, workers: usize) -> usize {
+    match config.is_set("num.replica.fetchers") {
+        true => usize::try_from(config.num_replica_fetchers).unwrap_or(1),
+        false => (workers / 8).clamp(1, 4),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The state of a log directory's disk, which its flusher and the threads of `disk_monitor` share.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
@@ -12,30 +12,25 @@ use dohle_host::monotonic_clock;
 /// A directory counts as out of space for this long after a write failed for that reason.
 const NO_SPACE_FOR_MS: i64 = 10_000;
 
-/// Tracks the progress of one kind of disk operation, which one thread at a time runs.
+/// Tracks the running disk operations of one kind.
 #[derive(Debug, Default)]
 pub struct Progress {
-    is_busy: AtomicBool,
-    steps: AtomicU64,
+    started: AtomicU64,
+    running: Mutex<Vec<u64>>,
 }
 
 impl Progress {
     pub(crate) fn during<T>(&self, work: impl FnOnce() -> T) -> T {
-        self.step();
-        self.is_busy.store(true, Ordering::Release);
+        let number = self.started.fetch_add(1, Ordering::Relaxed);
+        self.running.lock().push(number);
         let outcome = work();
-        self.is_busy.store(false, Ordering::Release);
+        self.running.lock().retain(|other| *other != number);
         outcome
     }
 
-    /// Records that the operation has made progress, which restarts its timeout.
-    pub fn step(&self) {
-        self.steps.fetch_add(1, Ordering::Relaxed);
-    }
-
+    /// The number of the oldest running operation.
     pub(super) fn in_progress(&self) -> Option<u64> {
-        let is_busy = self.is_busy.load(Ordering::Acquire);
-        is_busy.then(|| self.steps.load(Ordering::Relaxed))
+        self.running.lock().first().copied()
     }
 }
 
@@ -77,6 +72,11 @@ impl DiskMonitor {
     pub(crate) fn on_no_space(&self) {
         let until = monotonic_clock().plus_ms(NO_SPACE_FOR_MS);
         self.no_space_until.store(until.0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn was_out_of_space(&self) -> bool {
+        let until = self.no_space_until.load(Ordering::Relaxed);
+        until > 0 && monotonic_clock().0 < until
     }
 
     pub fn room(&self, dir: &LogDir, now: Tick) -> Room {

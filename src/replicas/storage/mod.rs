@@ -9,7 +9,6 @@ pub mod directory_reports;
 pub mod disk_monitor;
 pub mod disk_status;
 pub mod flusher;
-pub(crate) mod journal_release;
 pub mod log_cleaner;
 pub mod log_creator;
 pub mod log_dirs;

@@ -255,6 +255,11 @@ fn a_group_counts_whole_and_in_its_place_only() {
         cut.truncate_to(Offset(1)).unwrap();
         contents.replay(&mut cut).unwrap();
         assert_eq!(cut.log_end_offset(), Offset(3), "byte {at}");
+        // If the segment has the damaged group's batch, the fourth group follows it.
+        append(&mut cut, &batch(4, 1, 50));
+        contents.replay(&mut cut).unwrap();
+        assert_eq!(cut.log_end_offset(), Offset(5), "byte {at}");
+        cut.truncate_to(Offset(3)).unwrap();
         // Restore the file for the next iteration.
         file.write_at(&mut [IoSlice::new(&whole)], 0).unwrap();
         let contents = journal_replay::read(&*storage, &dir()).unwrap();

@@ -176,16 +176,13 @@ fn a_reader_is_woken_by_each_of_two_flushes_that_overlap() {
     use futures_util::FutureExt as _;
 
     use crate::fetch_waiter::FetchWaiter;
-    use crate::partition::{FlushStep, ReadRequest};
+    use crate::partition::ReadRequest;
 
     let partition = partition(&[("durable.acks", "true")]);
     let flushes = [(); 2].map(|()| {
         let appended = partition.append(&batch(1, 1, 10), AppendOrigin::Client, false, NOW);
         appended.unwrap();
-        match partition.begin_flush(None, 0) {
-            Some(FlushStep::Files(work)) => work,
-            other => panic!("{other:?}"),
-        }
+        partition.begin_file_flush().unwrap()
     });
     for (offset, work) in (0..).zip(flushes) {
         let seen = partition.read(ReadRequest {

@@ -1,26 +1,24 @@
-//! A flusher without threads, for simulations: the caller runs each round, and background work runs synchronously.
+//! A flusher without threads, for simulations: the caller takes the steps of each thread.
 
-#![allow(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::indexing_slicing,
-    clippy::panic,
-    reason = "test code"
-)]
+#![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use super::{Flusher, JournalFile, Journaling, Queue};
+use super::file_flushes::{Disk, FileFlushes};
+use super::{Flusher, Queue, Rounds};
 use crate::partition::Partition;
 use dohle_base::metrics::Metrics;
+use dohle_base::state_machine::Tick;
+use dohle_host::monotonic_clock;
 
 /// Never read.
 static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new([]).unwrap()));
 
 pub struct ManualFlusher {
-    flusher: Arc<Flusher>,
-    journaling: Option<Journaling>,
+    pub(super) flusher: Arc<Flusher>,
+    pub(super) rounds: Rounds,
+    pub(super) disk: Disk,
 }
 
 impl ManualFlusher {
@@ -28,26 +26,42 @@ impl ManualFlusher {
     pub fn new(flusher: Arc<Flusher>) -> io::Result<Self> {
         // Process the recorded metric samples, which would otherwise accumulate forever.
         METRICS.run_upkeep();
-        let journal = flusher.journal.clone();
-        let mut journaling = journal.map(|journal| Journaling::new(journal, &METRICS));
-        if let Some(journaling) = &mut journaling {
-            for (index, file) in journaling.files.iter_mut().enumerate() {
-                journaling.journal.preparation(index, true)()?;
-                *file = JournalFile::Ready;
-            }
+        let mut rounds = Rounds::default();
+        if let Some(journal) = &flusher.journal {
+            rounds.files.prepare_now(journal)?;
         }
         Ok(Self {
+            disk: flusher.disk(&METRICS),
             flusher,
-            journaling,
+            rounds,
         })
     }
 
-    /// Flushes what is queued.
+    /// Makes the queued partitions durable. The segment writer takes one step first, so new tails stay in memory.
     pub fn round(&mut self) {
+        self.step_segment_writer(monotonic_clock());
+        self.journal_round();
+        while self.step_file_flushes() {}
+    }
+
+    pub(super) fn journal_round(&mut self) {
         let dirty = std::mem::take(&mut self.flusher.queue.lock().dirty);
-        if !dirty.is_empty() {
-            self.flusher.round(dirty, &mut self.journaling, &METRICS);
-        }
+        self.rounds.run(&self.flusher, dirty, &self.disk);
+    }
+
+    pub(super) fn step_file_flushes(&self) -> bool {
+        FileFlushes::step(
+            &mut self.flusher.files.queue.lock(),
+            &self.disk,
+            &self.flusher.monitor.flushes,
+        )
+    }
+
+    pub(super) fn step_segment_writer(&self, now: Tick) -> bool {
+        let writer = &self.flusher.segments;
+        writer
+            .step(&mut writer.state.lock(), &self.disk, now)
+            .is_ok()
     }
 }
 
@@ -62,12 +76,6 @@ impl Drop for ManualFlusher {
     /// Breaks the reference cycle between queued partitions and their flusher.
     fn drop(&mut self) {
         *self.flusher.queue.lock() = Queue::default();
-        if let Some(settling) = self
-            .journaling
-            .as_mut()
-            .and_then(|journaling| journaling.settling.take())
-        {
-            settling.give_up();
-        }
+        *self.flusher.files.queue.lock() = Default::default();
     }
 }

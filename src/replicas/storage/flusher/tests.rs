@@ -1,279 +1,243 @@
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+mod crashes;
 
+use std::path::Path;
+
+use super::file_flushes::MANY_FILES;
+use super::journal_files::LONE_FLUSHES;
+use super::manual::ManualFlusher;
 use super::*;
 use crate::storage::log_dirs::Place;
-use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
-use dohle_base::disk::LogDir;
-use dohle_base::disk::crash::CrashStorage;
+use dohle_base::config::{BrokerConfig, ConfigOverrides, TopicConfig, topic};
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
+use dohle_base::disk::fault::{EIO, ENOSPC, FaultStorage, Op};
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
 use dohle_base::types::{
     AppendOrigin, LeaderEpoch, NodeId, Offset, TimestampMs, TopicId, TopicPartition,
 };
-use dohle_log::{LogConfig, OpenLog, open, test_log};
+use dohle_log::{LogConfig, LogManager, PartitionLog, RecoveryProgress, test_log};
 
 const ME: NodeId = NodeId(1);
+/// All deadlines have passed by this time.
+const LATER: Tick = Tick(1 << 50);
+
+fn config(options: &[(&str, &str)]) -> Arc<TopicConfig> {
+    let overrides = options
+        .iter()
+        .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    Arc::new(topic::resolve(
+        &BrokerConfig::default(),
+        &overrides.collect::<ConfigOverrides>(),
+    ))
+}
+
+/// Starts on a disk, and returns the recovered logs in the order of their partitions.
+fn start(storage: Arc<dyn Storage>) -> (LogManager, Vec<PartitionLog>) {
+    let logs = LogManager::open(storage, vec!["/data".into()]).unwrap();
+    let config = LogConfig::from(&*config(&[]));
+    let found = logs
+        .load(&|_| config.clone(), 1, &RecoveryProgress::default())
+        .unwrap();
+    let mut found: Vec<_> = found.into_iter().map(|found| found.log).collect();
+    found.sort_by_key(|log| log.topic_partition().partition);
+    (logs, found)
+}
 
 struct World {
     disk: CrashStorage,
-    flusher: Arc<Flusher>,
+    faults: FaultStorage,
+    manual: ManualFlusher,
     partitions: Vec<Arc<Partition>>,
-    metrics: Arc<Metrics>,
 }
 
 impl World {
-    fn new(partitions: i32, options: &[(&str, &str)]) -> World {
+    /// Each partition starts with one flushed record, because a log's first flush never uses the journal.
+    fn new(partitions: usize, journal_bytes: u64, options: &[(&str, &str)]) -> World {
         let disk = CrashStorage::default();
-        let flusher = Arc::new(Flusher::default());
+        let faults = FaultStorage::new(Arc::new(disk.clone()));
+        let (logs, config) = (start(Arc::new(faults.clone())).0, config(options));
+        let store = &logs.stores()[0];
+        let flusher = Arc::new(Flusher::new(Some(store.begin_journal(journal_bytes))));
         let place = Place {
-            dir: Arc::new(LogDir::new("/data".into(), Arc::default())),
+            dir: Arc::clone(store.dir()),
             flusher: Arc::clone(&flusher),
         };
-        let overrides: ConfigOverrides = options
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
-            .collect();
-        let config = Arc::new(topic::resolve(&BrokerConfig::default(), &overrides));
-        let partitions = (0..partitions)
-            .map(|index| {
-                let name = TopicPartition::new("t", index);
-                let dir = Path::new("/data").join(name.to_string());
-                disk.create_dir_all(&dir).unwrap();
-                let found = OpenLog {
-                    topic_partition: name,
-                    topic_id: TopicId::ZERO,
-                    config: LogConfig::from(&*config),
-                    recovery_point: Offset::ZERO,
-                    log_start: Offset::ZERO,
-                    clean: true,
-                    has_journal: true,
-                    was_compacted: false,
-                };
-                let log = open(Arc::new(disk.clone()), &dir, found, &|_| {}).unwrap();
-                let partition = Arc::new(Partition::new(
-                    log,
-                    Arc::clone(&config),
-                    Arc::default(),
-                    place.clone(),
-                    Offset::ZERO,
-                ));
-                partition.become_led(ME, LeaderEpoch(0), ME);
-                partition
-            })
-            .collect();
-        let world = World {
-            disk,
-            flusher,
-            partitions,
-            metrics: Arc::new(Metrics::new([]).unwrap()),
+        let create = |index| {
+            let name = TopicPartition::new("t", index);
+            let log = store
+                .make(&name, TopicId::ZERO, LogConfig::from(&*config))
+                .unwrap();
+            let partition = Arc::new(Partition::new(
+                log,
+                Arc::clone(&config),
+                Arc::default(),
+                place.clone(),
+                Offset::ZERO,
+            ));
+            partition.become_led(ME, LeaderEpoch(0), ME);
+            partition
         };
-        // A log's first flush never uses the journal.
+        let mut world = World {
+            partitions: (0..).take(partitions).map(create).collect(),
+            manual: ManualFlusher::new(flusher).unwrap(),
+            disk,
+            faults,
+        };
         world.append_to_all(10);
-        flush_files(
-            Round::begin(&world.flusher, world.queued(), 0).files,
-            None,
-            &world.metrics,
-        );
+        world.manual.round();
         world
     }
 
+    fn try_append(&self, partition: usize, value_bytes: usize, acks_all: bool) -> bool {
+        let batch = test_log::batch(1, 1, value_bytes);
+        self.partitions[partition]
+            .append(&batch, AppendOrigin::Client, acks_all, TimestampMs(1))
+            .is_ok()
+    }
+
     fn append_to_all(&self, value_bytes: usize) {
-        for partition in &self.partitions {
-            let batch = test_log::batch(1, 1, value_bytes);
-            partition
-                .append(&batch, AppendOrigin::Client, false, TimestampMs(1))
-                .unwrap();
-        }
+        assert!((0..self.partitions.len()).all(|at| self.try_append(at, value_bytes, true)));
     }
 
-    fn queued(&self) -> Vec<Arc<Partition>> {
-        std::mem::take(&mut self.flusher.queue.lock().dirty)
-    }
-
-    /// A journal whose first file exists.
-    fn journaling(&self, dir: &str, capacity: u64) -> Journaling {
-        let mut journaling = self.without_files(dir, capacity);
-        journaling.prepare(0, true);
-        journaling.is_ready(0, true);
-        journaling
-    }
-
-    fn without_files(&self, dir: &str, capacity: u64) -> Journaling {
-        let storage = Arc::new(self.disk.clone());
-        let journal = Journal::new(storage, PathBuf::from(dir), capacity);
-        Journaling::new(Arc::new(journal), &self.metrics)
+    fn operations(&self) -> Vec<Op> {
+        self.faults
+            .take_calls()
+            .into_iter()
+            .map(|(op, _)| op)
+            .collect()
     }
 
     fn high_watermarks(&self) -> Vec<i64> {
-        let mark = |partition: &Arc<Partition>| partition.offsets().high_watermark.0;
-        self.partitions.iter().map(mark).collect()
+        self.partitions
+            .iter()
+            .map(|partition| partition.offsets().high_watermark.0)
+            .collect()
     }
 
     fn recovery_points(&self) -> Vec<i64> {
-        let point = |partition: &Arc<Partition>| partition.offsets().recovery_point.0;
-        self.partitions.iter().map(point).collect()
+        self.partitions
+            .iter()
+            .map(|partition| partition.offsets().recovery_point.0)
+            .collect()
+    }
+
+    /// `CrashOutcome::Everything` is a crash of the process alone.
+    fn ends_after(&self, outcome: CrashOutcome) -> Vec<i64> {
+        let (_, logs) = start(Arc::new(self.disk.after_crash(self.disk.steps(), outcome)));
+        logs.iter().map(|log| log.log_end_offset().0).collect()
     }
 }
 
 #[test]
-fn small_writes_to_many_partitions_take_one_flush_together() {
-    let world = World::new(4, &[]);
-    assert_eq!(world.high_watermarks(), [1; 4]);
-    world.append_to_all(100);
-    assert_eq!(
-        world.high_watermarks(),
-        [1; 4],
-        "not before they are on disk"
-    );
-    let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
-    assert_eq!((round.parts.len(), round.files.len()), (4, 0));
-    let mut journaling = world.journaling("/data", 1 << 20);
-    let before = world.disk.syncs();
-    assert!(journaling.flush(round.parts).is_empty());
-    assert_eq!(world.disk.syncs() - before, 1);
-    assert_eq!(world.high_watermarks(), [2; 4]);
-    assert_eq!(world.recovery_points(), [1; 4]);
-    world.append_to_all(100);
-    let before = world.disk.syncs();
-    assert!(
-        journaling
-            .flush(Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES).parts)
-            .is_empty()
-    );
-    assert_eq!(world.disk.syncs() - before, 1);
-    assert_eq!(world.high_watermarks(), [3; 4]);
-}
-
-#[test]
-fn much_of_one_partition_goes_to_its_own_files() {
-    let world = World::new(2, &[]);
-    world.append_to_all(JOURNAL_PART_BYTES as usize);
-    let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
-    assert_eq!((round.parts.len(), round.files.len()), (0, 2));
-    flush_files(round.files, None, &world.metrics);
-    assert_eq!(world.high_watermarks(), [2; 2]);
-    // A write that is journaled in a round with other partitions is flushed directly if its partition is alone.
-    world.append_to_all(JOURNAL_LONE_PART_BYTES as usize);
-    let mut queued = world.queued();
-    let alone = Round::begin(&world.flusher, queued.split_off(1), JOURNAL_LONE_PART_BYTES);
-    assert_eq!((alone.parts.len(), alone.files.len()), (0, 1));
-}
-
-#[test]
-fn journaled_bytes_are_written_back_early_and_one_log_at_a_time() {
-    let world = World::new(3, &[]);
-    let mut journaling = world.journaling("/data", 8 << 20);
-    for _ in 0..100 {
-        world.append_to_all(16 << 10);
-        let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
-        assert!(round.files.len() <= 1);
-        assert!(journaling.flush(round.parts).is_empty());
-        flush_files(round.files, None, &world.metrics);
+fn appends_touch_no_file_and_a_round_takes_one_write_and_one_sync() {
+    let mut world = World::new(4, 1 << 20, &[]);
+    for end in 2..6 {
+        world.operations();
+        world.append_to_all(1000);
+        assert_eq!(
+            (world.operations(), world.high_watermarks()),
+            (vec![], vec![end - 1; 4])
+        );
+        world.manual.journal_round();
+        let operations = world.operations();
+        assert_eq!(
+            operations.strip_prefix(&[Op::Open]).unwrap_or(&operations),
+            [Op::Write, Op::Sync]
+        );
+        assert_eq!(world.high_watermarks(), [end; 4]);
     }
-    assert_eq!(world.high_watermarks(), [101; 3]);
-    assert!(world.recovery_points().iter().all(|point| *point > 80));
+    assert_eq!(world.ends_after(CrashOutcome::Nothing), [5; 4]);
+    while world.manual.step_segment_writer(LATER) {}
+    assert_eq!(world.operations(), [Op::Write; 4]);
+}
+
+#[test]
+fn a_record_that_is_acknowledged_before_its_flush_survives_a_crash_of_the_process() {
+    let world = World::new(3, 1 << 16, &[]);
+    world.append_to_all(10);
+    assert!(world.try_append(0, 10, false));
+    world.partitions[1].configure(config(&[("durable.acks", "false")]));
+    assert_eq!(world.ends_after(CrashOutcome::Everything), [3, 2, 1]);
+    assert!(world.try_append(1, 10, true));
+    assert_eq!(world.ends_after(CrashOutcome::Everything), [3, 3, 1]);
+}
+
+#[test]
+fn rounds_wait_for_neither_large_writes_nor_first_flushes() {
+    let mut world = World::new(3, 1 << 20, &[]);
+    assert!(world.try_append(1, JOURNAL_PART_BYTES as usize, true));
+    world.partitions[2].with_log(|log| log.roll()).unwrap();
+    for end in [2, 3] {
+        world.append_to_all(10);
+        world.manual.journal_round();
+        assert_eq!(world.high_watermarks(), [end, 1, 1]);
+    }
+    while world.manual.step_file_flushes() {}
+    assert_eq!(world.recovery_points(), [1, 4, 3]);
+    world.append_to_all(10);
+    world.manual.journal_round();
+    assert_eq!(world.high_watermarks(), [4, 5, 4]);
 }
 
 #[test]
 fn a_journal_is_created_for_many_partitions_or_one_that_flushes_often() {
-    let world = World::new(1, &[]);
-    let mut journaling = world.without_files("/data", 1 << 20);
-    for flushed in 1..=LONE_FLUSHES + 1 {
-        world.append_to_all(100);
-        let round = Round::begin(&world.flusher, world.queued(), JOURNAL_LONE_PART_BYTES);
-        let by_file = journaling.flush(round.parts);
-        assert_eq!(by_file.len(), 1, "there is no journal yet");
-        flush_files(by_file, None, &world.metrics);
-        let is_missing = matches!(journaling.files[0], JournalFile::Missing);
-        assert_eq!(is_missing, flushed <= LONE_FLUSHES, "{flushed}");
-    }
-    assert!(journaling.is_ready(0, true));
-    let settled = world.recovery_points();
-    for _ in 0..3 {
-        world.append_to_all(100);
-        let round = Round::begin(&world.flusher, world.queued(), JOURNAL_LONE_PART_BYTES);
-        assert!(journaling.flush(round.parts).is_empty());
-    }
-    assert_eq!(world.recovery_points(), settled);
-    assert_eq!(world.high_watermarks(), [settled[0] + 3]);
-
-    let world = World::new(2, &[]);
-    let mut journaling = world.without_files("/data", 1 << 20);
-    world.append_to_all(100);
-    let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
-    assert_eq!(journaling.flush(round.parts).len(), 2);
-    assert!(journaling.is_ready(0, true), "it is on its way");
-}
-
-#[test]
-fn a_full_journal_is_given_free_by_the_logs_own_files() {
-    let world = World::new(3, &[]);
-    let mut journaling = world.journaling("/data", 4000);
-    for round in 0..30 {
-        world.append_to_all(200);
-        let refused = journaling
-            .flush(Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES).parts);
-        assert!(refused.is_empty());
-        assert_eq!(world.high_watermarks(), [round + 2; 3]);
-        // Recovery never has to replay more than the two files hold.
-        let behind = round + 2 - world.recovery_points()[0];
-        assert!(behind <= 10, "{behind}");
-    }
-    journaling.end();
-    assert!(world.recovery_points().iter().all(|point| *point > 15));
-}
-
-#[test]
-fn what_the_journal_cannot_take_goes_to_the_files() {
-    for (dir, capacity) in [("/nowhere", 1 << 20), ("/data", 100)] {
-        let world = World::new(3, &[]);
-        world.append_to_all(200);
-        let mut journaling = world.journaling(dir, capacity);
-        let refused = journaling
-            .flush(Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES).parts);
-        assert_eq!(refused.len(), 3);
-        assert_eq!(world.high_watermarks(), [1; 3]);
-        flush_files(refused, None, &world.metrics);
-        assert_eq!(world.high_watermarks(), [2; 3]);
-        assert_eq!(world.recovery_points(), [2; 3]);
-        journaling.end();
+    for (logs, flushes) in [(1, LONE_FLUSHES + 1), (2, 1)] {
+        let disk = Arc::new(CrashStorage::default());
+        disk.create_dir_all(Path::new("/data")).unwrap();
+        let (journal, mut files) = (
+            Journal::new(disk, "/data".into(), 4096),
+            JournalFiles::default(),
+        );
+        for flush in 1..=flushes {
+            files.has_active(&journal, logs);
+            assert_eq!(files.is_ready(0, true), flush == flushes);
+        }
     }
 }
 
-/// The journal must not switch files for such a group. The new file would stay unwritten, and the next group would overwrite the entries that invalidate older
-/// ones.
+/// A switch for such a group would leave the new file unwritten, and the next group would overwrite the entries that void older ones.
 #[test]
-fn a_group_that_no_file_can_hold_does_not_turn_to_the_other_one() {
-    let world = World::new(3, &[]);
-    let mut journaling = world.journaling("/data", 4000);
-    for (value_bytes, refused) in [(200, 0), (2000, 3), (200, 0)] {
+fn a_group_that_the_journal_cannot_take_goes_to_the_segments() {
+    let mut world = World::new(3, 4000, &[]);
+    for (value_bytes, fails, recovery_point) in
+        [(200, 0, 1), (2000, 0, 3), (200, 0, 3), (200, 1, 5)]
+    {
+        world
+            .faults
+            .fail_times("/data/durable-0.journal", Op::Write, ENOSPC, fails);
         world.append_to_all(value_bytes);
-        let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
-        let files = journaling.flush(round.parts);
-        assert_eq!(files.len(), refused, "{value_bytes}");
-        flush_files(files, None, &world.metrics);
-        assert_eq!(journaling.journal.active(), 0, "{value_bytes}");
+        world.manual.round();
+        assert_eq!(world.recovery_points(), [recovery_point; 3]);
+        assert_eq!(world.manual.flusher.journal.as_ref().unwrap().active(), 0);
     }
-    journaling.end();
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_promised() {
-    let world = World::new(3, &[]);
-    let mut journaling = world.journaling("/data", 1 << 20);
+fn the_journal_keeps_a_tail_that_does_not_fit_on_the_disk() {
+    let mut world = World::new(2, 4000, &[]);
     world.append_to_all(200);
-    assert!(
-        journaling
-            .flush(Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES).parts)
-            .is_empty()
-    );
+    world.manual.journal_round();
+    world.faults.fail("/data/t-0", Op::Write, ENOSPC);
+    for _ in 0..60 {
+        assert!(world.try_append(1, 200, true));
+        world.manual.round();
+    }
+    assert!(!world.try_append(0, 10, true) && world.partitions[0].is_online());
+    assert_eq!(world.ends_after(CrashOutcome::Nothing), [2, 62]);
+    world.faults.heal();
+    while world.manual.step_segment_writer(LATER) {}
+    assert_eq!(world.recovery_points()[0], 2);
+    assert!(world.try_append(0, 10, true));
+}
+
+#[test]
+fn nothing_is_acknowledged_after_a_failed_sync() {
+    let mut world = World::new(3, 1 << 16, &[]);
     world.append_to_all(200);
-    let round = Round::begin(&world.flusher, world.queued(), JOURNAL_PART_BYTES);
-    // The write succeeds, but its sync fails.
-    world.disk.fail_after(Some(1));
-    assert!(journaling.flush(round.parts).is_empty());
-    assert_eq!(world.high_watermarks(), [2; 3]);
+    world.faults.fail_times("/data", Op::Sync, EIO, 1);
+    world.manual.round();
+    assert_eq!(world.high_watermarks(), [1; 3]);
     for partition in &world.partitions {
         assert_eq!(partition.leader_epoch(), Err(ErrorCode::KafkaStorageError));
     }
@@ -281,105 +245,72 @@ fn after_a_failed_sync_nothing_is_promised() {
 
 #[test]
 fn flush_ms_counts_from_the_first_unflushed_record() {
-    let world = World::new(1, &[("durable.acks", "false"), ("flush.ms", "60000")]);
-    // The setup's own append started a timer, and was flushed before it expired.
-    world.flusher.queue.lock().due.clear();
-    let partition = &world.partitions[0];
-    partition.flush();
+    let mut world = World::new(
+        1,
+        1 << 16,
+        &[("durable.acks", "false"), ("flush.ms", "60000")],
+    );
     world.append_to_all(10);
-    world.append_to_all(10);
-    assert!(world.queued().is_empty());
-    let mut queue = world.flusher.queue.lock();
+    let mut queue = world.manual.flusher.queue.lock();
     assert_eq!(queue.due.len(), 1);
     let (due, _) = *queue.due.keys().next().unwrap();
     queue.take_due(due - Duration::from_millis(1));
     assert!(queue.dirty.is_empty());
     queue.take_due(due);
-    let dirty = std::mem::take(&mut queue.dirty);
     drop(queue);
-    assert_eq!(dirty.len(), 1);
-    flush_files(
-        Round::begin(&world.flusher, dirty, 0).files,
-        None,
-        &world.metrics,
-    );
-    assert_eq!(partition.offsets().recovery_point, Offset(3));
-    // The next record restarts the timer.
+    world.manual.round();
+    assert_eq!(world.recovery_points(), [2]);
     world.append_to_all(10);
-    assert_eq!(world.flusher.queue.lock().due.len(), 1);
-}
-
-#[derive(Debug)]
-struct BrokenFileSystem;
-
-impl FileSystem for BrokenFileSystem {
-    fn sync(&self) -> std::io::Result<()> {
-        Err(std::io::Error::other("of somebody else's file"))
-    }
+    assert_eq!(world.manual.flusher.queue.lock().due.len(), 1);
 }
 
 #[test]
-fn many_files_are_synced_as_a_whole_and_each_by_itself_where_that_fails() {
-    let many = i32::try_from(MANY_FILES).unwrap();
-    let world = World::new(many, &[]);
-    let syncs = || world.disk.syncs();
-    let flush = |file_system: &dyn FileSystem| {
+fn many_files_are_synced_together_and_separately_if_that_fails() {
+    let mut world = World::new(MANY_FILES, 100, &[]);
+    for (end, fails, syncs) in [(2, 0, 1), (3, 1, MANY_FILES)] {
+        world.faults.fail_times("/data", Op::SyncAll, EIO, fails);
         world.append_to_all(10);
-        let before = syncs();
-        let files = Round::begin(&world.flusher, world.queued(), 0).files;
-        flush_files(files, Some(file_system), &world.metrics);
-        syncs() - before
-    };
-    let whole = world.disk.file_system(Path::new("/data")).unwrap();
-    assert_eq!(flush(&*whole), 1);
-    assert_eq!(world.high_watermarks(), vec![2; MANY_FILES]);
-    assert!(flush(&BrokenFileSystem) >= MANY_FILES);
-    assert_eq!(world.high_watermarks(), vec![3; MANY_FILES]);
-    assert_eq!(world.recovery_points(), vec![3; MANY_FILES]);
+        let before = world.disk.syncs();
+        world.manual.round();
+        assert_eq!(
+            (world.disk.syncs() - before, world.recovery_points()),
+            (syncs, vec![end; MANY_FILES])
+        );
+    }
 }
 
 #[test]
-fn the_first_flushes_of_many_logs_hold_up_no_other() {
-    let world = World::new(20, &[]);
-    for partition in &world.partitions[1..] {
-        partition.with_log(|log| log.roll()).unwrap();
-    }
-    let newcomers = FirstFlushes::default();
-    let round = |begins| {
-        world.append_to_all(10);
-        let mut dirty = world.queued();
-        assert_eq!(newcomers.take_from(&mut dirty), begins);
-        world.flusher.round(dirty, &mut None, &world.metrics);
-        world.high_watermarks()
-    };
-    assert_eq!(round(true)[..3], [2, 1, 1]);
-    // A log's second flush must not overtake its first.
-    let mut queued_again = vec![Arc::clone(&world.partitions[1])];
-    assert!(!newcomers.take_from(&mut queued_again) && queued_again.is_empty());
-    assert_eq!(round(false)[..3], [3, 1, 1]);
-    newcomers.flush(&world.flusher, None, &world.metrics);
-    assert_eq!(world.high_watermarks(), [3; 20]);
-    assert_eq!(world.queued().len(), 1);
-    assert_eq!(round(false), [4; 20]);
-}
-
-#[test]
-fn a_flusher_that_stops_waits_for_its_newcomers() {
-    let world = World::new(20, &[]);
-    for partition in &world.partitions {
-        partition.with_log(|log| log.roll()).unwrap();
-    }
-    world.append_to_all(10);
-    world.flusher.stop();
-    world.flusher.run(&world.metrics);
-    assert_eq!(world.recovery_points(), [2; 20]);
+fn the_threads_make_everything_durable_before_they_stop() {
+    let world = World::new(6, 8000, &[]);
+    let (flusher, metrics) = (&world.manual.flusher, &world.manual.disk.metrics);
+    thread::scope(|scope| {
+        scope.spawn(|| flusher.run(metrics));
+        for round in 0..100 {
+            while world.high_watermarks().iter().any(|end| *end < round) {
+                thread::sleep(Duration::from_micros(100));
+            }
+            if round % 9 == 0 {
+                world.partitions[0].with_log(|log| log.roll()).unwrap();
+            }
+            world.append_to_all(200);
+        }
+        flusher.stop();
+    });
+    assert_eq!(world.ends_after(CrashOutcome::Nothing), [101; 6]);
 }
 
 #[test]
 fn a_round_holds_a_part_of_the_files_that_the_process_may_have() {
-    let world = World::new(40, &[]);
+    let world = World::new(40, 100, &[]);
     world.append_to_all(10);
     dohle_base::disk::open_files::PRETENDED_LIMIT.set(Some(256));
-    let round = || world.flusher.next_round(Instant::now()).unwrap().len();
+    let round = || {
+        world
+            .manual
+            .flusher
+            .next_round(Instant::now())
+            .unwrap()
+            .len()
+    };
     assert_eq!([round(), round()], [32, 8]);
 }

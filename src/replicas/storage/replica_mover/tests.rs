@@ -236,7 +236,7 @@ fn a_flush_that_is_under_way_is_waited_for() {
     node.alter("/b").unwrap();
     drop(node.append(1));
     let partition = node.partition();
-    let Some(crate::partition::FlushStep::Files(work)) = partition.begin_flush(None, 0) else {
+    let Some(work) = partition.begin_file_flush() else {
         panic!("nothing to flush");
     };
     for _ in 0..20 {

@@ -196,22 +196,17 @@ fn a_log_that_cannot_be_settled_does_not_pass_for_settled() {
     partition.flush();
     node.append(AppendOrigin::Client).unwrap();
     let places = node.partitions.log_dirs().places();
-    let journaled = partition.begin_flush(Some(&*places[0].flusher), 1 << 20);
+    let journaled = partition.begin_round(&places[0].flusher, 1 << 20);
     let Some(crate::partition::FlushStep::Journal(part)) = journaled else {
         panic!("{journaled:?}");
     };
     partition.finish_journal(part.up_to);
     assert_eq!(partition.offsets().high_watermark, Offset(2));
     partition.become_led(ME, LeaderEpoch(1), ME);
-    // If space becomes available soon, the flush proceeds.
-    node.disk.fail_times("/a/t-0", Op::Open, ENOSPC, 3);
-    let work = partition.begin_settling().unwrap();
+    node.disk.fail_times("/a/t-0", Op::Open, ENOSPC, 1);
+    assert!(partition.begin_release().is_err() && partition.is_online());
+    let work = partition.begin_release().unwrap().unwrap();
     assert_eq!(work.up_to.offset, Offset(2));
-    partition.abandon_journal();
-    partition.become_led(ME, LeaderEpoch(2), ME);
-    node.disk.fail("/a/t-0", Op::Open, ENOSPC);
-    assert!(partition.begin_settling().is_none());
-    assert!(!partition.is_online());
 }
 
 #[test]

@@ -299,8 +299,10 @@ impl Node {
         }
         let batch = builder.build();
         let (epoch, now) = (LeaderEpoch(self.epoch), TimestampMs(1));
-        log.append_as_leader(&batch, epoch, AppendOrigin::Client, now)
-            .unwrap();
+        log.buffering(true, |log| {
+            log.append_as_leader(&batch, epoch, AppendOrigin::Client, now)
+        })
+        .unwrap();
         let end = replica.end + records as i64;
         replica.batches.push(Batch {
             base: replica.end,
@@ -447,6 +449,12 @@ impl Node {
     }
 
     fn restart(&mut self, clean: bool) {
+        // A restart keeps every record of the model. Only a tail that is durable in the journal may be dropped.
+        for log in self.replicas.iter().flatten() {
+            if log.durable_offset() < log.log_end_offset() {
+                log.write_tail().unwrap();
+            }
+        }
         if clean {
             for name in 0..NAMES {
                 self.flush(name, false);

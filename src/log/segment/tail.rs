@@ -1,0 +1,316 @@
+//! The tail of the active segment: batches that are in memory and not yet in the segment's file.
+//!
+//! `Tail::over` presents the file and its tail as one file, so readers need not know where the tail begins. Appends and truncations run under the
+//! partition's lock. `Tail::write_to` runs on any thread, and blocks neither appends nor reads.
+//!
+//! Invariants: the chunks are contiguous, and the file has every byte before the first one. A chunk is dropped only after it has been written.
+
+use std::collections::VecDeque;
+use std::io::{self, IoSlice};
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use dohle_base::disk::storage::File;
+use dohle_base::memory::{Budget, Lease, Purpose};
+use dohle_base::types::{Offset, TimestampMs};
+
+/// The memory of a chunk besides its bytes: its place in the queue, its reference count and the allocator's headers.
+const CHUNK_OVERHEAD_BYTES: usize = 128;
+/// A large lease grows in steps of this size, so that most appends do not lock the budget.
+const LEASE_STEP_BYTES: usize = 128 << 10;
+
+/// The batches of one append.
+#[derive(Debug, Clone)]
+struct Chunk {
+    /// The log end offset before the append.
+    offset: Offset,
+    position: u64,
+    bytes: Bytes,
+}
+
+impl Chunk {
+    fn end(&self) -> u64 {
+        self.position + self.bytes.len() as u64
+    }
+}
+
+#[derive(Debug)]
+struct State {
+    chunks: VecDeque<Chunk>,
+    memory: Lease,
+    /// The last write failed. The tail then accepts nothing, so that producers get the error.
+    is_failing: bool,
+}
+
+impl State {
+    fn range(&self) -> Option<std::ops::Range<u64>> {
+        Some(self.chunks.front()?.position..self.chunks.back()?.end())
+    }
+
+    fn bytes(&self) -> usize {
+        self.range()
+            .map_or(0, |range| (range.end - range.start) as usize)
+    }
+
+    fn lease_bytes(&self, more: usize) -> usize {
+        match self.bytes() + self.chunks.len() * CHUNK_OVERHEAD_BYTES + more {
+            0 => 0,
+            bytes => bytes
+                .next_power_of_two()
+                .min(bytes.next_multiple_of(LEASE_STEP_BYTES)),
+        }
+    }
+
+    fn release_memory(&mut self) {
+        self.chunks.shrink_to_fit();
+        self.memory.resize(self.lease_bytes(0));
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Tail {
+    /// Never locked during disk I/O.
+    state: Mutex<State>,
+    /// Locked while the file changes. Holds the modification time that the tail's last write gave the file.
+    writing: Mutex<Option<TimestampMs>>,
+}
+
+impl Tail {
+    pub fn new(budget: &Budget) -> Self {
+        let memory = budget.charge(Purpose::LogTails, 0);
+        Self {
+            state: Mutex::new(State {
+                chunks: VecDeque::new(),
+                memory,
+                is_failing: false,
+            }),
+            writing: Mutex::default(),
+        }
+    }
+
+    /// The segment's file, followed by this tail.
+    pub fn over(self: &Arc<Self>, file: Arc<dyn File>) -> Arc<dyn File> {
+        Arc::new(TailedFile {
+            file,
+            tail: Arc::clone(self),
+        })
+    }
+
+    /// Copies batches that begin at `offset` and at the segment's end, `position`. Returns false if the caller must write them to the file instead.
+    pub fn try_push(&self, offset: Offset, position: u32, slices: &[IoSlice<'_>]) -> bool {
+        let (len, position) = (
+            slices.iter().map(|slice| slice.len()).sum(),
+            u64::from(position),
+        );
+        let mut state = self.state.lock();
+        assert!(
+            state.range().is_none_or(|range| range.end == position),
+            "an append must continue the tail"
+        );
+        let needed = state.lease_bytes(len + CHUNK_OVERHEAD_BYTES);
+        if state.is_failing || needed > state.memory.bytes() && !state.memory.try_resize(needed) {
+            return false;
+        }
+        let mut bytes = Vec::with_capacity(len);
+        slices
+            .iter()
+            .for_each(|slice| bytes.extend_from_slice(slice));
+        state.chunks.push_back(Chunk {
+            offset,
+            position,
+            bytes: bytes.into(),
+        });
+        true
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.state.lock().bytes()
+    }
+
+    /// The offset and the position at which the file's batches end, or `None` if the tail is empty.
+    pub fn start(&self) -> Option<(Offset, u32)> {
+        let state = self.state.lock();
+        let first = state.chunks.front()?;
+        Some((first.offset, u32::try_from(first.position).ok()?))
+    }
+
+    /// Moves the current chunks to the file. After an error, they stay in memory, and the call can be repeated.
+    pub fn write_to(&self, file: &dyn File) -> io::Result<()> {
+        let mut modified = self.writing.lock();
+        let chunks = self.state.lock().chunks.clone();
+        let Some(first) = chunks.front() else {
+            return Ok(());
+        };
+        let mut slices: Vec<_> = chunks
+            .iter()
+            .map(|chunk| IoSlice::new(&chunk.bytes))
+            .collect();
+        let written = file.write_at(&mut slices, first.position);
+        *modified = file.modified().ok().flatten();
+        let mut state = self.state.lock();
+        state.is_failing = written.is_err();
+        written?;
+        let count = chunks.len().min(state.chunks.len());
+        state.chunks.drain(..count);
+        state.release_memory();
+        Ok(())
+    }
+
+    /// Whether a modification time of the file can be the result of `write_to`.
+    pub fn explains(&self, modified: TimestampMs) -> bool {
+        self.writing
+            .try_lock()
+            .is_none_or(|own| *own >= Some(modified))
+    }
+
+    /// Frees the memory of a segment that is gone. Responses may still refer to its file.
+    pub fn discard(&self) {
+        self.truncate(0);
+    }
+
+    /// Returns the length to which the file must be truncated.
+    fn truncate(&self, len: u64) -> u64 {
+        let mut state = self.state.lock();
+        let in_file = state.range().map_or(len, |range| range.start.min(len));
+        state.chunks.retain(|chunk| chunk.position < len);
+        match state.chunks.back_mut() {
+            Some(last) => last.bytes.truncate((len - last.position) as usize),
+            None => state.is_failing = false,
+        }
+        state.release_memory();
+        in_file
+    }
+}
+
+#[derive(Debug)]
+struct TailedFile {
+    file: Arc<dyn File>,
+    tail: Arc<Tail>,
+}
+
+impl TailedFile {
+    fn read_by(
+        &self,
+        buf: &mut [u8],
+        position: u64,
+        read: impl FnOnce(&mut [u8]) -> io::Result<usize>,
+    ) -> io::Result<usize> {
+        let mut filled = 0;
+        self.visit_buffered(position, buf.len(), &mut |bytes| {
+            buf.split_at_mut(filled)
+                .1
+                .split_at_mut(bytes.len())
+                .0
+                .copy_from_slice(&bytes);
+            filled += bytes.len();
+            true
+        });
+        if filled > 0 {
+            return Ok(filled);
+        }
+        let start = self
+            .tail
+            .state
+            .lock()
+            .range()
+            .and_then(|range| range.start.checked_sub(position));
+        let len = start.map_or(buf.len(), |before| buf.len().min(before as usize));
+        read(buf.split_at_mut(len).0)
+    }
+}
+
+impl File for TailedFile {
+    fn len(&self) -> io::Result<u64> {
+        let range = self.tail.state.lock().range();
+        let in_file = self.file.len()?;
+        // A file that ends before its tail was truncated by another program, and verification must notice that.
+        Ok(range
+            .filter(|range| range.start <= in_file)
+            .map_or(in_file, |range| range.end))
+    }
+
+    fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+        self.read_by(buf, position, |buf| self.file.read_at(buf, position))
+    }
+
+    fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
+        self.read_by(buf, position, |buf| self.file.read_cached_at(buf, position))
+    }
+
+    fn visit_buffered(&self, position: u64, len: usize, visit: &mut dyn FnMut(Bytes) -> bool) {
+        let (state, end) = (self.tail.state.lock(), position + len as u64);
+        let after = state
+            .chunks
+            .partition_point(|chunk| chunk.position <= position);
+        let Some(first) = after.checked_sub(1) else {
+            return;
+        };
+        for chunk in state.chunks.range(first..) {
+            let (from, to) = (position.max(chunk.position), end.min(chunk.end()));
+            let relative = |at: u64| (at - chunk.position) as usize;
+            if from >= to || !visit(chunk.bytes.slice(relative(from)..relative(to))) {
+                return;
+            }
+        }
+    }
+
+    fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
+        self.file.read_in(position, len)
+    }
+
+    fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.tail.write_to(&*self.file)?;
+        self.file.write_at(slices, position)
+    }
+
+    fn truncate(&self, len: u64) -> io::Result<()> {
+        let _writing = self.tail.writing.lock();
+        self.file.truncate(self.tail.truncate(len))
+    }
+
+    /// Does not cover the tail. A flush writes the tail in an earlier step, because that write may be retried and a sync may not.
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+
+    fn reserve(&self, len: u64) -> io::Result<()> {
+        self.file.reserve(len)
+    }
+
+    fn modified(&self) -> io::Result<Option<TimestampMs>> {
+        self.file.modified()
+    }
+
+    fn set_modified(&self, at: TimestampMs) -> io::Result<()> {
+        self.file.set_modified(at)
+    }
+
+    fn read_failed(&self, error: &io::Error) {
+        self.file.read_failed(error);
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.file.fd()
+    }
+}
+
+/// The write of a log's tail to its segment, to be run without the partition's lock.
+#[derive(Debug)]
+#[must_use]
+pub struct TailWrite {
+    pub(super) file: Arc<dyn File>,
+    pub(super) tail: Arc<Tail>,
+}
+
+impl TailWrite {
+    /// Blocks on disk I/O, but does not sync. An error loses nothing.
+    pub fn run(self) -> io::Result<()> {
+        self.tail.write_to(&*self.file)
+    }
+}
+
+#[cfg(test)]
+mod tests;
