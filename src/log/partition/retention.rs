@@ -10,6 +10,8 @@ use std::sync::Arc;
 use super::partition_log::{PartitionLog, remove_files};
 
 use super::schedule::{AT_ONCE, NEVER};
+use crate::segment::log_segment::LogSegment;
+use crate::segment::tail::Tail;
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::types::{Offset, TimestampMs};
 
@@ -26,6 +28,14 @@ impl PartitionLog {
     /// Advances the log start. The caller must limit `offset` to the high watermark.
     pub fn delete_records_before(&mut self, offset: Offset) -> io::Result<()> {
         if offset > self.log_start {
+            let tail = self.segments.last().and_then(LogSegment::tail);
+            if tail
+                .and_then(Tail::start)
+                .is_some_and(|(start, _)| start < offset)
+            {
+                // Recovery resets a log whose files end below its start, which loses the producer state. Deleting must also work on a full disk.
+                let _ = self.write_tail();
+            }
             self.log_start = offset.min(self.log_end);
             self.producers.decided_below(self.log_start);
             self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);

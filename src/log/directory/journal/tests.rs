@@ -379,3 +379,21 @@ fn removing_a_log_does_not_wait_for_the_disk() {
     let left: Vec<JournalKey> = journal.left.lock().keys().copied().collect();
     assert_eq!(left, [id(1)]);
 }
+
+#[test]
+fn producers_survive_a_process_crash_after_records_in_the_tail_were_deleted() {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let mut log = rooted(&storage, 0);
+    log.buffering(true, |log| {
+        append(log, &crate::test_txn::txn_batch(7, 0, 1))
+    });
+    log.delete_records_before(Offset(1)).unwrap();
+    assert!(log.tail_bytes() > 0);
+    log.delete_records_before(Offset(2)).unwrap();
+    let opened = OpenLog {
+        log_start: Offset(2),
+        ..open_log(config(), false, 1)
+    };
+    let after = open(storage, log.directory(), opened, &|_| {}).unwrap();
+    assert_eq!(after.producers().entries().len(), 1);
+}
