@@ -58,6 +58,17 @@ impl State {
         true
     }
 
+    fn unless_removed<T>(
+        &mut self,
+        partition: &Partition,
+        begin: impl FnOnce(&mut PartitionLog) -> io::Result<Option<T>>,
+    ) -> io::Result<Option<T>> {
+        if !self.is_kept() {
+            return Ok(None);
+        }
+        begin(&mut self.log).inspect_err(|error| _ = self.on_flush_not_started(partition, error))
+    }
+
     /// Whether the next startup needs this log's records. That includes a log that has gone offline on its own.
     fn is_kept(&self) -> bool {
         self.place.dir.is_online()
@@ -120,7 +131,10 @@ impl Partition {
 
     /// Writes the log's tail to its segment, without holding the lock.
     pub(crate) fn write_tail(&self) -> io::Result<()> {
-        let tail = self.unless_removed(|log| log.begin_tail_write())?;
+        let tail = self
+            .state
+            .lock()
+            .unless_removed(self, |log| log.begin_tail_write())?;
         let written = tail.map_or(Ok(()), TailWrite::run);
         written.inspect_err(|error| _ = self.state.lock().on_flush_not_started(self, error))
     }
@@ -128,18 +142,12 @@ impl Partition {
     /// Prepares the flush after which the log no longer needs its current journal entries. After an error, the journal must keep them.
     pub(crate) fn begin_release(&self) -> io::Result<Option<FlushWork>> {
         self.write_tail()?;
-        self.unless_removed(|log| log.begin_flush_of_written(log.durable_offset()))
-    }
-
-    fn unless_removed<T>(
-        &self,
-        begin: impl FnOnce(&mut PartitionLog) -> io::Result<Option<T>>,
-    ) -> io::Result<Option<T>> {
         let mut state = self.state.lock();
-        if !state.is_kept() {
-            return Ok(None);
+        // Until a move's swap is durable, a crash restores the old log, which needs its entries even though the new log is flushed.
+        if state.flushes_held && state.is_kept() {
+            return Err(io::ErrorKind::ResourceBusy.into());
         }
-        begin(&mut state.log).inspect_err(|error| _ = state.on_flush_not_started(self, error))
+        state.unless_removed(self, |log| log.begin_flush_of_written(log.durable_offset()))
     }
 
     fn begin<T>(

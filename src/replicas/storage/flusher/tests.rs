@@ -232,6 +232,24 @@ fn the_journal_keeps_a_tail_that_does_not_fit_on_the_disk() {
 }
 
 #[test]
+fn a_log_is_not_released_while_a_move_swaps_it() {
+    let world = World::new(1, 1 << 16, &[]);
+    let (partition, logs) = (
+        &world.partitions[0],
+        start(Arc::new(CrashStorage::default())).0,
+    );
+    world.append_to_all(10);
+    // A flush in progress keeps the swap pending.
+    let work = partition.begin_file_flush().unwrap();
+    assert!(partition.swap_with_future(&logs, TimestampMs(1)).is_ok());
+    partition.finish_flush(work.up_to, work.run());
+    assert!(partition.begin_release().is_err());
+    // The swap fails, because the log has no copy.
+    assert!(partition.swap_with_future(&logs, TimestampMs(1)).is_err());
+    assert!(partition.begin_release().is_ok());
+}
+
+#[test]
 fn nothing_is_acknowledged_after_a_failed_sync() {
     let mut world = World::new(3, 1 << 16, &[]);
     world.append_to_all(200);
