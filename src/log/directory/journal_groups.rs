@@ -29,6 +29,7 @@ pub(super) struct Groups {
     position: u64,
     /// The generations that the next group may have.
     generations: Vec<u64>,
+    accepts_any_generation: bool,
     next_number: u32,
     /// The number of invalid groups before the last intact one.
     pub skipped: u32,
@@ -43,6 +44,7 @@ impl Groups {
             file,
             position: 0,
             generations: Vec::new(),
+            accepts_any_generation: false,
             next_number: 0,
             skipped: 0,
             has_start: false,
@@ -79,10 +81,16 @@ impl Groups {
         Ok(found)
     }
 
+    /// Whether a file from which `next` returned nothing has groups after its first. They cannot be replayed, because their generation is unconfirmed.
+    pub fn has_later_groups(mut self) -> io::Result<bool> {
+        (self.accepts_any_generation, self.next_number) = (true, 1);
+        Ok(self.search()?.is_some())
+    }
+
     fn search(&mut self) -> io::Result<Option<Group>> {
         self.generations
             .retain(|generation| *generation >= RANDOM_GENERATIONS.start);
-        if self.generations.is_empty() {
+        if self.generations.is_empty() && !self.accepts_any_generation {
             return Ok(None);
         }
         let magic = MAGIC.to_be_bytes();
@@ -128,7 +136,8 @@ impl Groups {
         let (generation, number) = (generation_of(&header), u32_at(&header, 20));
         let position = start + GROUP_HEADER_BYTES as u64;
         let end = start + LENGTH_FROM as u64 + u64::from(u32_at(&header, CRC_FROM));
-        let is_expected = self.generations.contains(&generation) && number >= self.next_number;
+        let is_expected = (self.accepts_any_generation || self.generations.contains(&generation))
+            && number >= self.next_number;
         if u32_at(&header, 0) != MAGIC || !is_expected || !(position..=self.len).contains(&end) {
             return Ok(None);
         }

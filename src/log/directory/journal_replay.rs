@@ -31,7 +31,7 @@ struct Journaled {
 pub struct JournalContents {
     logs: HashMap<(TopicId, PartitionId), Vec<Journaled>>,
     /// Groups are missing, and may have voided some of these entries.
-    has_gaps: bool,
+    pub(super) has_gaps: bool,
 }
 
 /// Reads the durable entries of a directory's journal. A missing journal is treated as empty.
@@ -50,15 +50,21 @@ pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
         .map(|(_, groups)| groups.generation())
         .collect();
     let (mut files, mut contents) = (Vec::new(), JournalContents::default());
-    for ((path, mut groups), other) in opened.into_iter().zip(others) {
+    for ((path, groups), other) in opened.iter_mut().zip(others) {
         other
             .into_iter()
             .for_each(|other| groups.expect_next_to(other));
-        files.extend(read_file(&mut groups)?);
+        files.extend(read_file(groups)?);
         contents.has_gaps |= groups.skipped > 0;
         // The start of the older file may be the unfinished first write of its next use.
         if groups.skipped > 0 && (groups.has_start || groups.generation() >= other) {
             dohle_base::error!(file = %path.display(), writes = groups.skipped, "the journal is damaged; records that are missing from their segments will be fetched from other replicas. Check the disk");
+        }
+    }
+    for (path, groups) in opened {
+        if files.is_empty() && groups.has_later_groups()? {
+            contents.has_gaps = true;
+            dohle_base::error!(file = %path.display(), "the journal is damaged at its start and cannot be replayed; records that are missing from their segments will be fetched from other replicas. Check the disk");
         }
     }
     // The older file first.

@@ -397,3 +397,20 @@ fn producers_survive_a_process_crash_after_records_in_the_tail_were_deleted() {
     let after = open(storage, log.directory(), opened, &|_| {}).unwrap();
     assert_eq!(after.producers().entries().len(), 1);
 }
+
+#[test]
+fn a_lost_first_header_is_damage_if_later_groups_exist() {
+    for groups in [1, 2] {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let (mut log, journal) = (rooted(&storage, 0), prepared(&storage, 1 << 14));
+        for _ in 0..groups {
+            append(&mut log, &batch(2, 1, 50));
+            journaled(&journal, &mut [&mut log]);
+        }
+        let file = storage.open(&path(&dir(), 0), OpenMode::Write).unwrap();
+        file.write_at(&mut [IoSlice::new(&[0; GROUP_HEADER_BYTES])], 0)
+            .unwrap();
+        let contents = journal_replay::read(&*storage, &dir()).unwrap();
+        assert_eq!((contents.is_empty(), contents.has_gaps), (true, groups > 1));
+    }
+}
