@@ -1,9 +1,15 @@
 use std::io::IoSlice;
 use std::path::Path;
 
+use tokio::io::AsyncReadExt as _;
+use tokio::net::{TcpListener, TcpStream};
+
 use super::*;
+use crate::transport::Transport;
 use dohle_base::disk::cold::ColdStorage;
 use dohle_base::disk::storage::{File, OpenMode, RealStorage, Storage};
+use dohle_base::types::Offset;
+use dohle_log::{PartitionLog, test_log};
 
 fn cold_reads() -> Arc<ColdReads> {
     Arc::new(ColdReads::for_tests(2))
@@ -190,5 +196,90 @@ fn short_ranges_are_copied_only_one_batch_ahead() {
         outbox.copy_short_ranges(RECORD_BYTES).unwrap();
         assert_eq!(outbox.heap_bytes(), 1000 * size_of::<Part>() + 20_000);
         outbox.advance(20_000);
+    }
+}
+
+/// A log whose first `in_file` batches are in its file and the others in its tail, with an outbox that sends them all, and the expected bytes.
+fn response_from_a_tail(
+    dir: &Path,
+    in_file: usize,
+    batches: usize,
+) -> (PartitionLog, Outbox, Vec<u8>) {
+    let options = test_log::open_log(test_log::config(), true, 0);
+    let mut log = dohle_log::open(Arc::new(RealStorage), dir, options, &|_| {}).unwrap();
+    for number in 0..batches {
+        log.buffering(number >= in_file, |log| {
+            test_log::append(log, &test_log::batch(1, 1, 10))
+        });
+    }
+    assert!(log.tail_bytes() > 0);
+    let end = log.log_end_offset();
+    let slice = log
+        .read(Offset::ZERO, usize::MAX, end, true)
+        .unwrap()
+        .unwrap();
+    let records = test_log::read_bytes(&log, 0, usize::MAX, end.0, true);
+    assert_eq!(records.len() as u64, log.size_bytes());
+    let mut outbox = Outbox::default();
+    outbox.push(vec![
+        ResponsePart::Bytes(Bytes::from_static(b"header")),
+        range(&slice.file, 0, records.len(), false),
+        ResponsePart::Bytes(Bytes::from_static(b"end")),
+    ]);
+    (
+        log,
+        outbox,
+        [b"header".as_slice(), &records, b"end"].concat(),
+    )
+}
+
+#[test]
+fn a_tail_is_sent_without_a_copy_and_resumes_after_a_partial_send() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_log, mut outbox, expected) = response_from_a_tail(dir.path(), 0, 3);
+    for sent in 0..expected.len() {
+        outbox.copy_short_ranges(BATCH_BYTES).unwrap();
+        let (buffers, has_more) = outbox.buffers();
+        assert_eq!(buffers.concat(), expected[sent..]);
+        assert_eq!((has_more, outbox.copied_bytes), (false, 0));
+        outbox.advance(1);
+    }
+    assert!(outbox.is_empty());
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn a_response_is_intact_whenever_its_tail_is_written() {
+    let (listener, cold) = (
+        TcpListener::bind("127.0.0.1:0").await.unwrap(),
+        cold_reads(),
+    );
+    for (in_file, written_at) in [(0, 0), (0, 1), (5, 1), (5, 2), (5, 3), (5, usize::MAX)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (log, mut outbox, expected) = response_from_a_tail(dir.path(), in_file, 2 * SLICES);
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        let (socket, peer) = listener.accept().await.unwrap();
+        let reader = tokio::spawn(async move {
+            let mut received = Vec::new();
+            client.read_to_end(&mut received).await.unwrap();
+            received
+        });
+        let (mut transport, mut sends) = (Transport::new(socket, peer), 0);
+        while !outbox.is_empty() {
+            if sends == written_at {
+                log.write_tail().unwrap();
+            }
+            outbox.copy_short_ranges(BATCH_BYTES).unwrap();
+            assert!(
+                transport
+                    .send(&mut outbox, &cold, BATCH_BYTES)
+                    .await
+                    .is_ok()
+            );
+            sends += 1;
+        }
+        drop(transport);
+        assert!(reader.await.unwrap() == expected, "{in_file}, {written_at}");
     }
 }
