@@ -14,7 +14,7 @@ use super::model::{Contents, Model, Place, Violation};
 use super::node::files;
 use super::now_ms;
 use super::plan::Feature;
-use super::topics::{COMPACTED, EXPIRING, TIERED, Topic, VALIDATED};
+use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
 use super::workloads::{GROUPS, Producer, Shared};
 use crate::ensemble::Nodes as _;
@@ -103,6 +103,31 @@ pub fn wait_until_in_sync(shared: &Shared, client: &mut Client) -> Result<()> {
     })?;
     client.refresh();
     Ok(())
+}
+
+/// Writes until a leader uses its journal. Brokers create journals on demand, which the workloads alone may not cause before the first fault.
+pub fn wait_for_journal(shared: &Shared, client: &mut Client) -> Result<()> {
+    let (place, mut random) = ((PLAIN, 0), StdRng::seed_from_u64(shared.cluster.plan.seed));
+    eventually(shared, "the journal is not used", || {
+        client.refresh();
+        let mut producer = Producer::init(shared, client, None)?;
+        for _ in 0..40 {
+            let batch = producer.batch(shared, place, None, &mut random)?;
+            producer.send(shared, client, &batch)?;
+        }
+        let leader = client.metadata()?.partition(place)?.leader;
+        let metrics = shared
+            .cluster
+            .http_get(leader.context("no leader")?, "/metrics")?;
+        let bytes = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix("dohle_log_journal_bytes_total "));
+        ensure!(
+            bytes.is_some_and(|bytes| bytes != "0"),
+            "journaled bytes: {bytes:?}"
+        );
+        Ok(())
+    })
 }
 
 /// The end of a partition without open transactions.

@@ -183,6 +183,11 @@ impl Cluster {
             )
         };
         add(true, OPTIONS);
+        // The workloads write a few kilobytes per second, so only a tiny journal is reused within a run.
+        add(
+            !self.plan.seed.is_multiple_of(3),
+            "log.durable.journal.bytes=8192",
+        );
         add(has(Feature::SmallLimits), SMALL_LIMITS);
         add(has(Feature::MemoryLimit), "memory.budget.bytes=16777216");
         add(

@@ -101,6 +101,9 @@ impl<'a> Operator<'a> {
                 .required()?;
         }
         checks::wait_until_in_sync(shared, &mut operator.client)?;
+        if operator.previous_release.is_none() {
+            checks::wait_for_journal(shared, &mut operator.client)?;
+        }
         Ok(operator)
     }
 
