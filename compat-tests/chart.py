@@ -102,7 +102,7 @@ def test_optional_objects_and_pod_additions() -> None:
         "fullnameOverride=kafka,commonLabels.team=a,networkPolicy.enabled=true,tls.issuerRef.name=ca,tls.extraHosts={10.0.0.1},"
         "external.type=LoadBalancer,external.host=k-{id}.test,external.allowAnonymous=true,external.bootstrap.enabled=true,"
         "extraVolumes[0].name=v,extraVolumeMounts[0].name=v,extraVolumeMounts[0].mountPath=/v,extraContainers[0].name=c,"
-        "initContainers[0].name=i,rollout.preflight=true"
+        "initContainers[0].name=i,rollout.preflight=true,rollout.guard=true"
     )
     pods.validate(objects, pods.OLDEST_AND_NEWEST)
     assert all(each["metadata"]["name"].startswith("kafka") and each["metadata"]["labels"]["team"] == "a" for each in objects)

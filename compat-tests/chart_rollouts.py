@@ -34,6 +34,7 @@ class Release:
 
     def __init__(self, namespace: str) -> None:
         self.namespace = namespace
+        self.helm_flags: list[str] = []
         self.ports = free_ports(9)
         self.kubectl(f"create namespace {namespace}")
         self.kubectl(f"label namespace {namespace} pod-security.kubernetes.io/warn=restricted")
@@ -54,7 +55,8 @@ class Release:
         return {key: base64.b64decode(value).decode() for key, value in self.get(f"secret {name}")["data"].items()}
 
     def helm(self, verb: str, values: str = "", chart: str = CHART) -> list[str]:
-        return ["helm", verb, "dohle", chart, "-n", self.namespace, f"--set={values}", *["--reuse-values"] * (verb == "upgrade")]
+        flags = self.helm_flags + ["--reuse-values"] * (verb == "upgrade")
+        return ["helm", verb, "dohle", chart, "-n", self.namespace, f"--set={values}", *flags]
 
     def install(self, values: str = "", chart: str = CHART) -> None:
         plane.check(*self.helm("install", values, chart))
@@ -136,8 +138,28 @@ class Release:
         return plane.start(root.name, [local(word) for word in container["args"]], environment)
 
 
-def test_an_upgrade_stops_no_second_broker(release: Release) -> None:
+def test_namespace_permissions_are_enough(release: Release) -> None:
+    until("the role's rules", lambda: "statefulsets" in json.dumps(release.get("clusterrole admin")))
+    release.kubectl("create rolebinding team --clusterrole=admin --user=team")
+    release.helm_flags = ["--kube-as-user=team"]
     release.install()
+    before = release.uids()
+    release.set_ready(0, False)
+    release.rejects(OPTION, "dohle-0 is not ready")
+    release.rejects("rollout.guard=true", "forbidden")
+
+    # A cluster administrator adds the guard. Only the StatefulSet's policy protects a pod that is not ready.
+    guard = plane.check(*release.helm("template", "rollout.guard=true"), "--show-only=templates/rollout-guard.yaml")
+    release.kubectl("apply -f -", stdin=guard)
+    release.upgrade("networkPolicy.enabled=true")
+    until("the guard", lambda: release.is_protected(2) and release.is_protected(0))
+    release.set_ready(0, True)
+    release.upgrade(OPTION)
+    release.finish_rollout(before)
+
+
+def test_an_upgrade_stops_no_second_broker(release: Release) -> None:
+    release.install("rollout.guard=true")
     before = release.uids()
     release.set_ready(0, False)
     release.rejects(OPTION, "dohle-0 is not ready")
@@ -172,7 +194,7 @@ def test_an_upgrade_stops_no_second_broker(release: Release) -> None:
 
 
 def test_a_failed_rollout_can_be_repaired(release: Release) -> None:
-    release.install()
+    release.install("rollout.guard=true")
     before = release.uids()
     release.upgrade(r"options.log\.retention\.hours=misspelled")
     release.await_replacement(2, before)

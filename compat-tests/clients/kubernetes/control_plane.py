@@ -51,7 +51,7 @@ class ControlPlane:
             --token-auth-file tokens --authorization-mode RBAC
             --service-account-key-file key --service-account-signing-key-file key --service-account-issuer test"""
         controllers = """kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-port 0
-            --use-service-account-credentials --controllers statefulset,garbagecollector"""
+            --use-service-account-credentials --controllers statefulset,garbagecollector,clusterrole-aggregation"""
         self.start("etcd", storage.split())
         self.start("apiserver", server.split())
         until("the API server", lambda: self.run("kubectl", "get", "--raw", "/readyz").returncode == 0)

@@ -19,7 +19,8 @@ voters: 3
 drained: []
 
 rollout:
-  # Pauses a rollout while another broker is not ready. Creates cluster-wide admission policies. On for new installations, from Kubernetes 1.30.
+  # Pauses a rollout while another broker is not ready. Recommended, but needs Kubernetes 1.30 and permission to create cluster-wide admission policies.
+  # Off by default, except for new installations with Argo CD or `helm template`.
   guard: null
   # Validates the image and the options in a Job before an upgrade. By default, only when `helm upgrade` restarts brokers.
   preflight: null

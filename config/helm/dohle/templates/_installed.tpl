@@ -3,7 +3,7 @@ Reads the installed release once, and adds the results to the context. Every tem
 
   .online    false under `helm template` and Argo CD, where every lookup is empty
   .pods      the brokers' pods, by name
-  .features  the values whose default is true only for new installations
+  .features  the values whose default depends on the installation
 
 `helm upgrade --reuse-values` ignores the defaults in values.yaml, so templates must accept that a value is missing: (.Values.a).b
 */}}
@@ -18,10 +18,12 @@ Reads the installed release once, and adds the results to the context. Every tem
   {{- /* The Service records the choices, because the StatefulSet is deleted to grow the volumes. */ -}}
   {{- $service := lookup "v1" "Service" .Release.Namespace (printf "%s-brokers" $name) -}}
   {{- $recorded := dig "metadata" "annotations" dict $service -}}
+  {{- $isNew := not $service -}}
+  {{- /* The guard needs cluster-wide permissions, which a template cannot test for. It is the default only where rollout-checks.yaml cannot run. */ -}}
+  {{- $defaults := dict "login" $isNew "manageUsers" $isNew "guard" (and $isNew (empty $list) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version)) -}}
   {{- $features := dict -}}
   {{- range $feature, $value := dict "guard" (.Values.rollout).guard "login" (.Values.console).login "manageUsers" .Values.auth.manageUsers -}}
-    {{- $default := or (not $service) (eq (get $recorded (printf "dohle/%s" $feature)) "true") -}}
-    {{- if and (eq $feature "guard") (semverCompare "<1.30.0-0" $.Capabilities.KubeVersion.Version) }}{{ $default = false }}{{ end -}}
+    {{- $default := or (get $defaults $feature) (eq (get $recorded (printf "dohle/%s" $feature)) "true") -}}
     {{- $_ := set $features $feature (ternary $value $default (kindIs "bool" $value)) -}}
   {{- end -}}
   {{- $_ := set . "online" (not (empty $list)) -}}

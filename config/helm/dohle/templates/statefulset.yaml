@@ -10,13 +10,12 @@ metadata:
     dohle/voters: {{ .Values.voters | quote }}
     dohle/storage-size: {{ .Values.storage.size }}
     dohle/protocol: {{ include "dohle.protocol" . }}
-    {{- if .features.guard }}
-    dohle/guard-revision: {{ include "dohle.guardRevision" . | quote }}
-    {{- end }}
+    # A guard that is applied separately comes from `helm template`, whose revision is always 1.
+    dohle/guard-revision: {{ ternary (include "dohle.guardRevision" .) "1" .features.guard | quote }}
 spec:
   replicas: {{ int .Values.brokers }}
   serviceName: {{ $name }}-brokers
-  # A new cluster forms only when all voters are running. rollout-guard.yaml keeps updates safe under this policy.
+  # A new cluster forms only when all voters are running. rollout-checks.yaml and rollout-guard.yaml keep updates safe under this policy.
   podManagementPolicy: Parallel
   updateStrategy: {type: {{ if (.Values.rollout).manual }}OnDelete{{ else }}RollingUpdate{{ end }}}
   minReadySeconds: 5
