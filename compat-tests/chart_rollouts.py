@@ -74,9 +74,9 @@ class Release:
         result = plane.run(*self.helm("upgrade", values))
         assert result.returncode != 0 and reason in result.stderr, f"{values}: {result.stderr}"
 
-    def sync(self, values: str = "") -> None:
+    def sync(self, values: str = "", chart: str = CHART) -> None:
         """Renders and applies the chart, as Argo CD does."""
-        self.kubectl("apply -f -", stdin=plane.check(*self.helm("template", values)))
+        self.kubectl("apply -f -", stdin=plane.check(*self.helm("template", values, chart)))
 
     def set_status(self, what: str, status: dict[str, Any]) -> None:
         self.kubectl(f"patch {what} --subresource=status --type=merge -p", json.dumps({"status": status}))
@@ -213,10 +213,28 @@ def test_a_failed_rollout_can_be_repaired(release: Release) -> None:
     release.await_replacement(1, before)
 
 
-def test_an_earlier_installation_keeps_working(release: Release) -> None:
+def earlier_chart() -> str:
     plane.check("git", "-C", str(ROOT), "archive", f"--output={plane.work}/earlier.tar", EARLIER_COMMIT, "config")
     plane.check("tar", "xf", "earlier.tar")
-    release.install(SCRAM, "./config/helm/dohle")
+    return "./config/helm/dohle"
+
+
+def test_a_sync_of_earlier_values_enables_nothing(release: Release) -> None:
+    for values in "existingSecret=mine", f"existingSecret=mine,{SCRAM}":
+        old, new = (plane.check(*release.helm("template", values, chart)) for chart in (earlier_chart(), CHART))
+        assert re.findall(r"(?m)^kind: .*", new) == re.findall(r"(?m)^kind: .*", old)
+        assert "KAFKA_DECLARED_USERS" not in new and "the console is locked" not in new
+    release.sync("existingSecret=mine", earlier_chart())
+    release.start_pods()
+    before = release.uids()
+    release.sync("existingSecret=mine")
+    release.finish_rollout(before)
+    sources = [variable.get("valueFrom") for variable in release.pods()[0]["spec"]["containers"][0]["env"]]
+    assert {"secretKeyRef": {"name": "mine", "key": "console-password", "optional": True}} in sources
+
+
+def test_an_earlier_installation_keeps_working(release: Release) -> None:
+    release.install(SCRAM, earlier_chart())
     before, secret, config = release.uids(), release.secret(), release.get("configmap dohle")["data"]
     release.rejects("auth.users={admin}", "alice could still log in")
     release.rejects("fullnameOverride=other", "an empty one")

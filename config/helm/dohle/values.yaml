@@ -1,4 +1,5 @@
 # docs/kubernetes.md explains these values. "On for new installations" means that an upgrade keeps the installed behavior unless you set true or false.
+# With Argo CD or `helm template`, an installation counts as new unless it sets existingSecret.
 image:
   repository: dohle
   # Defaults to the chart's appVersion.

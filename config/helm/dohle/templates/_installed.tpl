@@ -18,7 +18,8 @@ Reads the installed release once, and adds the results to the context. Every tem
   {{- /* The Service records the choices, because the StatefulSet is deleted to grow the volumes. */ -}}
   {{- $service := lookup "v1" "Service" .Release.Namespace (printf "%s-brokers" $name) -}}
   {{- $recorded := dig "metadata" "annotations" dict $service -}}
-  {{- $isNew := not $service -}}
+  {{- /* Offline, earlier charts required existingSecret, so values that set it may belong to an existing installation. */ -}}
+  {{- $isNew := empty (ternary .Values.existingSecret $service (empty $list)) -}}
   {{- /* The guard needs cluster-wide permissions, which a template cannot test for. It is the default only where rollout-checks.yaml cannot run. */ -}}
   {{- $defaults := dict "login" $isNew "manageUsers" $isNew "guard" (and $isNew (empty $list) (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version)) -}}
   {{- $features := dict -}}
