@@ -1,7 +1,6 @@
 //! Parses and validates the options that declare users, ACLs and quotas. An error never contains a password.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use super::plan::alter_quota;
 use crate::access_syntax::{Operations, Pattern, Principal, parse_quota_name};
@@ -9,7 +8,9 @@ use crate::import::access::rejection;
 use dohle_base::config::Valid::Any;
 use dohle_base::config::service_options::{Violation, require};
 use dohle_base::config::{AuthorizerClass, BrokerConfig, Password, Unit, without_unit};
-use dohle_security::acl::{Acl, PatternType, Permission, WILDCARD};
+use dohle_security::ResourceType;
+use dohle_security::acl::{Acl, PatternType, Permission, WILDCARD, is_host};
+use dohle_security::authorizer::CLUSTER;
 use dohle_security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};
 
 pub(super) const USERS: &str = "declared.users";
@@ -167,10 +168,13 @@ fn acl_entry(words: &[String]) -> Result<Vec<Acl>, String> {
         [host] => host.strip_prefix("host=").ok_or(FORM)?,
         _ => return Err(FORM.to_owned()),
     };
-    if host != WILDCARD && !is_address_range(host) {
+    if !is_host(host) {
         return Err("the host must be an IP address or a CIDR range".to_owned());
     }
     let (principal, resource): (Principal, Pattern) = (principal.parse()?, resource.parse()?);
+    if resource.kind == ResourceType::Cluster && resource.name != CLUSTER {
+        return Err("the cluster resource takes no name; write only cluster".to_owned());
+    }
     let acl = |operation| Acl {
         resource: resource.kind,
         pattern: match resource.is_prefix {
@@ -189,14 +193,6 @@ fn acl_entry(words: &[String]) -> Result<Vec<Acl>, String> {
         .into_iter()
         .map(acl)
         .collect())
-}
-
-fn is_address_range(text: &str) -> bool {
-    let (address, bits) = text.split_once('/').unwrap_or((text, "0"));
-    matches!(
-        (address.parse(), bits.parse::<u8>()),
-        (Ok(IpAddr::V4(_)), Ok(..=32)) | (Ok(IpAddr::V6(_)), Ok(..=128))
-    )
 }
 
 fn quotas(text: &str) -> Result<BTreeMap<QuotaId, Limit>, String> {

@@ -131,6 +131,7 @@ fn invalid_declarations_are_rejected() {
         ("acls=allow User:a reed topic/t", "unknown operation"),
         ("acls=deny User:a read topic/t host=web", "IP address"),
         ("acls=deny \"User:a read topic/t", "closing double quote"),
+        ("acls=deny User:a alter cluster/prod", "takes no name"),
         ("quotas=produce=1", "expected user=NAME"),
         ("quotas=user=a produce=0", "greater than 0"),
         ("quotas=user=a produce=1;user=a produce=2", "twice"),
