@@ -21,7 +21,7 @@ const RUNS: [(&str, u64, &str); 4] = [
     (
         "clones_and_snapshots",
         4,
-        "single-node,transactions,acls,clone,restore-snapshot",
+        "single-node,transactions,acls,declared-access,clone,restore-snapshot",
     ),
     (
         "restores_from_the_bucket",

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::client::{Client, EARLIEST, LAST_TIERED, LATEST};
 use super::cluster::CLONE;
+use super::declared_access;
 use super::model::{Contents, Model, Place, Violation};
 use super::node::files;
 use super::now_ms;
@@ -173,6 +175,11 @@ pub fn compare(shared: &Shared, model: &Model, client: &mut Client, slot: u16) -
         }
     }
     model.check_atomicity(&all)?;
+    if shared.has(Feature::DeclaredAccess) && !shared.has_previous_release.load(Ordering::Relaxed) {
+        eventually(shared, "access differs from its declaration", || {
+            declared_access::check(&shared.cluster, slot)
+        })?;
+    }
     for name in model.registers.names() {
         let found = eventually(shared, "offsets, ACLs or schemas unreadable", || {
             client.refresh();

@@ -18,7 +18,7 @@ use super::client::Client;
 use super::network::Network;
 use super::node::{self, Node, Output, Port};
 use super::plan::{Feature, Plan};
-use super::{lock, now_ms};
+use super::{declared_access, lock, now_ms};
 use crate::ensemble::{Nodes, log_tail};
 use crate::scenarios::security::certificates_for;
 use crate::{binary, wait};
@@ -50,6 +50,8 @@ pub struct Cluster {
     pub voters: AtomicU16,
     /// Whether the configuration files set the retention. A restore from the bucket loses them.
     pub has_broker_retention: AtomicBool,
+    /// The revision of the declared users, ACLs and quotas that a node gets at its next start.
+    pub access_revision: AtomicU16,
     host: Ipv4Addr,
     nodes: Mutex<BTreeMap<u16, Node>>,
 }
@@ -69,6 +71,7 @@ impl Cluster {
             network: Network::default(),
             voters: voters.into(),
             has_broker_retention: plan.has(Feature::BrokerRetention).into(),
+            access_revision: AtomicU16::new(0),
             host: Ipv4Addr::new(127, b, c, d),
             nodes: Mutex::default(),
         };
@@ -256,6 +259,9 @@ impl Cluster {
                 "remote.log.storage.url=file://{}",
                 self.bucket().display()
             ));
+        }
+        if has(Feature::DeclaredAccess) && slot != LINK_SOURCE {
+            options.extend(declared_access::options(self));
         }
         let pairs = options.iter().filter_map(|option| option.split_once('='));
         pairs

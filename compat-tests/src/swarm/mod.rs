@@ -7,6 +7,7 @@ pub mod campaign;
 mod checks;
 pub(crate) mod client;
 mod cluster;
+mod declared_access;
 mod model;
 mod network;
 mod node;

@@ -53,8 +53,13 @@ impl Output {
     }
 }
 
-/// Numeric options that the previous release lacks.
-const NEWER_OPTIONS: [&str; 1] = ["remote.log.owner.heartbeat.interval.ms"];
+/// Options that the previous release lacks.
+const NEWER_OPTIONS: [&str; 4] = [
+    "declared.acls",
+    "declared.quotas",
+    "declared.users",
+    "remote.log.owner.heartbeat.interval.ms",
+];
 
 pub struct Node {
     pub dir: PathBuf,

@@ -58,6 +58,8 @@ named! {
         Schemas = "schemas",
         /// The smallest memory budget, and clients that occupy it.
         MemoryLimit = "memory-limit",
+        /// Users, ACLs and quotas in the configuration files, which change with each rolling restart and restore.
+        DeclaredAccess = "declared-access",
     }
 }
 
@@ -114,6 +116,7 @@ impl Feature {
     fn requires(self) -> &'static [Feature] {
         match self {
             Self::Tombstones | Self::LateCleaners => &[Self::Compacted],
+            Self::DeclaredAccess => &[Self::Acls],
             _ => &[],
         }
     }

@@ -214,6 +214,7 @@ impl Operator<'_> {
     }
 
     fn restart_each_with(&mut self, binary: &Path) -> Result<()> {
+        self.cluster.access_revision.fetch_add(1, Ordering::Relaxed);
         for node in 1..=self.cluster.nodes() {
             self.cluster.stop(node, Signal::TERM)?;
             self.cluster

@@ -80,6 +80,7 @@ impl Operator<'_> {
         self.snapshot = None;
         self.cluster.remove(CLONE);
         self.cluster.kill_all()?;
+        self.cluster.access_revision.fetch_add(1, Ordering::Relaxed);
         self.shared.generation.fetch_add(1, Ordering::Relaxed);
         (1..=self.cluster.nodes()).try_for_each(|node| self.cluster.with(node, |node| node.wipe()))
     }
