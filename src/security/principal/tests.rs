@@ -268,7 +268,9 @@ fn the_process_key_authenticates_a_server() {
 }
 
 /// The files that create a principal, and the number of places in each. Add a test for any new place before listing it here.
-const MADE_IN: [(&str, usize); 12] = [
+const MADE_IN: [(&str, usize); 13] = [
+    // The principal is created only for the audit log.
+    ("console/admission/password.rs", 1),
     // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
     ("ensemble/zab_link/gate.rs", 1),
     // The principal is created only for a comparison.
