@@ -168,7 +168,7 @@ async fn dispatch(
         .await
         .map_err(login_error)?;
     let is_anonymous = caller.visitor() == Some(&Visitor::Unrestricted);
-    reject_cross_site(node, parts, is_anonymous)?;
+    reject_cross_site(node, http, parts, is_anonymous)?;
     let (_lease, body) = match parts.method.is_safe() {
         true => (None, Vec::new()),
         false => read_body(&registry.limits.requests, body).await?,
@@ -356,17 +356,24 @@ fn login_error(denied: Denied) -> Error {
 }
 
 /// Only browsers are checked. Other clients may reach the broker by any name.
-fn reject_cross_site(node: &Node, parts: &Parts, is_anonymous: bool) -> Result<(), Error> {
+fn reject_cross_site(
+    node: &Node,
+    http: &HttpState,
+    parts: &Parts,
+    is_anonymous: bool,
+) -> Result<(), Error> {
     let headers = &parts.headers;
     let is_browser = headers.contains_key(header::ORIGIN)
         || text(headers, header::USER_AGENT).starts_with("Mozilla/");
+    let host = text(headers, header::HOST);
     let is_rebound = is_browser
         && is_anonymous
-        && !is_own_name(text(headers, header::HOST), Some(&*node.metadata()));
+        && !is_own_name(host, Some(&*node.metadata()))
+        && !http.access.external_urls.has_host(host);
     match is_rebound || (!parts.method.is_safe() && !is_same_origin(headers)) {
         true => Err(Error::new(
             Error::FORBIDDEN,
-            "Cross-site request rejected. In a browser, use the broker's advertised host name or IP address.",
+            "Cross-site request rejected. In a browser, use the broker's advertised host name or IP address, or a URL in http.external.url.",
         )),
         false => Ok(()),
     }

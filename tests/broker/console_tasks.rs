@@ -212,3 +212,13 @@ async fn the_console_works_under_its_external_url_only() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_browser_reaches_the_registry_under_the_external_url() {
+    let broker = start_node(&[("http.external.url", "https://tools.example/kafka")]);
+    for (host, expected) in [("tools.example", 200), ("other.example", 403)] {
+        let head = format!("Host: {host}\r\nUser-Agent: Mozilla/5.0\r\n");
+        let (status, response) = request(&broker, "GET /kafka/subjects", &head, "").await;
+        assert_eq!(status, expected, "{response}");
+    }
+}
