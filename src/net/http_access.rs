@@ -138,7 +138,7 @@ pub struct Access {
     /// Whether the node has no client listeners. Such a node requires authentication if the brokers do, but has no passwords to check against.
     has_no_clients: bool,
     is_tls: bool,
-    /// Whether a certificate is a login even if Kafka clients must use SASL.
+    /// Whether a certificate is a login even with SASL listeners or an external URL.
     enables_certificate_login: bool,
     /// Whether other machines can reach a listener.
     is_reached: bool,
@@ -341,7 +341,9 @@ impl Access {
             return Ok(None);
         };
         let listeners = self.listeners().ok_or(Refused::TooSoon)?;
-        if !self.enables_certificate_login && http_credentials::is_sasl_only(&listeners) {
+        if !self.enables_certificate_login
+            && http_credentials::is_second_factor(&listeners, &self.external_urls)
+        {
             return Ok(None);
         }
         http_audit::note_login(crate::login_audit::CERTIFICATE, Ok(user));

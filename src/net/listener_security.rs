@@ -326,11 +326,6 @@ impl ListenerSecurity {
         self.principal_of_certificate(certificates.and_then(|chain| chain.first()))
     }
 
-    pub(crate) fn has_certificate_login(&self) -> bool {
-        let tls = self.tls.as_ref();
-        self.sasl.is_none() && tls.is_some_and(|(tls, _)| tls.requests_certificate())
-    }
-
     /// The user of an HTTP client's certificate. A client whose certificate maps to no user can still send a password or a token.
     pub(crate) fn http_user(&self, chain: &[CertificateDer<'_>]) -> Option<Principal> {
         let (tls, _) = self.tls.as_ref()?;

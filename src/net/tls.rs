@@ -83,10 +83,6 @@ impl Tls {
         self.served.load().needs_certificate
     }
 
-    pub(crate) fn requests_certificate(&self) -> bool {
-        self.served.load().trust_store.is_some()
-    }
-
     /// Whether a client's chain leads to the trust store. The handshake of the HTTP listener also accepts that listener's own certificate.
     pub(crate) fn is_trusted(&self, chain: &[CertificateDer<'_>]) -> bool {
         let served = self.served.load();

@@ -97,11 +97,15 @@ fn the_acls_of_the_certificates_user_apply_on_every_route() {
         let found = ["admin", "guest", "unmapped", "http", "nobody"]
             .map(|user| setup.status(user, request, ""));
         assert_eq!(found, [200, for_guest, 401, 401, 401], "{request}");
-        assert_eq!(
-            setup.status("admin", request, "Authorization: Bearer wrong\r\n"),
-            401,
-            "{request}"
-        );
+        for header in [
+            "Authorization: Bearer wrong",
+            "Authorization: Unknown",
+            "X-Forwarded-For: 127.0.0.2",
+            "Via: 1.1 proxy",
+        ] {
+            let status = setup.status("admin", request, &format!("{header}\r\n"));
+            assert_eq!(status, 401, "{request}, {header}");
+        }
     }
     for request in [REGISTER, PAUSE] {
         assert_eq!(
@@ -128,5 +132,26 @@ fn a_required_certificate_stays_a_second_factor_if_clients_use_sasl() {
         let setup = start(&[&LOGINS[..], options].concat());
         assert_eq!(setup.status("admin", PAUSE, ""), expected, "{options:?}");
         assert_eq!(setup.status("admin", PAUSE, &bob()), 403, "{options:?}");
+    }
+}
+
+#[test]
+fn a_certificate_that_may_belong_to_a_proxy_is_no_login() {
+    let mixed = [
+        &LOGINS[..],
+        &["listeners=SASL_PLAINTEXT://127.0.0.1:0,SSL://127.0.0.1:0"],
+    ]
+    .concat();
+    let proxied = vec![
+        "listeners=SSL://127.0.0.1:0",
+        "http.external.url=https://tools.example",
+    ];
+    for mut options in [mixed, proxied] {
+        options.extend(["ssl.client.auth=required", REQUIRED]);
+        assert_eq!(
+            start(&options).status("admin", PAUSE, ""),
+            401,
+            "{options:?}"
+        );
     }
 }
