@@ -27,7 +27,7 @@ use dohle_service::Service;
 use dohle_subjects::SchemaCache;
 
 pub use dohle_base::internal_topics::SCHEMAS as TOPIC;
-pub use dohle_subjects::{Error, Reference};
+pub use dohle_subjects::{Error, Reference, has_encryption_rule};
 pub use view::{SubjectSummary, VersionSummary, View};
 
 #[derive(Clone, Default)]

@@ -136,9 +136,30 @@ impl View {
             })
     }
 
-    pub fn has_encryption_rule(&self, id: SchemaId) -> bool {
-        let mut versions = self.snapshot.state.with_schema_id(id);
-        versions.any(|version| version.content.has_encryption_rule())
+    /// Whether the schema `id` or the subject's latest version encrypts. Hidden subjects count, so that a missing permission cannot cause a write
+    /// in plain text.
+    pub fn has_encryption_rule(&self, subject: &str, id: Option<SchemaId>) -> bool {
+        let state = &self.snapshot.state;
+        let subject = state.resolve_alias(subject);
+        let latest = state.version(&subject, None, false);
+        latest.is_ok_and(|latest| latest.content.has_encryption_rule())
+            || id.is_some_and(|id| {
+                state
+                    .with_schema_id(id)
+                    .any(|version| version.content.has_encryption_rule())
+            })
+    }
+
+    /// The id and schema of the latest version, following an alias. `None` if the subject is unknown or hidden. Call it from a blocking thread.
+    pub fn latest(&self, subject: &str) -> Result<Option<(i32, Arc<Schema>)>, Error> {
+        let target = self.snapshot.state.resolve_alias(subject);
+        let is_visible = self.rights.may_read(subject) && self.rights.may_read(&target);
+        match self.snapshot.state.version(&target, None, false) {
+            Ok(latest) if is_visible => {
+                Ok(Some((latest.id, self.schema_of(&target, latest.version)?)))
+            }
+            _ => Ok(None),
+        }
     }
 
     /// May parse the schema, so call it from a blocking thread.

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::TestNode;
 use crate::console_actions::{await_state, commit, open, request, start_node};
 use crate::console_records::{get, list, start, write};
 use crate::http_names::create;
@@ -220,5 +221,45 @@ async fn a_browser_reaches_the_registry_under_the_external_url() {
         let head = format!("Host: {host}\r\nUser-Agent: Mozilla/5.0\r\n");
         let (status, response) = request(&broker, "GET /kafka/subjects", &head, "").await;
         assert_eq!(status, expected, "{response}");
+    }
+}
+
+async fn assert_response(broker: &TestNode, line: &str, body: &str, expected: &str) {
+    let (_, response) = request(broker, line, "", body).await;
+    assert!(response.contains(expected), "{line} {body}: {response}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_write_form_does_not_bypass_an_encryption_rule() {
+    const PRODUCE: &str = "POST /console/topics/t/produce";
+    const REGISTER: &str = "POST /subjects/cards/versions";
+    let built_in = start().await;
+    let url = format!("http://{}", built_in.http.unwrap());
+    let external = TestNode::start(&[
+        ("http.listen", "127.0.0.1:0"),
+        ("schema.registry.url", url.as_str()),
+    ]);
+    create(&external, &["t"]).await;
+    assert_response(&built_in, REGISTER, r#"{"schema":"\"long\""}"#, "200 OK").await;
+    assert_response(
+        &built_in,
+        "PUT /config/t-value",
+        r#"{"alias":"cards"}"#,
+        "200 OK",
+    )
+    .await;
+    for broker in [&built_in, &external] {
+        assert_response(broker, PRODUCE, "partition=0&value=7", "303 See Other").await;
+    }
+    let rules = r#"{"ruleSet":{"domainRules":[{"name":"hide","type":"ENCRYPT"}]}}"#;
+    assert_response(&built_in, REGISTER, rules, "200 OK").await;
+    for broker in [&built_in, &external] {
+        for (body, expected) in [
+            ("value=8", "has an encryption rule"),
+            ("copy=0-0&as=schema&value=8", "has an encryption rule"),
+            ("copy=0-0&as=schema&value=7", "303 See Other"),
+        ] {
+            assert_response(broker, PRODUCE, body, expected).await;
+        }
     }
 }

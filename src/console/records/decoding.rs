@@ -10,9 +10,9 @@ use dohle_base::config::BrokerConfig;
 use dohle_client::json_text::unescaped;
 use dohle_client::record_format::Format;
 use dohle_http_client::ClientTls;
-use dohle_registry::View;
+use dohle_registry::{View, has_encryption_rule};
 use dohle_registry_client::{
-    DecodeError, Field, RegistryClient, RegistryError, StoredSchema, decode, encode,
+    DecodeError, Field, IdSource as _, RegistryClient, RegistryError, StoredSchema, decode, encode,
 };
 use dohle_schema::Schema;
 use dohle_schema::wire::{self, Framed, SchemaId};
@@ -39,8 +39,7 @@ const VIEW_RETRIES: usize = 5;
 /// Limits the decoded text of one page to this multiple of its maximum size, because decoded values can be much larger than stored ones.
 const TEXT_FACTOR: usize = 4;
 const UNKNOWN_SCHEMA: u32 = 40403;
-const HAS_RULES: &str =
-    "it has rules, such as field encryption, which only a client's serializer can run";
+const ENCRYPTED: &str = "the schema has an encryption rule, which the console cannot run; produce with a client's serializer";
 
 pub(crate) enum Registry {
     BuiltIn(View),
@@ -76,22 +75,16 @@ impl Registry {
         }
     }
 
-    /// The id of the subject's latest schema, or `None` if the subject does not exist.
-    fn latest_id(&self, subject: &str) -> Result<Option<i32>, String> {
+    /// The subject's latest schema and its id, or `None` if the subject does not exist.
+    fn latest(&self, subject: &str) -> Result<Option<(i32, Arc<Schema>)>, String> {
         match self {
-            Self::BuiltIn(view) => Ok(view
-                .versions(subject)
-                .iter()
-                .rfind(|version| !version.deleted)
-                .map(|version| version.id)),
-            Self::External(client, _) => match client
-                .get::<StoredSchema>(&format!("/subjects/{}/versions/latest", encode(subject)))
-            {
-                Ok(stored) if stored.rule_set.is_some() => Err(HAS_RULES.to_owned()),
-                Ok(stored) => stored
-                    .id
-                    .map(Some)
-                    .ok_or_else(|| "the registry returned no schema id".to_owned()),
+            Self::BuiltIn(view) => view.latest(subject).map_err(|error| error.message),
+            Self::External(client, _) => match fetch_latest(client, subject) {
+                Ok(stored) => {
+                    let id = stored.id.ok_or("the registry returned no schema id")?;
+                    let schema = self.schema(subject, SchemaId::Id(id));
+                    Ok(Some((id, schema.map_err(|error| error.to_string())?)))
+                }
                 Err(RegistryError::NotFound(_)) => Ok(None),
                 Err(error) => Err(error.to_string()),
             },
@@ -106,13 +99,11 @@ impl Registry {
                 "cannot encode with the schema of subject {subject}: {error}. To write without a schema, choose a format other than Auto"
             )
         };
-        let Some(id) = self.latest_id(subject).map_err(failed)? else {
+        let latest = self.latest(subject).map_err(failed)?;
+        self.require_unencrypted(subject, latest.as_ref().map(|(id, _)| SchemaId::Id(*id)))?;
+        let Some((id, schema)) = latest else {
             return Ok(text.into());
         };
-        self.require_unencrypted(SchemaId::Id(id)).map_err(failed)?;
-        let schema = self
-            .schema(subject, SchemaId::Id(id))
-            .map_err(|error| failed(error.to_string()))?;
         let payload = schema.encode(text, None).or_else(|error| {
             match text.trim_start().starts_with(['{', '[']) {
                 true => Err(error),
@@ -127,12 +118,24 @@ impl Registry {
         ))
     }
 
-    fn require_unencrypted(&self, id: SchemaId) -> Result<(), String> {
-        match self {
-            Self::BuiltIn(view) if view.has_encryption_rule(id) => {
-                Err(format!("schema rejected: {HAS_RULES}"))
+    /// Also checks the subject's latest version, because an edited record may be older than the rule.
+    fn require_unencrypted(&self, subject: &str, id: Option<SchemaId>) -> Result<(), String> {
+        let encrypts =
+            |stored: StoredSchema| stored.rule_set.as_ref().is_some_and(has_encryption_rule);
+        let is_encrypted = match (self, id) {
+            (Self::BuiltIn(view), _) => view.has_encryption_rule(subject, id),
+            (Self::External(client, _), Some(id)) => {
+                encrypts(
+                    client
+                        .by_id(id, subject)
+                        .map_err(|error| error.to_string())?,
+                ) || fetch_latest(client, subject).is_ok_and(encrypts)
             }
-            _ => Ok(()),
+            _ => false,
+        };
+        match is_encrypted {
+            true => Err(ENCRYPTED.to_owned()),
+            false => Ok(()),
         }
     }
 
@@ -209,12 +212,16 @@ impl Registry {
         {
             return Ok(bytes.to_vec());
         }
-        self.require_unencrypted(framed.id)?;
+        self.require_unencrypted(&field.subject(topic), Some(framed.id))?;
         let encoded = schema.encode_like(json, payload, indexes);
         let encoded = encoded.map_err(|error| error.to_string())?;
         let prefix = bytes.strip_suffix(payload).unwrap_or_default();
         Ok([prefix, encoded.as_slice()].concat())
     }
+}
+
+fn fetch_latest(client: &RegistryClient, subject: &str) -> Result<StoredSchema, RegistryError> {
+    client.get(&format!("/subjects/{}/versions/latest", encode(subject)))
 }
 
 fn external(config: &BrokerConfig) -> RegistryClient {
