@@ -11,11 +11,10 @@ use axum::routing::get;
 use bytes::Bytes;
 use dohle_client::ClientError;
 use dohle_registry::{VersionSummary, View};
-use dohle_registry_client::{
-    Problem, Reference, RegistryError, Source, StoredSchema, diff, problems, readable,
-};
+use dohle_registry_client::{Reference, StoredSchema, diff, encode, readable};
 use dohle_schema::Format;
 use maud::{Markup, html};
+use serde::Deserialize;
 
 use crate::ConsoleState;
 use crate::admission::viewer::Viewer;
@@ -165,23 +164,6 @@ fn stored(subject: &str, version: &VersionSummary) -> StoredSchema {
     }
 }
 
-struct BuiltIn<'a>(&'a View);
-
-impl Source for BuiltIn<'_> {
-    fn version(&self, subject: &str, version: i32) -> Result<StoredSchema, RegistryError> {
-        let versions = self.0.versions(subject);
-        let is_wanted = |summary: &&VersionSummary| {
-            summary.version == version || version == -1 && !summary.deleted
-        };
-        let found = versions.iter().rfind(is_wanted);
-        let missing =
-            || RegistryError::NotFound(format!("subject {subject} has no version {version}"));
-        found
-            .map(|found| stored(subject, found))
-            .ok_or_else(missing)
-    }
-}
-
 /// `version` selects the version to show, and `against` the one to compare it with.
 fn subject_page(
     viewer: &Viewer,
@@ -285,25 +267,33 @@ fn check_form(subject: &str, form: &Parameters) -> Markup {
     }
 }
 
-fn find_problems(
-    view: &View,
-    subject: &str,
-    versions: &[i32],
-    form: &Parameters,
-) -> Result<Vec<Problem>, String> {
+#[derive(Deserialize)]
+struct Verdict {
+    problems: Vec<Problem>,
+}
+
+#[derive(Deserialize)]
+struct Problem {
+    version: i32,
+    path: String,
+    explanation: String,
+}
+
+fn find_problems(view: &View, subject: &str, form: &Parameters) -> Result<Vec<Problem>, String> {
     let lines = parameter(form, "references").lines().map(str::trim);
     let references = lines.filter(|line| !line.is_empty()).map(Reference::parse);
     let schema = StoredSchema {
-        subject: Some(subject.to_owned()),
         schema_type: form.get("format").cloned(),
         references: Some(references.collect::<Result<_, _>>()?),
         schema: parameter(form, "schema").replace("\r\n", "\n"),
         ..StoredSchema::default()
     };
-    let (source, level) = (BuiltIn(view), view.compatibility(subject));
-    let parsed = schema.parse(&source, view.strictness(subject));
-    let found = parsed.and_then(|new| problems(&source, subject, versions, level, &new));
-    found.map_err(|error| error.to_string())
+    let body = serde_json::to_vec(&schema).map_err(|error| error.to_string())?;
+    let response = view
+        .test_compatibility(&encode(subject), &body)
+        .map_err(|error| error.message)?;
+    let verdict: Verdict = serde_json::from_str(&response).map_err(|error| error.to_string())?;
+    Ok(verdict.problems)
 }
 
 fn check_page(
@@ -316,11 +306,9 @@ fn check_page(
     if versions.is_empty() {
         return Err(PageError::NotFound(format!("subject {subject}")));
     }
-    let live = versions.iter().filter(|version| !version.deleted);
-    let live: Vec<i32> = live.map(|schema_version| schema_version.version).collect();
     let level = view.compatibility(subject);
     let body = html! {
-        @match find_problems(view, subject, &live, form) {
+        @match find_problems(view, subject, form) {
             Err(error) => { p.problem { "The schema cannot be checked: " (visible(&error)) } }
             Ok(found) => {
                 @if found.is_empty() {

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::access::Rights;
 use crate::replica::Snapshot;
-use crate::{Registry, SchemaRegistry, owner};
+use crate::{Registry, SchemaRegistry, memory, owner};
 use dohle_net::http_caller::Caller;
 use dohle_runtime::Node;
 use dohle_schema::wire::SchemaId;
 use dohle_schema::{Format, Schema};
-use dohle_subjects::{Error, Reference};
+use dohle_subjects::{Error, Reference, Request, answer, route};
 
 /// A snapshot of the subjects that one caller may read.
 #[derive(Clone)]
@@ -119,10 +119,24 @@ impl View {
         summaries.collect()
     }
 
-    /// The checks that a new version must pass. For a subject that the caller may not read, returns those of the registry.
-    pub fn strictness(&self, subject: &str) -> dohle_schema::Strictness {
-        let scope = Some(subject).filter(|subject| self.rights.may_read(subject));
-        self.snapshot.state.strictness(scope.unwrap_or_default())
+    /// Runs the API's compatibility test, and returns its JSON response with the field `problems`. `encoded_subject` is percent-encoded. Call it
+    /// from a blocking thread.
+    pub fn test_compatibility(&self, encoded_subject: &str, body: &[u8]) -> Result<String, Error> {
+        let state = &self.snapshot.state;
+        let path = format!("/compatibility/subjects/{encoded_subject}/versions");
+        let mut request = route("POST", &path, "verbose=true&explain=true", body)?;
+        self.rights.authorize(&request)?;
+        request.resolve_alias(state);
+        self.rights.authorize(&request)?;
+        memory::require_affordable(request.submitted_bytes(state))?;
+        let Request::Read(query) = request else {
+            return Err(Error::schema_not_found());
+        };
+        let response = answer(state, &self.registry.cache, &query, &|subject| {
+            self.rights.may_read(subject)
+        });
+        self.registry.charge_cache();
+        response
     }
 
     /// The effective compatibility level. For a subject that the caller may not read, returns the registry's level.

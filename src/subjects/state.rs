@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use dohle_schema::Strictness;
 use dohle_schema::wire::SchemaId;
 use imbl::{OrdMap, OrdSet};
 
@@ -349,11 +348,6 @@ impl State {
     /// The name of the compatibility level in effect.
     pub fn compatibility(&self, subject: &str) -> &'static str {
         self.config(subject).level().name()
-    }
-
-    /// The checks that a new version of `subject` must pass.
-    pub fn strictness(&self, subject: &str) -> Strictness {
-        self.config(subject).strictness()
     }
 
     pub(crate) fn mode(&self, scope: &str) -> Mode {

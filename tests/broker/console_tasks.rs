@@ -263,3 +263,23 @@ async fn the_write_form_does_not_bypass_an_encryption_rule() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_schema_check_applies_the_settings_of_the_subject() {
+    let broker = start().await;
+    let config = r#"{"compatibility":"NONE","validateFields":true,"defaultMetadata":{"properties":{"confluent:reserved":"old"}}}"#;
+    assert_response(&broker, "PUT /config/s", config, "200 OK").await;
+    assert_response(
+        &broker,
+        "POST /subjects/s/versions",
+        r#"{"schema":"\"long\""}"#,
+        "200 OK",
+    )
+    .await;
+    for (name, expected) in [("old", "(validateFields)"), ("new", "satisfies the level")] {
+        let schema =
+            json!({"type": "record", "name": "R", "fields": [{"name": name, "type": "int"}]});
+        let form = format!("format=AVRO&schema={schema}");
+        assert_response(&broker, "POST /console/schemas/s", &form, expected).await;
+    }
+}
