@@ -265,27 +265,40 @@ pub(crate) fn show_page(
     records: Vec<StoredRecord>,
     formats: Formats,
 ) -> Vec<ListedRecord> {
-    let deadline = Instant::now() + PAGE_TIMEOUT;
     let over_limit = Registry::Unavailable(
         "the page's decoding limit was reached; open the record to decode it".to_owned(),
     );
+    show_within_limits(
+        records,
+        Instant::now,
+        |stored, is_within_limits| match registry {
+            Some(registry) if is_within_limits => registry.show(topic, stored, formats),
+            Some(_) => over_limit.show(topic, stored, formats),
+            None => ShownFields::plain(stored, formats),
+        },
+    )
+}
+
+/// The second argument of `show` is whether the page's limits allow decoding the record.
+fn show_within_limits(
+    records: Vec<StoredRecord>,
+    now: impl Fn() -> Instant,
+    mut show: impl FnMut(&StoredRecord, bool) -> ShownFields,
+) -> Vec<ListedRecord> {
+    let deadline = now() + PAGE_TIMEOUT;
     let max_text_bytes = TEXT_FACTOR * max_page_bytes();
     let mut text_bytes = 0_usize;
     let (mut failure_time, mut failed_schemas) = (Duration::ZERO, BTreeSet::new());
     let listed = records.into_iter().map(|stored| {
-        let started = Instant::now();
+        let started = now();
         let schemas =
             [Field::Key, Field::Value].map(|field| frame(&stored, field).map(|framed| framed.id));
         let is_within_limits = text_bytes < max_text_bytes
             && started < deadline
             && (failure_time < MAX_FAILURE_TIME || !failed_schemas.contains(&schemas));
-        let shown = match registry {
-            Some(registry) if is_within_limits => registry.show(topic, &stored, formats),
-            Some(_) => over_limit.show(topic, &stored, formats),
-            None => ShownFields::plain(&stored, formats),
-        };
+        let shown = show(&stored, is_within_limits);
         if shown.error().is_some() {
-            failure_time += started.elapsed();
+            failure_time += now().duration_since(started);
             failed_schemas.insert(schemas);
         }
         for field in shown.key.iter().chain(&shown.value) {
@@ -294,4 +307,50 @@ pub(crate) fn show_page(
         ListedRecord { stored, shown }
     });
     listed.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    const VALID: i32 = 1;
+    const BROKEN: i32 = 2;
+
+    /// The offsets that a page tries to decode if each attempt takes five seconds.
+    fn attempted(ids: &[i32]) -> Vec<i64> {
+        let value = |id: i32| Some(wire::frame(id, b"x"));
+        let records = ids.iter().zip(0_i64..).map(|(id, offset)| StoredRecord {
+            value: value(*id),
+            ..StoredRecord::example(0, offset, 0)
+        });
+        let (clock, mut offsets) = (Cell::new(Instant::now()), Vec::new());
+        let show = |stored: &StoredRecord, is_within_limits: bool| {
+            if is_within_limits {
+                clock.set(clock.get() + Duration::from_secs(5));
+                offsets.push(stored.offset);
+            }
+            let mut shown = ShownFields::plain(stored, Formats::default());
+            if stored.value == value(BROKEN) {
+                shown.value.as_mut().unwrap().error = Some("invalid schema".to_owned());
+            }
+            shown
+        };
+        show_within_limits(records.collect(), || clock.get(), show);
+        offsets
+    }
+
+    #[test]
+    fn a_busy_machine_decodes_valid_records_until_the_page_timeout() {
+        assert_eq!(attempted(&[VALID; 20]).len(), 12);
+    }
+
+    #[test]
+    fn slow_failures_skip_only_the_schema_that_failed() {
+        assert_eq!(
+            attempted(&[VALID, BROKEN, BROKEN, BROKEN, VALID]),
+            [0, 1, 2, 4]
+        );
+    }
 }
