@@ -132,11 +132,8 @@ impl Candidate {
             .rule_set
             .as_ref()
             .or_else(|| latest?.content.rule_set.as_ref());
-        let rule_set = RuleSet::merge([
-            config.default_rule_set.as_ref(),
-            own,
-            config.override_rule_set.as_ref(),
-        ]);
+        let [defaults, overrides] = config.rule_sets();
+        let rule_set = RuleSet::merge([defaults, own, overrides]);
         if metadata.is_some() || rule_set.is_some() {
             self.content = self.content.with(metadata, rule_set);
         }

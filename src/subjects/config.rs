@@ -170,8 +170,17 @@ impl Config {
         })
     }
 
+    /// The default and the override rule set. An empty one only hides that of the enclosing scope, and must not change any id.
+    pub(crate) fn rule_sets(&self) -> [Option<&RuleSet>; 2] {
+        [
+            self.default_rule_set.as_ref(),
+            self.override_rule_set.as_ref(),
+        ]
+        .map(|rules| rules.filter(|rules| !rules.is_empty()))
+    }
+
     pub(crate) fn has_rules(&self) -> bool {
-        self.default_rule_set.is_some() || self.override_rule_set.is_some()
+        self.rule_sets().iter().any(Option::is_some)
     }
 
     pub(crate) fn strictness(&self) -> Strictness {

@@ -218,3 +218,14 @@ fn changes_that_an_older_leader_would_apply_in_part_are_recognized() {
         );
     }
 }
+
+#[test]
+fn an_empty_configured_rule_set_creates_no_version() {
+    let config = json!({"defaultRuleSet": {}, "overrideRuleSet": {"domainRules": []}});
+    Registry::default().expect(&[
+        (REGISTER, primitive("int"), r#""id":1"#),
+        ("PUT /config", config, "defaultRuleSet"),
+        (REGISTER, primitive("int"), r#""id":1"#),
+        ("POST /subjects/t/versions", primitive("int"), r#""id":1"#),
+    ]);
+}
