@@ -9,14 +9,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 
 use crate::{Api, RequestContext, RequestError, Response, ResponsePart, ServedRequest};
 use dohle_audit_events::changes::State;
 use dohle_audit_events::kafka::{self, Audited, Change, Messages};
 use dohle_audit_events::{Actor, Event, Kind, Outcome};
+use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, PartitionId};
 use dohle_group::command::{OffsetFetch, OffsetFetchTopic, Reply, Request};
+use dohle_group::share::command::{ShareReply, ShareRequest};
 use dohle_protocol::schema;
 use dohle_runtime::clients::audit_trail::Trail;
 use dohle_security::{Operation, ResourceType};
@@ -124,7 +126,72 @@ async fn offsets(ctx: &RequestContext, fetch: &OffsetFetch) -> Option<State> {
             );
         }
     }
-    (!reply.error.is_error()).then_some(state)
+    matches!(reply.error, ErrorCode::None | ErrorCode::GroupIdNotFound).then_some(state)
+}
+
+/// The offsets that groups of any type had before a change. Empty unless the request is audited.
+pub(crate) struct OldOffsets(Vec<(Arc<str>, State)>);
+
+impl OldOffsets {
+    pub(crate) async fn read(ctx: &RequestContext, groups: &[Arc<str>]) -> Self {
+        if Trail::current().is_none() {
+            return Self(Vec::new());
+        }
+        let states = join_all(groups.iter().map(|group| all_offsets(ctx, group))).await;
+        let states = groups.iter().cloned().zip(states);
+        Self(
+            states
+                .filter_map(|(group, state)| Some((group, state?)))
+                .collect(),
+        )
+    }
+
+    /// Notes the differences from the current offsets.
+    pub(crate) async fn compare(self, ctx: &RequestContext) {
+        let Some(trail) = Trail::current() else {
+            return;
+        };
+        // Offsets are only a part of the effect: a deleted group may have none, and a reset also discards delivery counts.
+        trail.mark_uncertain();
+        let current = join_all(self.0.iter().map(|(group, _)| all_offsets(ctx, group))).await;
+        for ((group, before), after) in self.0.iter().zip(current) {
+            if let Some(after) = after {
+                trail.compare(("GROUP", group.to_string()), before, &after);
+            }
+        }
+    }
+}
+
+/// A share group's start offsets, or another group's committed offsets.
+async fn all_offsets(ctx: &RequestContext, group: &Arc<str>) -> Option<State> {
+    let request = ShareRequest::StateTopics(Arc::clone(group));
+    let ShareReply::StateTopics(topics) = ctx.node.share_group(group, request).await else {
+        return None;
+    };
+    if topics.is_empty() {
+        let fetch = OffsetFetch {
+            group_id: Arc::clone(group),
+            member: None,
+            topics: None,
+            require_stable: false,
+        };
+        return offsets(ctx, &fetch).await;
+    }
+    let mut places = Vec::new();
+    for (topic, partitions) in topics {
+        places.extend(partitions.into_iter().map(|index| (topic, index)));
+    }
+    let progress = ctx.node.share_progress(group, places).await;
+    let (image, mut state) = (ctx.node.metadata(), State::default());
+    for ((topic, index), progress) in progress {
+        if let Some(topic) = image.topic_by_id(topic) {
+            let offset = progress.ok()?.start_offset;
+            if offset >= 0 {
+                state.set(format!("{}-{index}", topic.name), offset);
+            }
+        }
+    }
+    Some(state)
 }
 
 /// Runs the handler of `api`, and records the request if it is a change.

@@ -8,6 +8,7 @@ use kafka_protocol::messages::GroupId;
 
 use super::group_text::{group_id, shared};
 use crate::RequestContext;
+use crate::audit::OldOffsets;
 use dohle_base::error::ErrorCode;
 use dohle_protocol::messages::delete_groups_response::DeletableGroupResult;
 use dohle_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
@@ -27,10 +28,12 @@ pub(crate) async fn handle(
             refused.push((id, ErrorCode::GroupAuthorizationFailed));
         }
     }
+    let old_offsets = OldOffsets::read(&ctx, &allowed).await;
     let kept = ctx.node.delete_states_of_groups(&allowed).await;
     allowed.retain(|id| !kept.iter().any(|(kept, _)| kept == id));
     refused.extend(kept);
     let mut results = ctx.node.groups.delete(allowed).await;
+    old_offsets.compare(&ctx).await;
     results.extend(refused);
     let results = results.iter().map(|(id, error)| DeletableGroupResult {
         group_id: group_id(id),

@@ -13,6 +13,7 @@ use kafka_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOff
 
 use super::share_offsets::check;
 use crate::RequestContext;
+use crate::audit::OldOffsets;
 use crate::groups::group_text::{shared, wire};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
@@ -50,11 +51,13 @@ async fn alter(
             topics.insert(shared(&topic.topic_name), existing);
         }
     }
+    let old_offsets = OldOffsets::read(ctx, std::slice::from_ref(&group)).await;
     // Do not initialize anything if none of the partitions exist.
     let made = match topics.is_empty() {
         true => BTreeMap::new(),
         false => apply_offsets(ctx, &group, topics).await?,
     };
+    old_offsets.compare(ctx).await;
     let image = ctx.node.metadata();
     let answers = request.topics.iter().map(|topic| {
         let id = image.topic_id(&topic.topic_name).unwrap_or(TopicId::ZERO);

@@ -9,6 +9,7 @@ use kafka_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupO
 
 use super::share_offsets::check;
 use crate::RequestContext;
+use crate::audit::OldOffsets;
 use crate::groups::group_text::{shared, wire};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
@@ -43,6 +44,7 @@ async fn delete(
     let names = request.topics.iter().map(|topic| shared(&topic.topic_name));
     let (allowed, refused): (Vec<Arc<str>>, Vec<Arc<str>>) =
         names.partition(|name| ctx.authorize(Operation::Read, ResourceType::Topic, name));
+    let old_offsets = OldOffsets::read(ctx, std::slice::from_ref(&group)).await;
     let share_request = ShareRequest::DeleteOffsets {
         group_id: Arc::clone(&group),
         topics: Some(allowed.clone()),
@@ -52,6 +54,7 @@ async fn delete(
         _ => return Err(Refusal::new(ErrorCode::UnknownServerError, "")),
     };
     let deleted = ctx.node.delete_share_state(&group, &to_delete).await;
+    old_offsets.compare(ctx).await;
     let image = ctx.node.metadata();
     let failed = refused.iter().map(|name| {
         let refused = Refused::from(ErrorCode::TopicAuthorizationFailed);

@@ -220,3 +220,29 @@ async fn the_first_start_after_an_offline_command_records_its_result() {
         &json!([{"action": "restore", "resource": {"type": "ACL", "name": ACL}}]),
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn share_group_resets_and_deleted_groups_show_the_old_offsets() {
+    let site = Site::start(&[
+        "offsets.topic.num.partitions=1",
+        "share.coordinator.state.topic.num.partitions=1",
+    ]);
+    let admin = site.client("admin");
+    create(&admin, To::Any, &["t"]).await;
+    assert!(produce(&admin, "t").await);
+    for offset in [1, 0] {
+        let offsets = [(TopicPartition::new("t", 0), offset)].into();
+        admin.commit("g", &offsets).await.unwrap();
+        admin.set_share_offsets("q", &offsets).await.unwrap();
+    }
+    for group in ["g", "q"] {
+        admin.delete_group(group).await.unwrap();
+    }
+    let events = site.stop();
+    let of = |action| changes(&events, ("action", action));
+    assert_eq!(
+        of("AlterShareGroupOffsets"),
+        ["t-0: null -> 1", "t-0: 1 -> 0"]
+    );
+    assert_eq!(of("DeleteGroups"), ["t-0: 0 -> null"; 2]);
+}
