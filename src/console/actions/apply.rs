@@ -198,7 +198,9 @@ async fn execute_each(form: Form<'_>, changes: Vec<(String, Change)>) -> Result<
 async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageError> {
     let state = form.viewer.state();
     let (node, client) = (state.node()?, state.client()?);
-    match effect {
+    let offsets = audit::Offsets::changed_by(&effect);
+    let old_offsets = audit::OldOffsets::read(&client, name, offsets).await;
+    let outcome = match effect {
         Effect::Metadata(commands) => {
             for command in commands {
                 let may_name_topics = matches!(command, Command::Link(_));
@@ -244,7 +246,11 @@ async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageE
             let outcome = balance_status::drain(ensemble, broker, is_draining).await;
             outcome.map_err(|error| conceal(form.viewer, message_of(error)))
         }
+    };
+    if let Some(old_offsets) = old_offsets {
+        old_offsets.compare(&client, name).await;
     }
+    outcome
 }
 
 fn charged(viewer: &Viewer, node: &Node, command: Box<Command>) -> Command {

@@ -1,14 +1,22 @@
 //! Describes an action for the audit log. `net/http_audit.rs` adds the user, the address and the outcome.
 
+use std::time::Duration;
+
 use super::action::Action;
 use super::apply::{Change, Effect};
 use super::bulk::MAX_SELECTED;
 use super::forms::Form;
+use dohle_audit_events::changes::State;
 use dohle_audit_events::http::Description;
 use dohle_audit_events::{Value, redaction};
+use dohle_base::types::TopicPartition;
 use dohle_base::url_credentials;
+use dohle_client::{Client, When};
 use dohle_net::http_audit;
-use dohle_runtime::clients::audit_trail::Watch;
+use dohle_runtime::clients::audit_trail::{Trail, Watch};
+
+/// After this time, an action continues without its old or new offsets.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `change` is `None` until the form has been validated. The raw form fields are never recorded, because they can contain a password.
 pub(super) fn describe(form: Form<'_>, change: Option<&Change>) {
@@ -23,11 +31,17 @@ pub(super) fn describe(form: Form<'_>, change: Option<&Change>) {
     });
 }
 
-/// Notes the old and new configs of a topic. The console changes them as a Kafka client, so this request's trail does not see the command.
+/// Notes the old and new configs or replicas of a topic. The console changes them as a Kafka client, so this request's trail does not see the command.
 pub(super) fn watch(form: Form<'_>) -> Vec<Watch<'_>> {
     let topics = match form.action {
         Action::ConfigureTopic => vec![form.name()],
         Action::ConfigureTopics => form.fields.selected(),
+        Action::ChangeReplicas => {
+            let metadata = form.viewer.state().ensemble().ok();
+            return Vec::from_iter(
+                metadata.and_then(|metadata| Watch::replicas(metadata, form.name())),
+            );
+        }
         _ => Vec::new(),
     };
     topics
@@ -35,6 +49,99 @@ pub(super) fn watch(form: Form<'_>) -> Vec<Watch<'_>> {
         .take(MAX_SELECTED)
         .filter_map(|topic| Watch::topic(form.viewer.state().ensemble().ok()?, topic))
         .collect()
+}
+
+/// The offsets that an action changes as a Kafka client.
+pub(super) enum Offsets {
+    Group,
+    LogStart(Vec<TopicPartition>),
+}
+
+impl Offsets {
+    pub(super) fn changed_by(effect: &Effect) -> Option<Self> {
+        match effect {
+            Effect::GroupOffsets(..) | Effect::DeleteOffsets(..) | Effect::DeleteGroup => {
+                Some(Self::Group)
+            }
+            Effect::DeleteRecords(offsets) => {
+                Some(Self::LogStart(offsets.keys().cloned().collect()))
+            }
+            _ => None,
+        }
+    }
+
+    async fn read(&self, client: &Client, name: &str) -> Option<State> {
+        let read = Box::pin(async {
+            match self {
+                Self::Group => group_offsets(client, name).await,
+                Self::LogStart(partitions) => log_start_offsets(client, partitions).await,
+            }
+        });
+        tokio::time::timeout(READ_TIMEOUT, read).await.ok()?
+    }
+}
+
+async fn group_offsets(client: &Client, group: &str) -> Option<State> {
+    let coordinator = client.coordinator(group).await.ok()?;
+    let committed = client.committed(group, coordinator).await.ok()?;
+    let mut state = State::default();
+    if committed.is_empty() {
+        match client.share_offsets(group, coordinator).await {
+            Ok(offsets) => {
+                for (partition, offset) in offsets {
+                    state.set(partition, offset);
+                }
+            }
+            Err(error) if error.is_retriable() => return None,
+            // Share groups are disabled.
+            Err(_) => {}
+        }
+    }
+    for (partition, commit) in committed {
+        state.set(partition, commit.offset);
+    }
+    Some(state)
+}
+
+async fn log_start_offsets(client: &Client, partitions: &[TopicPartition]) -> Option<State> {
+    let leaders = client.leaders_of(partitions.iter()).await.ok()?;
+    let offsets = client.offsets(&leaders, When::Start, false).await.ok()?;
+    let mut state = State::default();
+    for (key, found) in offsets {
+        let field = format!("partition {} log start offset", key.partition);
+        state.set(field, found.ok()?.offset);
+    }
+    Some(state)
+}
+
+/// The offsets before an action.
+pub(super) struct OldOffsets(Trail, Offsets, State);
+
+impl OldOffsets {
+    /// `None` if the audit log is off, or if the offsets are unavailable.
+    pub(super) async fn read(
+        client: &Client,
+        name: &str,
+        offsets: Option<Offsets>,
+    ) -> Option<Self> {
+        let (trail, offsets) = Trail::current().zip(offsets)?;
+        // Another client can change the offsets between the two reads.
+        trail.mark_uncertain();
+        let before = offsets.read(client, name).await?;
+        Some(Self(trail, offsets, before))
+    }
+
+    /// Notes the differences from the current offsets.
+    pub(super) async fn compare(self, client: &Client, name: &str) {
+        let Self(trail, offsets, before) = self;
+        let kind = match offsets {
+            Offsets::Group => "GROUP",
+            Offsets::LogStart(_) => "TOPIC",
+        };
+        if let Some(after) = offsets.read(client, name).await {
+            trail.compare((kind, name.to_owned()), &before, &after);
+        }
+    }
 }
 
 fn resource_type(action: Action) -> &'static str {

@@ -65,6 +65,21 @@ impl<'a> Watch<'a> {
         Some(watch)
     }
 
+    /// Like `topic`, for the replicas of all its partitions.
+    pub fn replicas(metadata: &'a MetadataHandle, name: &str) -> Option<Self> {
+        let watch = Self::new(metadata, |image| {
+            let partitions = image
+                .topic(name)
+                .into_iter()
+                .flat_map(|topic| topic.partitions());
+            partitions
+                .map(|(index, _)| Subject::Partition(name.to_owned(), index))
+                .collect()
+        })?;
+        watch.trail.mark_uncertain();
+        Some(watch)
+    }
+
     fn new(
         metadata: &'a MetadataHandle,
         subjects: impl FnOnce(&MetadataImage) -> Vec<Subject>,

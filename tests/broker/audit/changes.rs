@@ -246,3 +246,30 @@ async fn share_group_resets_and_deleted_groups_show_the_old_offsets() {
     );
     assert_eq!(of("DeleteGroups"), ["t-0: 0 -> null"; 2]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_resets_and_deletions_show_the_old_offsets() {
+    let site = Site::start(&["offsets.topic.num.partitions=1"]);
+    let admin = site.client("admin");
+    create(&admin, To::Any, &["t"]).await;
+    assert!(produce(&admin, "t").await);
+    let offsets = [(TopicPartition::new("t", 0), 0)].into();
+    admin.commit("g", &offsets).await.unwrap();
+    let head = format!("Authorization: {}\r\n", basic("admin", SECRET));
+    for (action, typed) in [
+        ("reset-offsets?name=g&preview=true&to=latest", ""),
+        ("delete-group?name=g", ""),
+        ("empty-topic?name=t", "confirm=t"),
+    ] {
+        let (line, body) = crate::console_actions::open(site.broker(), action, &head, typed).await;
+        assert_eq!(site.http("admin", &line, &body).await.0, 303, "{action}");
+    }
+    assert_eq!(
+        changes(&site.stop(), ("via", "console")),
+        [
+            "t-0: 0 -> 1",
+            "t-0: 1 -> null",
+            "partition 0 log start offset: 0 -> 1"
+        ]
+    );
+}
