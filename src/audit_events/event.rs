@@ -234,6 +234,12 @@ impl Event {
         self
     }
 
+    /// A routine change is summarized even if it succeeds.
+    pub fn routine(mut self, is_routine: bool) -> Self {
+        self.is_routine = is_routine;
+        self
+    }
+
     pub fn with_reason(mut self, reason: &str) -> Self {
         self.reason = Some(limited(reason));
         self

@@ -29,6 +29,7 @@ use dohle_replication::link_lifecycle::{is_coordinator, owner};
 use dohle_replication::mirrored_commits::{Commit, Forward, is_returned, needs_renewal, to_copy};
 use dohle_replication::mirrored_offsets::Owner;
 use dohle_runtime::Node;
+use dohle_runtime::clients::audit_trail::record_copied_offsets;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a round, as a multiple of its duration, which limits the load with many groups.
@@ -370,7 +371,7 @@ impl Groups {
                 && here.contains_key(*partition)
         };
         let deleted: Vec<&TopicPartition> = gone.iter().filter(follows).collect();
-        if self.delete(listed, &deleted, here.len()).await {
+        if self.delete_and_audit(listed, &deleted, &here).await {
             for partition in gone {
                 self.there.remove(&(Arc::clone(&group), partition));
             }
@@ -401,10 +402,63 @@ impl Groups {
             });
             wanted.extend(commit.map(|commit| (key.1, commit)));
         }
-        match is_shared {
-            true => self.set_shared(&group, wanted).await,
-            false => self.commit(&group, wanted).await,
+        self.write_and_audit(&group, is_shared, wanted, &here).await
+    }
+
+    async fn write_and_audit(
+        &mut self,
+        group: &Arc<str>,
+        is_shared: bool,
+        wanted: Vec<(TopicPartition, Commit)>,
+        before: &Commits,
+    ) -> Option<Note> {
+        let partitions: Vec<_> = wanted.iter().map(|(key, _)| key.clone()).collect();
+        let note = match is_shared {
+            true => self.set_shared(group, wanted).await,
+            false => self.commit(group, wanted).await,
+        };
+        // A failed write has removed its entry.
+        let written = if is_shared { &self.shared } else { &self.here };
+        let mut changes = Vec::new();
+        for partition in partitions {
+            let old = before.get(&partition).map(|commit| commit.offset);
+            let key = (Arc::clone(group), partition);
+            if let Some(&new) = written.get(&key) {
+                changes.push((key.1, old, Some(new)));
+            }
         }
+        record_copied_offsets(&self.node, &self.link.name, group, &changes);
+        note
+    }
+
+    /// Returns false if the deletion must be retried.
+    async fn delete_and_audit(
+        &mut self,
+        listed: &ListedGroup,
+        partitions: &[&TopicPartition],
+        before: &Commits,
+    ) -> bool {
+        let is_done = self.delete(listed, partitions, before.len()).await;
+        if partitions.is_empty() || !self.node.hooks.wants_events() {
+            return is_done;
+        }
+        // The coordinator may have rejected the deletion, or a part of it.
+        let remaining = match offset_lookup::is_share_group(listed) {
+            true => self.local_share_offsets(&listed.group).await.ok(),
+            false => commits::read_here(&self.node, &listed.group).await,
+        };
+        let mut changes = Vec::new();
+        for &partition in partitions {
+            if remaining
+                .as_ref()
+                .map_or(is_done, |offsets| !offsets.contains_key(partition))
+            {
+                let old = before.get(partition).map(|commit| commit.offset);
+                changes.push((partition.clone(), old, None));
+            }
+        }
+        record_copied_offsets(&self.node, &self.link.name, &listed.group, &changes);
+        is_done
     }
 
     /// Whether another client has changed the group's local offsets. Deleting an offset of a promoted topic counts as a change.

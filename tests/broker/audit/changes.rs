@@ -165,6 +165,7 @@ async fn a_cluster_link_is_named_in_its_changes() {
     let (name, authorizer) = AUTHORIZER.split_once('=').unwrap();
     let source = Embedded::builder()
         .set(name, authorizer)
+        .set("offsets.topic.num.partitions", "1")
         .set("super.users", "User:ANONYMOUS");
     let source = source.start().unwrap();
     let pairs = [("bootstrap.servers".to_owned(), source.bootstrap_servers())];
@@ -172,7 +173,7 @@ async fn a_cluster_link_is_named_in_its_changes() {
     create(&client, To::Any, &["t"]).await;
     grant(&client).await;
     set_quota(&client, 5.0).await;
-    let site = Site::start(&[]);
+    let site = Site::start(&["offsets.topic.num.partitions=1"]);
     let request = format!("PUT /links/old?from={}", source.bootstrap_servers());
     assert_eq!(site.http("admin", &request, "").await.0, 200);
     let wait_for_events = async |count| {
@@ -189,8 +190,16 @@ async fn a_cluster_link_is_named_in_its_changes() {
     };
     wait_for_events(3).await;
     revoke(&client).await;
-    wait_for_events(4).await;
+    let offsets = [(TopicPartition::new("t", 0), 0)].into();
+    client.commit("g", &offsets).await.unwrap();
+    wait_for_events(5).await;
+    client.delete_group("g").await.unwrap();
+    wait_for_events(6).await;
     let events = site.stop();
+    assert_eq!(
+        changes(&events, ("action", "copy-offsets")),
+        ["t-0: null -> 0", "t-0: 0 -> null"]
+    );
     let expected = [
         format!("acl: null -> {ACL}"),
         "producer_byte_rate: null -> 5".to_owned(),
