@@ -1,7 +1,7 @@
-//! Records `dohle restore`, `dohle import` and `dohle standalone` in the audit log.
+//! Records `dohle restore`, `dohle import`, `dohle standalone` and `dohle log adopt` in the audit log.
 //!
 //! These commands run while the node is stopped, when the audit topic cannot be written. They leave a note next to the metadata, and the node's next start
-//! turns the note into events. The note has lines of the form `NAME=VALUE`. Earlier releases ignore it.
+//! turns the note into events. The note has lines of the form `NAME=VALUE`, and an empty line between commands. Earlier releases ignore it.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -25,8 +25,15 @@ pub fn leave_note(log_dirs: &[PathBuf], command: &str, source: &str) -> Result<(
     };
     let (uid, now) = (rustix::process::getuid().as_raw(), wall_clock().0);
     let source = source.escape_debug();
-    let text = format!("command={command}\nuid={uid}\ntimestamp_ms={now}\nsource={source}\n");
-    private::write(&path, text.as_bytes()).map_err(|error| format!("{}: {error}", path.display()))
+    let failed = |error: io::Error| format!("{}: {error}", path.display());
+    let earlier = match fs::read(&path) {
+        Ok(bytes) => format!("{}\n", String::from_utf8_lossy(&bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+        Err(error) => return Err(failed(error)),
+    };
+    let text =
+        format!("{earlier}command={command}\nuid={uid}\ntimestamp_ms={now}\nsource={source}\n");
+    private::write(&path, text.as_bytes()).map_err(failed)
 }
 
 /// Deletes the note even if the audit log is off, because a later inventory would no longer show the command's result.
@@ -35,6 +42,21 @@ pub(crate) fn record(node: &Node) {
         return;
     };
     let recorded = fs::read_to_string(&path).and_then(|text| {
+        if node.hooks.wants_events() {
+            record_commands(node, &text);
+        }
+        fs::remove_file(&path)
+    });
+    if let Err(error) = recorded
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        dohle_base::warn!(file = %path.display(), %error, "cannot process the audit note of an offline command");
+    }
+}
+
+fn record_commands(node: &Node, note: &str) {
+    let mut commands = note.split("\n\n").peekable();
+    while let Some(text) = commands.next() {
         let facts: Vec<(&str, &str)> = text
             .lines()
             .filter_map(|line| line.split_once('='))
@@ -45,19 +67,10 @@ pub(crate) fn record(node: &Node) {
                 .find(|(name, _)| *name == wanted)
                 .map_or("unknown", |(_, value)| *value)
         };
-        if node.hooks.wants_events() {
-            audit_trail::record_inventory(
-                node,
-                &Actor::offline(fact("uid")),
-                fact("command"),
-                &facts,
-            );
+        let (actor, action) = (Actor::offline(fact("uid")), fact("command"));
+        audit_trail::record_command(node, &actor, action, &facts);
+        if commands.peek().is_none() {
+            audit_trail::record_inventory(node, &actor, action);
         }
-        fs::remove_file(&path)
-    });
-    if let Err(error) = recorded
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        dohle_base::warn!(file = %path.display(), %error, "cannot process the audit note of an offline command");
     }
 }

@@ -56,8 +56,9 @@ pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
     if !args.yes && !is_confirmed("Type yes to adopt them:")? {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
-    let rejected = adoption.rejected;
+    let (rejected, source) = (adoption.rejected, adoption.report.join("; "));
     node.adopt(adoption).map_err(|error| error.to_string())?;
+    dohle_broker::offline_audit::leave_note(&config.log_dirs, "log-adopt", &source)?;
     println_line(&match rejected {
         0 => format!("done; you can now start node {}", config.node_id),
         _ => format!(

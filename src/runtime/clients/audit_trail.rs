@@ -5,7 +5,7 @@ pub use super::audit_watch::{Trail, Watch, change_log_level};
 use crate::Node;
 use crate::hooks::Hooks;
 pub use dohle_audit_events::Actor;
-use dohle_audit_events::changes::{Changes, State};
+use dohle_audit_events::changes::{Changes, Resource, State};
 use dohle_base::types::TopicPartition;
 
 /// Records the changes of work that no client has requested, such as a cluster link's. After an error, the outcome counts as unknown.
@@ -76,21 +76,34 @@ pub fn record_copied_offsets(node: &Node, link: &str, group: &str, offsets: &[Of
     }
 }
 
-/// Records an offline command that created or replaced the cluster, and every resource that the cluster has as a result.
-pub fn record_inventory(node: &Node, actor: &Actor, action: &str, facts: &[(&str, &str)]) {
-    let emit = |resource, state: &State| {
-        let mut changes = Changes::default();
-        changes.compare(resource, &State::default(), state);
-        for event in changes.into_events(actor, action, false) {
-            node.hooks.emit(|| event);
-        }
-    };
-    let (image, mut cluster) = (node.metadata(), State::default());
+/// Records an offline command that created or changed the cluster.
+pub fn record_command(node: &Node, actor: &Actor, action: &str, facts: &[(&str, &str)]) {
+    let mut state = State::default();
     for (field, value) in facts {
-        cluster.set(field, value);
+        state.set(field, value);
     }
-    emit(("CLUSTER", image.cluster_id().to_owned()), &cluster);
+    let cluster = ("CLUSTER", node.metadata().cluster_id().to_owned());
+    record_state(node, actor, action, cluster, &state);
+}
+
+/// Records every resource that the cluster has after an offline command.
+pub fn record_inventory(node: &Node, actor: &Actor, action: &str) {
+    let image = node.metadata();
     for subject in Subject::all(&image) {
-        emit(subject.resource(), &subject.state(&image));
+        record_state(
+            node,
+            actor,
+            action,
+            subject.resource(),
+            &subject.state(&image),
+        );
+    }
+}
+
+fn record_state(node: &Node, actor: &Actor, action: &str, resource: Resource, state: &State) {
+    let mut changes = Changes::default();
+    changes.compare(resource, &State::default(), state);
+    for event in changes.into_events(actor, action, false) {
+        node.hooks.emit(|| event);
     }
 }

@@ -217,16 +217,22 @@ async fn the_first_start_after_an_offline_command_records_its_result() {
     let mut site = Site::start(&[]);
     grant(&site.client("admin")).await;
     let dirs = site.broker().node.config().log_dirs.clone();
+    // An earlier command, in format 1.
+    let note = "command=standalone\nuid=7\ntimestamp_ms=1\nsource=local metadata\n";
+    std::fs::write(dirs[0].join("zab/offline-change.1"), note).unwrap();
     dohle_broker::offline_audit::leave_note(&dirs, "restore", "a backup").unwrap();
     for _ in 0..2 {
         site.cluster.stop(1).unwrap();
         site.cluster.restart(1).unwrap();
     }
     let events = site.stop();
-    assert!(changes(&events, ("via", "offline"))[0].contains("source: null -> a backup"));
+    assert!(changes(&events, ("via", "offline"))[1].contains("source: null -> a backup"));
     assert_each_once(
         &events,
-        &json!([{"action": "restore", "resource": {"type": "ACL", "name": ACL}}]),
+        &json!([
+            {"action": "standalone", "principal": "Uid:7"},
+            {"action": "restore", "resource": {"type": "ACL", "name": ACL}},
+        ]),
     );
 }
 
