@@ -25,6 +25,7 @@ mod in_process;
 mod link_oauth;
 mod listeners;
 mod login;
+mod metadata_formats;
 mod quotas;
 mod registry;
 mod replica_sessions;

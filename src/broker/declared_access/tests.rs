@@ -145,3 +145,11 @@ fn invalid_declarations_are_rejected() {
     let error = load(None, &["declared.acls=deny User:a all cluster".to_owned()]).unwrap_err();
     assert!(error.to_string().contains("authorizer.class.name"));
 }
+
+#[test]
+fn the_bytes_of_the_stored_record_do_not_change() {
+    let stored: &[u8] = b"\x84\x81ealice\x82\x87\x02\x04aajUser:alicea*\x03\x03\x87\x02\x04aajUser:alicea*\x04\x03\x81\x82\x81\x82\x01\x81ealice\x00\x80";
+    let managed = Cluster::default().apply(&ALICE).1;
+    assert_eq!(minicbor::to_vec(&managed).unwrap(), stored);
+    assert_eq!(minicbor::decode::<Managed>(stored).unwrap(), managed);
+}
