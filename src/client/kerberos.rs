@@ -18,7 +18,9 @@ pub(crate) use self::options::KerberosOptions;
 use self::options::{Settings, Source};
 use crate::connection::{Connection, ConnectionError};
 use crate::login::{Enter, Entering, LoginError, choose, refused, send};
-use dohle_security::kerberos::client::{Acquisition, Credentials, Initiator, Inputs, Next, Ticket};
+use dohle_security::kerberos::client::{
+    Acquisition, Credentials, Initiator, Inputs, Next, Ticket, is_kdc_unavailable,
+};
 use dohle_security::kerberos::{MECHANISM, Random};
 
 const KDC_TIMEOUT: Duration = Duration::from_secs(5);
@@ -155,6 +157,9 @@ async fn call_any(
     let mut errors = Vec::new();
     for kdc in kdcs.iter().cycle().skip(first).take(kdcs.len()) {
         match tokio::time::timeout(KDC_TIMEOUT, call(kdc, message)).await {
+            Ok(Ok(reply)) if is_kdc_unavailable(&reply) => {
+                errors.push(format!("{kdc}: KDC_ERR_SVC_UNAVAILABLE"));
+            }
             Ok(Ok(reply)) => return Ok(reply),
             Ok(Err(error)) => errors.push(format!("{kdc}: {error}")),
             Err(_) => errors.push(format!("{kdc}: timed out")),
@@ -183,4 +188,29 @@ async fn call(kdc: &str, message: &[u8]) -> io::Result<Vec<u8>> {
     let mut reply = vec![0; length as usize];
     stream.read_exact(&mut reply).await?;
     Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Starts a KDC that responds to one empty request with this error code.
+    async fn kdc(code: u8) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u32().await.unwrap();
+            let reply = [0, 0, 0, 9, 0x7e, 7, 0x30, 5, 0xa6, 3, 2, 1, code];
+            stream.write_all(&reply).await.unwrap();
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn an_unavailable_kdc_is_skipped() {
+        let (kdcs, mut failures) = ([kdc(29).await, kdc(25).await], 0);
+        let reply = call_any(&kdcs, &mut failures, &[]).await.unwrap();
+        assert_eq!((reply.last(), failures), (Some(&25), 1));
+    }
 }

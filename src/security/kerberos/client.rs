@@ -11,7 +11,7 @@ mod ticket_cache;
 
 use std::cmp::Reverse;
 
-pub use self::acquisition::{Acquisition, Next};
+pub use self::acquisition::{Acquisition, Next, is_kdc_unavailable};
 pub use self::error::Error;
 pub use self::initiator::Initiator;
 use super::crypto::Key;

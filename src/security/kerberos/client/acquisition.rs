@@ -27,6 +27,7 @@ const PA_ENCRYPTION_TYPES: i64 = 19;
 
 const PREAUTH_FAILED: i64 = 24;
 const PREAUTH_REQUIRED: i64 = 25;
+const SERVICE_UNAVAILABLE: i64 = 29;
 
 /// The KDC option that permits referrals.
 const CANONICALIZE: u32 = 0x0001_0000;
@@ -274,6 +275,12 @@ impl<'a> Acquisition<'a> {
             },
         })
     }
+}
+
+/// Whether the KDC cannot serve requests at present, so that the client must try another one.
+pub fn is_kdc_unavailable(reply: &[u8]) -> bool {
+    let code = Fields::of_message(ERROR, reply).and_then(|error| error.integer(6));
+    matches!(code, Ok(SERVICE_UNAVAILABLE))
 }
 
 fn request(message_type: u8, preauthentication: Option<(u8, Vec<u8>)>, body: Vec<u8>) -> Vec<u8> {
