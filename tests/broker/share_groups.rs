@@ -80,6 +80,7 @@ impl Queue {
         let common = [
             ("offsets.topic.num.partitions", "1"),
             ("share.coordinator.state.topic.num.partitions", "1"),
+            ("group.share.assignment.interval.ms", "0"),
         ];
         let broker = TestNode::start(&[&common, of_broker].concat());
         let client = connect(&broker);

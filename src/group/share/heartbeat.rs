@@ -154,9 +154,10 @@ impl Draft {
         });
         let members: Vec<MemberSpec> = members.collect();
         let assignment = simple::assign(&members, &ready);
-        let is_nothing = assignment.iter().all(TopicPartitions::is_empty);
         let member_ids = members.into_iter().map(|member| member.member_id);
-        self.set_targets(member_ids.zip(assignment), !is_nothing);
+        // An empty assignment starts the interval too. A short-lived Java consumer then opens no share session, which would block its `close()` if
+        // the brokers have stopped.
+        self.set_targets(member_ids.zip(assignment), true);
     }
 
     /// Gives the member its target assignment, limited to its current subscription.
