@@ -106,6 +106,7 @@ impl Flusher {
             .and_then(|journal| journal.file_system());
         Disk {
             file_system,
+            journal: self.journal.clone(),
             metrics: Arc::clone(metrics),
         }
     }

@@ -14,7 +14,7 @@ use crate::storage::disk_status::Progress;
 use dohle_base::disk::storage::FileSystem;
 use dohle_base::metrics::Metrics;
 use dohle_base::parallel;
-use dohle_log::{FlushWork, flushed_together};
+use dohle_log::{FlushWork, Journal, flushed_together};
 
 /// The number of logs that are synced concurrently.
 const THREADS: usize = 8;
@@ -28,12 +28,22 @@ pub(super) const MANY_FILES: usize = 32;
 pub(super) struct Disk {
     /// Opened before anything is written, so that a sync reports every later write error.
     pub file_system: Option<Arc<dyn FileSystem>>,
+    /// Identifies the directory.
+    pub journal: Option<Arc<Journal>>,
     pub metrics: Arc<Metrics>,
 }
 
 impl Disk {
+    /// False if the log has moved since it was queued or journaled. It cannot move while its flush is in progress.
+    fn holds(&self, partition: &Partition) -> bool {
+        partition.flusher().journal.as_ref().map(Arc::as_ptr)
+            == self.journal.as_ref().map(Arc::as_ptr)
+    }
+
     /// Many logs share a sync of the file system, because separate syncs would each wait for their own commit.
     pub fn flush(&self, mut files: Vec<(Arc<Partition>, FlushWork)>) {
+        let moved = files.extract_if(.., |(partition, _)| !self.holds(partition));
+        self.flush_each(moved.collect());
         if files.len() >= MANY_FILES
             && let Some(file_system) = &self.file_system
         {
@@ -49,6 +59,10 @@ impl Disk {
                 Err(error) => dohle_base::debug!(%error, "failed to sync the file system"),
             }
         }
+        self.flush_each(files);
+    }
+
+    fn flush_each(&self, files: Vec<(Arc<Partition>, FlushWork)>) {
         let threads = files.len().div_ceil(4).min(THREADS);
         parallel::for_each(files, threads, |(partition, work)| {
             let started = Instant::now();

@@ -298,6 +298,16 @@ fn many_files_are_synced_together_and_separately_if_that_fails() {
 }
 
 #[test]
+fn logs_that_have_moved_are_synced_on_their_new_disk() {
+    let (old, new) = (World::new(1, 100, &[]), World::new(MANY_FILES, 100, &[]));
+    new.append_to_all(10);
+    old.manual.flusher.files.add(new.partitions.clone());
+    while old.manual.step_file_flushes() {}
+    assert_eq!(new.high_watermarks(), [2; MANY_FILES]);
+    assert_eq!(new.ends_after(CrashOutcome::Nothing), [2; MANY_FILES]);
+}
+
+#[test]
 fn the_threads_make_everything_durable_before_they_stop() {
     let world = World::new(6, 8000, &[]);
     let (flusher, metrics) = (&world.manual.flusher, &world.manual.disk.metrics);
