@@ -9,6 +9,9 @@ use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
+/// Clocks, time zones and record timestamps can be this far ahead. A later time is a mistyped date.
+const MAX_AHEAD_MS: i64 = 86_400_000;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
     Start,
@@ -111,8 +114,8 @@ impl Moment {
     pub fn for_change(self) -> Result<Self, String> {
         match self {
             Self::Ago(ms) => Ok(Self::Time(before_now(ms).max(0))),
-            Self::Time(ms) if ms > before_now(0) => Err(format!(
-                "the time {} is in the future; check the date and the time zone, or select the end of the log explicitly",
+            Self::Time(ms) if ms > before_now(0) + MAX_AHEAD_MS => Err(format!(
+                "the time {} is more than a day in the future; check the date, or select the end of the log explicitly",
                 show(ms)
             )),
             Self::Time(ms @ 1_000_000_000..10_000_000_000) => Err(format!(

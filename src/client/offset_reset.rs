@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-use crate::log_position::{Moment, Zone, count};
+use crate::log_position::{Moment, Zone, before_now, count};
 use crate::{Client, ClientError, Range};
 use dohle_base::types::TopicPartition;
 
@@ -122,14 +122,21 @@ pub async fn plan(
         }
     }
     match (target, rows.iter().map(|row| row.end).max()) {
-        (Target::At(Moment::Offset(offset)), Some(end)) if offset > end => {
+        (Target::At(Moment::Offset(offset)), Some(end)) if is_timestamp(offset, end) => {
             Err(ClientError::Other(format!(
-                "offset {offset} is past the end of every selected partition (at most {end}). If it is a timestamp in milliseconds, use the time \
-             @{offset}. To skip all records, reset to latest"
+                "offset {offset} is past the end of every selected partition (at most {end}) and looks like a timestamp. Write a time as \
+             @MILLISECONDS. To skip all records, reset to latest"
             )))
         }
         _ => Ok(rows),
     }
+}
+
+/// Whether `offset` is far past `end` and within ten years of now, in seconds or milliseconds. Other offsets are clamped, as in Kafka's tool.
+fn is_timestamp(offset: i64, end: i64) -> bool {
+    const TEN_YEARS_MS: u64 = 3653 * 86_400_000;
+    let is_near = |ms: i64| ms.abs_diff(before_now(0)) < TEN_YEARS_MS;
+    offset / 2 > end && (is_near(offset) || is_near(offset.saturating_mul(1000)))
 }
 
 #[cfg(test)]

@@ -154,9 +154,11 @@ async fn lists_count_sort_and_hide_and_positions_are_checked() {
             .await
             .contains("__consumer")
     );
+    let timestamp = format!("to=offset&value={}", before_now(0));
     for (query, expected) in [
+        ("to=offset&value=99", "records replayed"),
         ("to=offset&value=%2B1", "invalid offset"),
-        ("to=offset&value=1798289499000", "past the end"),
+        (timestamp.as_str(), "past the end"),
         ("to=time&value=2999-01-01", "in the future"),
         (
             "to=time&value=2020-01-01+9:00&zone=UTC-5",

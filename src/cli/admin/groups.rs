@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use dohle_base::types::TopicPartition;
 use dohle_client::lag::{self, PartitionLags};
-use dohle_client::log_position::{Moment, Zone};
+use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::offset_reset::{self, Offsets, Target};
 use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
 use regex::Regex;
@@ -355,15 +355,24 @@ async fn reset(
     }
     rows.print(output);
     if let Target::At(Moment::Time(ms)) = what.to {
-        let time = Zone::local().show(ms);
-        crate::print_error(&format!(
-            "the new offsets point to the first records since {time}"
-        ));
+        print_reset_time(ms);
     }
     if !yes {
         crate::print_error("dry run; add --yes to apply the new offsets");
     }
     Ok(())
+}
+
+fn print_reset_time(ms: i64) {
+    let time = Zone::local().show(ms);
+    let note = if ms > before_now(0) {
+        ", which is in the future"
+    } else {
+        ""
+    };
+    crate::print_error(&format!(
+        "the new offsets point to the first records since {time}{note}"
+    ));
 }
 
 #[cfg(test)]

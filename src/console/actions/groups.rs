@@ -18,7 +18,7 @@ use crate::topics::log_offsets::{Leaders, leaders_of};
 use dohle_base::types::TopicPartition;
 use dohle_client::Reads;
 use dohle_client::facts::soon;
-use dohle_client::log_position::{Moment, Zone};
+use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::offset_reset::{self, Offsets, Progress, Row, Target};
 use dohle_controller::image::MetadataImage;
 
@@ -197,6 +197,11 @@ fn parse_target(kind: &str, value: &str, zone: &Zone) -> Result<Target, String> 
         _ => value.to_owned(),
     };
     let expected = match (kind, Target::parse(&text, zone)) {
+        ("time", Ok(Target::At(Moment::Time(ms)))) if ms > before_now(0) => {
+            return Err(format!(
+                "{value} is in the future; to skip all records, reset to the latest offset"
+            ));
+        }
         ("earliest" | "latest" | "shift", Ok(target))
         | ("time", Ok(target @ Target::At(Moment::Time(_))))
         | ("offset", Ok(target @ Target::At(Moment::Offset(_)))) => return Ok(target),

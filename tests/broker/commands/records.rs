@@ -371,14 +371,28 @@ fn mistaken_positions_change_nothing_and_deleted_records_are_reported() {
         .repeat(10)
         .as_bytes(),
     );
-    for (position, offset) in [("5", 5), ("+1", 6), ("current-4", 2)] {
+    let now = dohle_client::log_position::before_now(0);
+    let (soon, without_at) = (format!("@{}", now + 3_600_000), now.to_string());
+    for (position, offset) in [
+        ("11", 10),
+        ("999999999999", 10),
+        (soon.as_str(), 10),
+        ("5", 5),
+        ("+1", 6),
+        ("current-4", 2),
+    ] {
         let row = text(
             &user,
             &format!("groups reset g -t t --to {position} --yes --json"),
         );
         assert!(row.contains(&format!("\"after\":{offset}")), "{row}");
     }
-    for position in ["1798289499000", "@1798289499", "2999-12-20", "1026-12-20"] {
+    for position in [
+        without_at.as_str(),
+        "@1798289499",
+        "2999-12-20",
+        "1026-12-20",
+    ] {
         for command in ["groups reset g --yes --to", "log trim t --yes --before"] {
             assert!(
                 !user
