@@ -1,22 +1,26 @@
 //! `dohle log`: the sizes of logs and the deletion of old records. `verify` and `skip` are in `log_damage`, and `adopt` is in `log_adopt`.
 
 use std::collections::BTreeMap;
-use std::io::{IsTerminal as _, stdin};
+use std::io::stdin;
 
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::delete_records::delete_before;
-use dohle_client::log_position::{Moment, Zone};
+use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::{Client, ClientError, Position, Range, Refusal};
 use serde_json::json;
 
 use crate::connection::connect::{Failure, fail_if_any};
 use crate::selection::Cluster;
 use crate::storage::{log_adopt, log_damage};
+use crate::terminal::is_attended;
 use crate::terminal::output::{OutputArgs, Rows};
 use crate::{NodeArgs, wrong_target};
+
+/// A time that is at most this far ahead may be the present on another machine.
+const CLOCK_SKEW_MS: i64 = 60_000;
 
 #[derive(Debug, Args)]
 pub struct Log {
@@ -137,8 +141,8 @@ pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
             let consent = match before {
                 _ if dry_run => Consent::DryRun,
                 _ if yes => Consent::Given,
-                _ if stdin().is_terminal() => Consent::Prompt,
-                Moment::Time(_) => Consent::UnlessAll,
+                _ if is_attended() => Consent::Prompt,
+                Moment::Time(ms) if ms > before_now(0) + CLOCK_SKEW_MS => Consent::UnlessAll,
                 _ => Consent::Given,
             };
             cluster.run(async |client| trim(client, &topic, &range, consent, output).await)
@@ -261,7 +265,7 @@ enum Consent {
     Given,
     DryRun,
     Prompt,
-    /// A script gave a date. If the date would delete every record, it is probably mistyped.
+    /// A script gave a time in the future. If that time would delete every record, it is probably mistyped.
     UnlessAll,
 }
 
@@ -316,7 +320,7 @@ fn confirm_trim(
             Ok(false)
         }
         Consent::UnlessAll => Err(format!(
-            "no record would remain, so nothing was deleted; add --yes to delete {records}"
+            "the time is in the future and no record would remain, so nothing was deleted; add --yes to delete {records}"
         )
         .into()),
         Consent::Prompt => {

@@ -201,6 +201,11 @@ pub fn is_confirmed(prompt: &str) -> Result<bool, String> {
     Ok(line.trim() == "yes")
 }
 
+/// Whether a user can see a preview and a question, and type a response.
+pub fn is_attended() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal() && stderr_is_terminal()
+}
+
 /// Whether a full-screen display can be shown and controlled.
 pub fn is_interactive() -> bool {
     let is_dumb = std::env::var_os("TERM").is_some_and(|name| name == "dumb");

@@ -403,10 +403,7 @@ fn mistaken_positions_change_nothing_and_deleted_records_are_reported() {
             );
         }
     }
-    let everything = format!(
-        "log trim t --before @{}",
-        dohle_client::log_position::before_now(1000)
-    );
+    let everything = format!("log trim t --before {soon}");
     assert!(!user.run(&everything, b"").status.success());
     assert!(text(&user, "log trim t --before end --dry-run --json").contains("\"deleted\":10"));
     text(&user, "log trim t --before 9");
@@ -414,4 +411,7 @@ fn mistaken_positions_change_nothing_and_deleted_records_are_reported() {
     assert!(explained().contains("7 records were deleted"));
     text(&user, "groups reset g --to +0 --yes");
     assert!(!explained().contains("deleted"));
+    // A scheduled trim may empty an idle topic.
+    let trimmed = text(&user, &format!("log trim t --before @{now} --json"));
+    assert!(trimmed.contains("\"start\":10"), "{trimmed}");
 }
