@@ -94,18 +94,11 @@ impl Moment {
             "end" | "latest" | "now" => return Ok(Self::End),
             _ => {}
         }
-        let last = || count(text.strip_prefix('-')?).map(Self::Last);
-        if let Some(moment) = count(text)
-            .map(Self::Offset)
-            .or_else(last)
-            .or_else(|| ago(text).map(Self::Ago))
-        {
-            return Ok(moment);
-        }
-        match time(text, zone)? {
-            // ListOffsets gives negative timestamps other meanings, such as the end of the log.
-            ..0 => Err("the time is before 1970; check the year, or use start".to_owned()),
-            ms => Ok(Self::Time(ms)),
+        match (text.parse::<i64>(), ago(text)) {
+            (Ok(offset @ 0..), _) => Ok(Self::Offset(offset)),
+            (Ok(negative), _) => Ok(Self::Last(negative.saturating_neg())),
+            (Err(_), Some(ms)) => Ok(Self::Ago(ms)),
+            (Err(_), None) => time(text, zone).map(Self::Time),
         }
     }
 
@@ -114,6 +107,9 @@ impl Moment {
     pub fn for_change(self) -> Result<Self, String> {
         match self {
             Self::Ago(ms) => Ok(Self::Time(before_now(ms).max(0))),
+            Self::Time(..0) => {
+                Err("the time is before 1970; check the year, or use start".to_owned())
+            }
             Self::Time(ms) if ms > before_now(0) + MAX_AHEAD_MS => Err(format!(
                 "the time {} is more than a day in the future; check the date, or select the end of the log explicitly",
                 show(ms)
@@ -144,6 +140,9 @@ fn time(text: &str, zone: &Zone) -> Result<i64, String> {
     }
     if let Ok(time) = text.parse::<Timestamp>() {
         return Ok(time.as_millisecond());
+    }
+    if let Ok(time) = text.parse::<ZonedDateTime>() {
+        return Ok(time.timestamp().as_millisecond());
     }
     let now = Timestamp::now().to_zoned_datetime(zone.0.clone().unwrap_or(TimeZone::UTC));
     let ms = local_time(&text, now.time_zone()).or_else(|| time_of_day(&text, &now)).ok_or(
@@ -226,6 +225,10 @@ mod tests {
             ("latest", Moment::End),
             ("0", Moment::Offset(0)),
             ("17", Moment::Offset(17)),
+            ("+17", Moment::Offset(17)),
+            ("-0", Moment::Offset(0)),
+            ("1970-01-01T00:00+01:00", Moment::Time(-3_600_000)),
+            ("2026-12-23T07:15[+01:00]", Moment::Time(1_798_006_500_000)),
             ("-5", Moment::Last(5)),
             ("15m", Moment::Ago(900_000)),
             ("15min", Moment::Ago(900_000)),
@@ -246,10 +249,8 @@ mod tests {
             "1.5",
             "2026-13-01",
             "@x",
-            "+1",
             "+5m",
             "@-1",
-            "1026-01-01",
         ] {
             assert!(text.parse::<Moment>().is_err(), "{text}");
         }

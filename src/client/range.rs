@@ -32,6 +32,8 @@ impl Client {
             let to = range.to.unwrap_or(Moment::End);
             let wanted = [range.from, to].map(|moment| match moment {
                 Moment::Ago(ms) => Moment::Time(log_position::before_now(ms).max(0)),
+                // ListOffsets gives negative timestamps other meanings, such as the end of the log.
+                Moment::Time(..0) => Moment::Time(0),
                 moment => moment,
             });
             let committed = range.committed;
