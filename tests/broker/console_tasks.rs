@@ -47,6 +47,7 @@ async fn escaped_json_is_searched_and_shown_as_text() {
     for (query, count) in [
         ("value=J%C3%BCrgen", 1),
         ("filter=value+contains+'J%C3%BCrgen'", 1),
+        ("filter=value+contains+'J%5Cu00fcrgen'", 1),
         ("value=J%C3%9CRGEN", 0),
         ("value=J%C3%9CRGEN&case=ignore", 1),
     ] {

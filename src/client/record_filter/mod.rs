@@ -22,7 +22,7 @@ use std::str::FromStr;
 
 use serde_json::value::RawValue;
 
-use crate::json_text::contains_escaped;
+use crate::json_text::{contains_escaped, unescaped};
 use crate::log_position::Zone;
 
 /// A record as it is displayed. `None` is a null key or value.
@@ -252,9 +252,17 @@ fn compare(left: &Datum<'_>, right: &Datum<'_>) -> Option<Ordering> {
 }
 
 fn contains(whole: &Datum<'_>, part: &Datum<'_>) -> bool {
+    // JSON is shown without the escapes that `part` may have copied from the stored bytes.
+    let has_unescaped = |text: &str| {
+        part.text.contains('\\')
+            && text.starts_with(['{', '['])
+            && text.contains(unescaped(part.text.to_string()).as_str())
+    };
     let has_text = |text: &str| {
         part.kind != Kind::Null
-            && (text.contains(&*part.text) || contains_escaped(text, &part.text))
+            && (text.contains(&*part.text)
+                || contains_escaped(text, &part.text)
+                || has_unescaped(text))
     };
     match whole.kind {
         Kind::Null => false,
