@@ -1,7 +1,7 @@
 //! A position in a log (an offset, a time, the start or the end), and human-readable times.
 //!
 //! This is the only parser for positions, in the command line and in the console. A time without a zone is in the user's zone: that of the
-//! command's machine, or the one that the browser sends. The broker's zone is never used.
+//! command's machine, or the one that the browser sends. Only the JSON API defaults to the broker's zone.
 
 use std::str::FromStr;
 

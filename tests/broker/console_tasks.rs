@@ -286,3 +286,13 @@ async fn the_schema_check_applies_the_settings_of_the_subject() {
         assert_response(&broker, "POST /console/schemas/s", &form, expected).await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_range_is_read_from_either_end() {
+    let broker = start().await;
+    write(&broker, &"{\"value\":\"v\",\"partition\":0}\n".repeat(9)).await;
+    for (forward, offset) in [(true, 2), (false, 7)] {
+        let query = format!("after=0.2&before=0.8&count=1&forward={forward}");
+        assert_eq!(list(&broker, &query).await[0]["offset"], offset);
+    }
+}

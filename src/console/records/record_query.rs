@@ -23,6 +23,8 @@ pub(crate) struct RecordQuery {
     pub(crate) from: Option<Moment>,
     pub(crate) after: Option<Cursor>,
     pub(crate) before: Option<Cursor>,
+    /// Reads from `after` toward `before`. If timestamps are out of order, the direction affects how partitions are interleaved.
+    pub(crate) reads_forward: bool,
     pub(crate) count: usize,
     /// The key format and the value format.
     pub(crate) formats: Formats,
@@ -83,7 +85,10 @@ pub(crate) fn position(text: &str) -> Option<(i32, i64)> {
 impl RecordQuery {
     pub(crate) fn parse(params: &BTreeMap<String, String>) -> Result<Self, String> {
         let count: Option<usize> = number(params, "count")?;
-        let zone = Zone::parse(param(params, "zone"))?;
+        let zone = match params.get("zone") {
+            Some(name) => Zone::parse(name)?,
+            None => Zone::local(),
+        };
         Ok(Self {
             partition: number(params, "partition")?,
             from: match param(params, "from") {
@@ -92,6 +97,7 @@ impl RecordQuery {
             },
             after: optional(params, "after", str::parse)?,
             before: optional(params, "before", str::parse)?,
+            reads_forward: param(params, "forward") == "true",
             count: count.unwrap_or(DEFAULT_COUNT).clamp(1, MAX_COUNT),
             formats: formats(params),
             is_read_committed: match param(params, "aborted") {

@@ -119,6 +119,12 @@ async fn list_page(
             .entry("case".to_owned())
             .or_insert_with(|| "ignore".to_owned());
     }
+    // Without scripts the page shows UTC, whereas the JSON routes that it links to default to the broker's zone.
+    if param(&params, "zone").is_empty()
+        && (params.contains_key("from") || params.contains_key("filter"))
+    {
+        params.insert("zone".to_owned(), "UTC".to_owned());
+    }
     if let Err(error) = require_topic(&state, &viewer, &topic) {
         return html_response(&viewer, Section::Topics, Err(error));
     }

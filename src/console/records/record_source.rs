@@ -62,7 +62,7 @@ impl PageRequest {
     pub(crate) fn new(query: &RecordQuery) -> Self {
         let has_start = query.after.is_some() || query.from.is_some();
         Self {
-            direction: match has_start && query.before.is_none() {
+            direction: match has_start && (query.before.is_none() || query.reads_forward) {
                 true => Direction::Newer,
                 false => Direction::Older,
             },
