@@ -148,7 +148,14 @@ async fn lists_count_sort_and_hide_and_positions_are_checked() {
     commit(&broker, "ahead", 3).await;
     commit(&broker, "behind", 0).await;
     await_state(&broker, "/groups?sort=lag", "[{\"group\":\"behind\"").await;
-    await_state(&broker, "/topics?find=T", "\"records\":3").await;
+    await_state(&broker, "/topics?find=T&case=ignore", "\"records\":3").await;
+    for (path, name) in [
+        ("/topics?find=OFFSETS", "__consumer"),
+        ("/groups?find=AHEAD", "ahead"),
+    ] {
+        assert!(!get(&broker, path).await.contains(name), "{path}");
+        await_state(&broker, &format!("/console{path}"), name).await;
+    }
     assert!(get(&broker, "/topics").await.contains("__consumer"));
     assert!(
         !get(&broker, "/topics?internal=hide")

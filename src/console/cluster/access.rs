@@ -12,7 +12,8 @@ use serde::Serialize;
 
 use crate::actions;
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, Tone, badge, empty, finder, is_found, page};
+use crate::render::layout::{Section, Tone, badge, empty, finder, page};
+use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use dohle_client::config_units::readable;
@@ -82,7 +83,7 @@ fn client(entity: &QuotaEntity) -> String {
     parts.collect::<Vec<_>>().join(", ")
 }
 
-fn rights(security: &SecurityImage, find: &str) -> Rights {
+fn rights(security: &SecurityImage, find: &NameSearch) -> Rights {
     let rules = security.acls().iter().map(|acl| Rule {
         principal: acl.principal.clone(),
         allowed: acl.permission == Permission::Allow,
@@ -95,7 +96,7 @@ fn rights(security: &SecurityImage, find: &str) -> Rights {
         host: acl.host.clone(),
         acl: acl.clone(),
     });
-    let fits = |text: &str| is_found(text, find);
+    let fits = |text: &str| find.matches(text);
     let rules: BTreeSet<Rule> = rules
         .filter(|rule| fits(&rule.principal) || fits(&rule.name))
         .collect();
@@ -130,8 +131,8 @@ fn rights(security: &SecurityImage, find: &str) -> Rights {
 
 fn find(state: &ConsoleState, viewer: &Viewer, params: &Params) -> Result<Rights, PageError> {
     viewer.needs_cluster()?;
-    let find = params.get("find").map_or("", |find| find.trim());
-    let mut found = rights(state.node()?.metadata().security(), find);
+    let find = NameSearch::parse(params)?;
+    let mut found = rights(state.node()?.metadata().security(), &find);
     // Require the same permission as the Kafka protocol does.
     if !viewer.may_describe_configs_of_cluster() {
         found.quotas = None;
@@ -152,6 +153,7 @@ async fn show(
     Extension(viewer): Extension<Viewer>,
     params: Params,
 ) -> Response {
+    let params = ignoring_case(params);
     let words = params.get("find").map_or("", |find| find.trim());
     let is_on = state.node().is_ok_and(|node| node.authorizer.is_on());
     let page = find(&state, &viewer, &params);

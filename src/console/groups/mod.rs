@@ -16,7 +16,8 @@ use serde::Serialize;
 use crate::actions::Picker;
 use crate::admission::viewer::Viewer;
 use crate::records::record_query::{number, param};
-use crate::render::layout::{Section, Tone, badge, empty, grouped, is_found, more, page, segment};
+use crate::render::layout::{Section, Tone, badge, empty, grouped, more, page, segment};
+use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
@@ -106,7 +107,7 @@ async fn list(
     viewer: &Viewer,
     params: &Params,
 ) -> Result<GroupList, PageError> {
-    let (find, from) = (param(params, "find"), param(params, "from"));
+    let (find, from) = (NameSearch::parse(params)?, param(params, "from"));
     let is_by_lag = match param(params, "sort") {
         "" | "name" => false,
         "lag" => true,
@@ -123,7 +124,7 @@ async fn list(
     let (mut groups, complete) = list_all(state).await?;
     groups.retain(|listed_group| {
         listed_group.group.as_str() >= from
-            && is_found(&listed_group.group, find)
+            && find.matches(&listed_group.group)
             && viewer.may_describe_group(&listed_group.group)
     });
     let (mut next, mut next_offset) = (None, None);
@@ -183,6 +184,7 @@ async fn list_page(
     Extension(viewer): Extension<Viewer>,
     params: Params,
 ) -> Response {
+    let params = ignoring_case(params);
     let find = params.get("find").map_or("", |find| find.trim());
     let listed = list(&state, &viewer, &params).await;
     let markup = listed.map(|listed| template(&viewer, &listed, find));

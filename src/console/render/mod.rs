@@ -3,5 +3,6 @@
 pub(crate) mod base_path;
 pub(crate) mod formats;
 pub(crate) mod layout;
+pub(crate) mod name_search;
 pub(crate) mod plots;
 pub(crate) mod response;

@@ -13,8 +13,9 @@ use serde::Serialize;
 use crate::actions;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{
-    Section, Tone, badge, bytes, empty, grouped, is_found, or_dash, page, segment, trouble,
+    Section, Tone, badge, bytes, empty, grouped, or_dash, page, segment, trouble,
 };
+use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::render::plots::Unit;
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
@@ -84,7 +85,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 
 #[derive(Debug, Clone)]
 struct Selection {
-    find: String,
+    find: NameSearch,
     /// The first topic of the page, if the list is sorted by name.
     from: String,
     /// The number of topics before the page, if the list is sorted by a column.
@@ -112,7 +113,7 @@ impl Selection {
             return Err(invalid("sort", &format!("one of name, {keys}")));
         }
         Ok(Self {
-            find: param("find").to_owned(),
+            find: NameSearch::parse(params)?,
             from: param("from").to_owned(),
             offset: match param("offset") {
                 "" => 0,
@@ -141,7 +142,7 @@ impl Selection {
         };
         format!(
             "/console/topics?find={}&sort={key}&order={order}{internal}",
-            segment(&self.find)
+            segment(&self.find.text)
         )
     }
 }
@@ -217,7 +218,7 @@ fn select(
     let matching = image.topics_from(&selection.from).map(|topic| &**topic);
     let matching = matching.filter(|topic| {
         let is_hidden = selection.hides_internal && internal_topics::find(&topic.name).is_some();
-        !is_hidden && is_found(&topic.name, &selection.find) && viewer.may_describe(&topic.name)
+        !is_hidden && selection.find.matches(&topic.name) && viewer.may_describe(&topic.name)
     });
     let (mut next, mut next_offset) = (None, None);
     let mut topics: Vec<&TopicImage>;
@@ -299,7 +300,7 @@ async fn show(
     Extension(viewer): Extension<Viewer>,
     params: Params,
 ) -> Response {
-    let listed = list(&state, &viewer, &params).await;
+    let listed = list(&state, &viewer, &ignoring_case(params)).await;
     let markup = listed.map(|(selection, listed)| template(&viewer, &selection, &listed));
     html_response(&viewer, Section::Topics, markup)
 }
@@ -316,7 +317,7 @@ fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Marku
     let body = html! {
         (actions::topic_list_buttons(viewer))
         form.finder role="search" {
-            input type="search" name="find" value=(selection.find) placeholder="Name contains" aria-label="Name contains" data-shortcut="/";
+            input type="search" name="find" value=(selection.find.text) placeholder="Name contains" aria-label="Name contains" data-shortcut="/";
             @if let Some(column) = selection.sort {
                 input type="hidden" name="sort" value=(column.key);
                 input type="hidden" name="order" value=(order);
@@ -328,7 +329,7 @@ fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Marku
             (traffic::missing_notice(&listed.missing_brokers))
             @if !listed.topics.is_empty() {
                 (picker.around(table(selection, listed, &picker, shows_figures)))
-            } @else if selection.find.is_empty() {
+            } @else if selection.find.text.is_empty() {
                 (empty("No topics exist, or you are not authorized to see them.", "On the command line: dohle topics create NAME"))
             } @else {
                 (empty("No matching topics.", ""))
