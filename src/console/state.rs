@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use crate::Console;
 use crate::records::memory::ExternalSchemas;
 use crate::render::response::PageError;
+use crate::topics::record_counts::RecordCounts;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_client::{Client, ClientError};
 use dohle_controller::image::MetadataImage;
@@ -37,6 +38,7 @@ pub(crate) struct ConsoleState {
     pub(crate) tails: Arc<Semaphore>,
     pub(crate) external_schemas: Arc<ExternalSchemas>,
     pub(crate) traffic: Arc<crate::traffic::Caches>,
+    pub(crate) record_counts: Arc<RecordCounts>,
     client: Arc<Mutex<Option<CachedClient>>>,
 }
 
@@ -64,6 +66,7 @@ impl ConsoleState {
             tails: Arc::new(Semaphore::new(MAX_TAILS)),
             external_schemas: Arc::default(),
             traffic: Arc::default(),
+            record_counts: Arc::default(),
             client: Arc::default(),
         }
     }

@@ -59,6 +59,9 @@ struct GroupList {
     next_offset: Option<usize>,
     #[serde(skip)]
     is_by_lag: bool,
+    /// False if a refresh would read the offsets of more than one page of groups.
+    #[serde(skip)]
+    refreshes: bool,
     /// False if groups may be missing because their coordinator is not available.
     complete: bool,
 }
@@ -136,6 +139,7 @@ async fn list(
             "at most {MAX_SORTED} groups can be sorted by lag; search by name first"
         )));
     }
+    let refreshes = groups.len() <= PAGE_SIZE;
     let lags = lag::of_groups(&client, &groups).await;
     let rows = groups.into_iter().map(|group| {
         let partitions = lags.get(&group.group).into_iter().flatten();
@@ -166,6 +170,7 @@ async fn list(
         groups: rows,
         next_offset,
         is_by_lag,
+        refreshes,
         next,
         complete,
     })
@@ -256,7 +261,8 @@ fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
             @if listed.is_by_lag { input type="hidden" name="sort" value="lag"; }
             button { "Find" }
         }
-        div id="groups" data-refresh { (list) }
+        @if !listed.refreshes { p.quiet { "Reload the page to update the lags." } }
+        div id="groups" data-refresh[listed.refreshes] { (list) }
     };
     page(viewer, Section::Groups, "Groups", body)
 }

@@ -1,6 +1,7 @@
 //! The data behind the topic pages: this node's metadata, plus start and end offsets from the partition leaders.
 
 pub(crate) mod log_offsets;
+pub(crate) mod record_counts;
 pub(crate) mod tiers;
 pub(crate) mod topic_activity;
 pub(crate) mod topic_list;

@@ -19,7 +19,7 @@ use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::render::plots::Unit;
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
-use crate::topics::{log_offsets, tiers, topic_pages};
+use crate::topics::{tiers, topic_pages};
 use crate::traffic::{self, MissingBroker, Snapshot, TopicFigures, Visible};
 use dohle_base::internal_topics;
 use dohle_controller::image::MetadataImage;
@@ -275,8 +275,8 @@ async fn list(
     let (selection, mut listed) = selected.await.map_err(|_| PageError::Internal)?;
     tiers::add_to_list(state, viewer, &mut listed).await?;
     let names: Vec<&str> = listed.topics.iter().map(|row| row.topic.as_str()).collect();
-    let counts =
-        log_offsets::record_counts(&*state.client()?, &state.node()?.metadata(), &names).await;
+    let (client, image) = (state.client()?, state.node()?.metadata());
+    let counts = state.record_counts.of(&client, &image, &names).await;
     for (row, count) in listed.topics.iter_mut().zip(counts) {
         row.records = count;
     }
