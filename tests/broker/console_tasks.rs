@@ -303,3 +303,15 @@ async fn a_range_is_read_from_either_end() {
         assert_eq!(list(&broker, &query).await[0]["offset"], offset);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bulk_action_rejects_a_large_form() {
+    let broker = start().await;
+    let many: Vec<String> = (0..200).map(|n| format!("f{n}=1")).collect();
+    for fields in [many.join("&"), format!("f={}", "x".repeat(20_000))] {
+        let body = format!("select.t=on&{fields}");
+        let (status, page) =
+            request(&broker, "POST /console/actions/delete-topics", "", &body).await;
+        assert!(status == 400 && page.contains("too large"), "{page}");
+    }
+}

@@ -13,12 +13,24 @@ use crate::render::layout::Section;
 use crate::render::response::PageError;
 
 pub(super) const MAX_SELECTED: usize = 100;
+/// These limit the fields of which each object gets a copy.
+const MAX_SHARED_FIELDS: usize = 100;
+const MAX_SHARED_BYTES: usize = 16 << 10;
 
 fn parts(form: Form<'_>) -> Result<Vec<Fields>, PageError> {
     let names = form.fields.selected();
     if !(1..=MAX_SELECTED).contains(&names.len()) {
         return Err(PageError::BadRequest(format!(
             "select between 1 and {MAX_SELECTED} rows of the list"
+        )));
+    }
+    let sizes = form
+        .fields
+        .shared()
+        .map(|(field, value)| field.len() + value.len());
+    if form.fields.shared().count() > MAX_SHARED_FIELDS || sizes.sum::<usize>() > MAX_SHARED_BYTES {
+        return Err(PageError::BadRequest(format!(
+            "the form is too large: a bulk action accepts {MAX_SHARED_FIELDS} fields with {MAX_SHARED_BYTES} bytes in total"
         )));
     }
     Ok(names

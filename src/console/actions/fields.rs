@@ -38,10 +38,17 @@ impl Fields {
             .collect()
     }
 
+    /// The fields of a bulk action that apply to all of its objects.
+    pub(super) fn shared(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.values
+            .iter()
+            .filter(|(field, _)| !is_pin(field) && !field.starts_with(SELECT))
+    }
+
     /// The fields of a bulk action, as the single action for its object at `index` expects them.
     pub(super) fn for_part(&self, index: usize, name: &str) -> Self {
-        let shared = self.values.iter().filter(|(field, _)| !is_pin(field));
-        let mut values: BTreeMap<String, String> = shared
+        let mut values: BTreeMap<String, String> = self
+            .shared()
             .map(|(field, value)| (field.clone(), value.clone()))
             .collect();
         values.extend([VERSION, OFFSETS].map(|pin| {
