@@ -315,3 +315,15 @@ async fn a_bulk_action_rejects_a_large_form() {
         assert!(status == 400 && page.contains("too large"), "{page}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_reports_undecoded_records() {
+    let broker = start().await;
+    let schema = r#"{"schema":"\"long\""}"#;
+    let (status, _) = request(&broker, "POST /subjects/t-value/versions", "", schema).await;
+    assert_eq!(status, 200);
+    // Schema 1, and a truncated number.
+    write(&broker, r#"{"value_base64":"AAAAAAH/"}"#).await;
+    let csv = get(&broker, "/topics/t/messages.csv?all=true").await;
+    assert!(csv.contains("Incomplete:"), "{csv}");
+}

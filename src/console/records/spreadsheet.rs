@@ -14,7 +14,7 @@ use crate::render::response::PageError;
 use dohle_client::log_position;
 use dohle_client::record_filter::Column;
 
-const UNDECODED_ROW: &str = "Incomplete: some records could not be decoded with their schema and were searched as bytes.\r\n";
+const UNDECODED_ROW: &str = "Incomplete: some records could not be decoded with their schema and were searched or exported as bytes.\r\n";
 const FORMULA_PREFIXES: [char; 8] = [
     '=', '+', '-', '@', '\u{ff1d}', '\u{ff0b}', '\u{ff0d}', '\u{ff20}',
 ];
@@ -75,7 +75,11 @@ impl Export {
         let Some(mut page) = self.scan.next_page().await? else {
             return Ok(std::mem::take(&mut self.is_incomplete).then(|| UNDECODED_ROW.into()));
         };
-        self.is_incomplete |= page.undecoded > 0;
+        self.is_incomplete |= page.undecoded > 0
+            || page
+                .records
+                .iter()
+                .any(|record| record.shown.error().is_some());
         let source = Arc::clone(&self.scan.source);
         let chunk = move || {
             Some(leased_body(
