@@ -19,6 +19,11 @@ pub(crate) fn max_page_bytes() -> usize {
     (budget().usage(Purpose::Console).share_bytes / (2 * COPIES)).clamp(1 << 20, 16 << 20)
 }
 
+/// How many times a record counts toward the size of its page. Each column can repeat the whole value, and `COPIES` has room for two.
+pub(crate) fn weight(columns: usize) -> usize {
+    1 + columns / 3
+}
+
 pub(crate) async fn lease_page() -> Result<Lease, PageError> {
     let lease = budget().acquire(Purpose::Console, COPIES * max_page_bytes());
     tokio::time::timeout(MAX_WAIT, lease)

@@ -196,10 +196,11 @@ impl RecordSource {
         }
         let width = (budget.first_offsets / spans.len().max(1)).max(4);
         let width = i64::try_from(width).unwrap_or(i64::MAX);
+        let weight = memory::weight(self.query.columns.len());
         let mut pager = Pager::new(
             request.direction,
             request.count,
-            memory::max_page_bytes(),
+            memory::max_page_bytes() / weight,
             width,
             &spans,
         );
@@ -244,7 +245,7 @@ impl RecordSource {
                 .size()
                 .max(fields.map(|field| field.text.len()).sum())
         });
-        memory::fit(&mut lease, sizes.sum());
+        memory::fit(&mut lease, weight * sizes.sum::<usize>());
         page.lease = Some(lease);
         Ok(page)
     }
