@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::journal::{ENTRY_HEADER_BYTES, EntryKind, path};
+use super::journal::{ENTRY_HEADER_BYTES, EntryKind, JournalKey, path};
 use super::journal_groups::{Group, Groups, u32_at};
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
 use crate::partition::append::AppendError;
@@ -146,8 +146,11 @@ impl JournalContents {
 
     /// Whether the log has entries. If so, it must be flushed before the journal is emptied.
     pub fn knows(&self, log: &PartitionLog) -> bool {
-        self.logs
-            .contains_key(&(log.topic_id(), log.topic_partition().partition))
+        self.contains((log.topic_id(), log.topic_partition().partition))
+    }
+
+    pub(crate) fn contains(&self, key: JournalKey) -> bool {
+        self.logs.contains_key(&key)
     }
 
     /// Like `replay`, but does not flush.

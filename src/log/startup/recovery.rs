@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use super::folder_contents::FolderContents;
 use super::recovery_scan::{Recovery, first_to_read};
+use crate::directory::journal_replay::JournalContents;
 use crate::integrity::manifest::Manifest;
 use crate::integrity::manifest_file::ManifestFile;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
@@ -44,9 +45,44 @@ pub struct OpenLog {
 pub fn open(
     storage: Arc<dyn Storage>,
     dir: &Path,
-    mut open: OpenLog,
+    open: OpenLog,
     progress: &dyn Fn(u64),
 ) -> io::Result<PartitionLog> {
+    open_files(storage, dir, open, progress, false).map(|(log, _)| log)
+}
+
+/// Like `open`, but first extends files that end below the log start from the journal, because a reset would lose the producer state.
+/// The caller must still replay the journal.
+pub(crate) fn open_with_journal(
+    storage: Arc<dyn Storage>,
+    dir: &Path,
+    state: OpenLog,
+    progress: &dyn Fn(u64),
+    journal: &JournalContents,
+) -> io::Result<PartitionLog> {
+    if !journal.contains((state.topic_id, state.topic_partition.partition)) {
+        return open(storage, dir, state, progress);
+    }
+    let (mut log, log_start) =
+        open_files(Arc::clone(&storage), dir, state.clone(), progress, true)?;
+    if log.log_end_offset() >= log_start {
+        return Ok(log);
+    }
+    if !log.is_future() {
+        journal.append_to(&mut log)?;
+    }
+    drop(log);
+    open(storage, dir, OpenLog { log_start, ..state }, &|_| {})
+}
+
+/// Also returns the stored log start offset. A log that ends below that offset is reset, unless `keeps_short` is set.
+fn open_files(
+    storage: Arc<dyn Storage>,
+    dir: &Path,
+    mut open: OpenLog,
+    progress: &dyn Fn(u64),
+    keeps_short: bool,
+) -> io::Result<(PartitionLog, Offset)> {
     let is_dense = !open.was_compacted && !open.config.cleanup_policy.compact;
     let dir: Arc<Path> = dir.into();
     let contents = FolderContents::find(&*storage, &dir, &open, is_dense)?;
@@ -67,7 +103,7 @@ pub fn open(
             .recover(progress)
             .map(|(end, producers)| (end, Some(producers)))?,
     };
-    if log_end < open.log_start {
+    if log_end < open.log_start && !keeps_short {
         log_end = open.log_start;
         opening.start_over()?;
         recovered = Some(Replayed::default());
@@ -133,7 +169,7 @@ pub fn open(
     log.manifest.is_stale = is_manifest_stale;
     log.on_opened(!epochs_changed);
     log.retract_manifest_from(log_end)?;
-    Ok(log)
+    Ok((log, open.log_start))
 }
 
 /// A log whose directory has been listed, but whose producer state has not been rebuilt yet.

@@ -399,7 +399,13 @@ impl ReplicaStore {
     ) -> io::Result<FoundLog> {
         let bytes_read = |bytes| progress.bytes_read(bytes);
         let storage = Arc::clone(&self.storage);
-        let mut log = recovery::open(storage, &waiting.path, waiting.open, &bytes_read)?;
+        let mut log = recovery::open_with_journal(
+            storage,
+            &waiting.path,
+            waiting.open,
+            &bytes_read,
+            journal,
+        )?;
         log.incarnation = LogIncarnation::since(waiting.after_checkpoint, &self.count);
         let is_future = log.is_future();
         // The journal has no entries for future replicas.

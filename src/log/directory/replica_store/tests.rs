@@ -1,3 +1,4 @@
+mod journaled;
 mod model;
 mod tiered;
 

@@ -1,0 +1,53 @@
+//! Recovery and offline commands, when a power failure has left records only in the journal.
+
+use super::*;
+use crate::test_txn::txn_batch;
+use dohle_base::types::{AppendOrigin, LeaderEpoch};
+
+/// Offset 0 is in the segment file. Offsets 1 to 3 are an open transaction of epoch 5, only in the journal. Offset 4 is lost.
+fn after_power_failure(log_start: i64) -> Arc<dyn Storage> {
+    let disk = CrashStorage::default();
+    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+    storage.create_dir_all(Path::new(DIR)).unwrap();
+    let (logs, _) = start(&storage);
+    let mut log = make(&logs, 1);
+    append_each(&mut log, 1);
+    flush(&mut log);
+    for sequence in 0..4 {
+        let records = txn_batch(7, sequence, 1);
+        log.append_as_leader(
+            &records,
+            LeaderEpoch(5),
+            AppendOrigin::Client,
+            TimestampMs(1),
+        )
+        .unwrap();
+        if sequence < 3 {
+            let part = log.begin_journal(u32::MAX).unwrap().unwrap();
+            logs.stores()[0].begin_journal(0).write(&[&part]).unwrap();
+            log.finish_journal(part.up_to);
+        }
+    }
+    log.delete_records_before(Offset(log_start)).unwrap();
+    write_checkpoints(&logs, &log);
+    Arc::new(disk.after_crash(disk.steps(), CrashOutcome::Nothing))
+}
+
+#[test]
+fn producers_survive_a_log_start_beyond_the_segment_file() {
+    // In the last case, the lost record could have ended the transaction, so the producer state is discarded.
+    for (log_start, log_end, transaction) in [
+        (2, 4, Some(Offset(1))),
+        (4, 4, Some(Offset(1))),
+        (5, 5, None),
+    ] {
+        let storage = after_power_failure(log_start);
+        for _ in 0..2 {
+            let (_, found) = start(&storage);
+            let log = &found[0].log;
+            assert_eq!(log.log_start_offset(), Offset(log_start));
+            assert_eq!(log.log_end_offset(), Offset(log_end));
+            assert_eq!(log.producers().first_undecided_offset(), transaction);
+        }
+    }
+}
