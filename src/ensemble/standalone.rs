@@ -99,7 +99,7 @@ impl RecoveredNode {
         for store in logs.stores().iter().filter(|store| store.dir().is_online()) {
             folders.extend(
                 store
-                    .inventory()
+                    .inventory_with_journal()
                     .map_err(OpenError::at(store.dir().path()))?,
             );
         }

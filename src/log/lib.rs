@@ -21,6 +21,7 @@ pub mod test_txn;
 pub use directory::claim::Admitted;
 pub use directory::journal::{Journal, JournalError};
 pub use directory::journal_preparation::Urgency;
+pub use directory::journal_replay::has_unreplayed_journal;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 pub use directory::replica_store::inventory::LogFolder;
 pub use directory::replica_store::summary::SummaryWriter;

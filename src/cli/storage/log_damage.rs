@@ -248,6 +248,15 @@ fn verify_files(
         None => Ok(()),
     };
     check_stopped()?;
+    for dir in &config.log_dirs {
+        if dohle_log::has_unreplayed_journal(&RealStorage, dir) {
+            print_error(&format!(
+                "warning: {} was not shut down cleanly. Its newest records may be only in the journal, which this command does not verify. \
+                 Keep the durable-*.journal files: the broker replays them when it starts",
+                dir.display()
+            ));
+        }
+    }
     let report = dohle_log::verify_stopped(&RealStorage, &config.log_dirs, scope, &mut |report| {
         show_progress(progress, report)
     });

@@ -8,7 +8,7 @@ use dohle_controller::command::ConfigEntry;
 use dohle_controller::records::{ConfigResourceType, RemoveTopicRecord};
 use dohle_controller::salvage::{Draft, TopicOnDisk};
 use dohle_controller::{Record, restore};
-use dohle_log::{LogFolder, OpenError};
+use dohle_log::{LogConfig, LogFolder, OpenError};
 
 use super::history::Condition;
 use super::partition_count::{self, Placements};
@@ -368,7 +368,13 @@ impl RecoveredNode {
     pub fn adopt(self, mut adoption: Adoption) -> Result<(), StandaloneError> {
         for (folder, name, id) in &adoption.renames {
             let store = self.logs.store_of(&folder.path);
-            let renamed = store.and_then(|store| store.reinstate(folder, name, *id));
+            let options = adoption
+                .draft
+                .image
+                .configs(ConfigResourceType::Topic, &name.topic);
+            let config =
+                LogConfig::from(&dohle_base::config::topic::resolve(&self.config, options));
+            let renamed = store.and_then(|store| store.reinstate(folder, name, *id, config));
             renamed.map_err(OpenError::at(&folder.path))?;
         }
         adoption.draft.add([restore::hold_retention()]);

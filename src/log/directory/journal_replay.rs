@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::checkpoint::CLEAN_SHUTDOWN;
 use super::journal::{ENTRY_HEADER_BYTES, EntryKind, JournalKey, path};
 use super::journal_groups::{Group, Groups, u32_at};
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
@@ -15,7 +16,7 @@ use crate::partition::append::AppendError;
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
-use dohle_protocol::record_batch::Batches;
+use dohle_protocol::record_batch::{BatchHeader, Batches};
 
 /// The location of a log's batches in the journal.
 #[derive(Debug, Clone)]
@@ -24,6 +25,15 @@ struct Journaled {
     position: u64,
     len: usize,
     from: Offset,
+}
+
+impl Journaled {
+    fn headers(&self) -> io::Result<Vec<BatchHeader>> {
+        let mut bytes = vec![0; self.len];
+        read_exact_at(&*self.file, &mut bytes, self.position)?;
+        let batches = Batches::new(&bytes).map_while(Result::ok);
+        Ok(batches.map(|(header, _)| header).collect())
+    }
 }
 
 /// The entries of a directory's journal, per log and in order.
@@ -78,6 +88,19 @@ pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
         }
     }
     Ok(contents)
+}
+
+/// The entries that the next start of a stopped broker will replay.
+pub(crate) fn read_unreplayed(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
+    match storage.exists(&dir.join(CLEAN_SHUTDOWN)) {
+        true => Ok(JournalContents::default()),
+        false => read(storage, dir),
+    }
+}
+
+/// Whether the journal of a stopped broker's log directory may have records that the segment files lack.
+pub fn has_unreplayed_journal(storage: &dyn Storage, dir: &Path) -> bool {
+    !read_unreplayed(storage, dir).is_ok_and(|journal| journal.logs.is_empty() && !journal.has_gaps)
 }
 
 /// `None` invalidates the log's earlier entries.
@@ -151,6 +174,36 @@ impl JournalContents {
 
     pub(crate) fn contains(&self, key: JournalKey) -> bool {
         self.logs.contains_key(&key)
+    }
+
+    /// The leader epoch of a log's newest batch in the journal.
+    pub(crate) fn last_epoch(&self, key: JournalKey) -> io::Result<Option<LeaderEpoch>> {
+        let Some(entry) = self.logs.get(&key).and_then(|entries| entries.last()) else {
+            return Ok(None);
+        };
+        Ok(entry.headers()?.last().map(|header| header.leader_epoch))
+    }
+
+    /// The last batch that starts before `end`, among those that a replay would append to files that end at `next`.
+    pub(crate) fn last_batch_between(
+        &self,
+        key: JournalKey,
+        mut next: Offset,
+        end: Offset,
+    ) -> io::Result<Option<BatchHeader>> {
+        let mut last = None;
+        for entry in self.logs.get(&key).into_iter().flatten() {
+            if entry.from > next || next >= end {
+                break;
+            }
+            for header in entry.headers()? {
+                if (next..end).contains(&header.base_offset) {
+                    next = header.next_offset();
+                    last = Some(header);
+                }
+            }
+        }
+        Ok(last)
     }
 
     /// Like `replay`, but does not flush.

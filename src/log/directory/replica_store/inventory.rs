@@ -2,14 +2,16 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use super::ReplicaStore;
 use super::folders::{Named, holds_only_a_log, named};
 use crate::directory::checkpoint::{
     self, CLEAN_SHUTDOWN, LEADER_EPOCHS, PARTITION_METADATA, PartitionMetadata,
 };
-use crate::directory::journal_replay;
+use crate::directory::journal_replay::{self, JournalContents};
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
+use crate::partition::log_config::LogConfig;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at, write_atomically};
 use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use dohle_protocol::record::Records;
@@ -34,6 +36,10 @@ pub struct LogFolder {
     /// If false, earlier records were deleted, or are only in the object store.
     pub starts_at_zero: bool,
     segments: Vec<PathBuf>,
+    /// The base offset of the first segment, even if that segment is empty.
+    first_offset: Offset,
+    /// The log directory's journal, if it has unreplayed entries of this log.
+    journal: Option<Arc<JournalContents>>,
 }
 
 fn header_at(file: &dyn File, position: u64) -> Option<BatchHeader> {
@@ -43,8 +49,27 @@ fn header_at(file: &dyn File, position: u64) -> Option<BatchHeader> {
 }
 
 impl LogFolder {
-    /// The last batch that starts before `end`. Reads the batch headers of one segment.
+    /// The last batch that starts before `end`. Reads the batch headers of one segment, and the log's journal entries.
     pub fn last_batch_before(
+        &self,
+        storage: &dyn Storage,
+        end: Offset,
+    ) -> io::Result<Option<BatchHeader>> {
+        let stored = self.last_segment_batch_before(storage, end)?;
+        let Some(journal) = &self.journal else {
+            return Ok(stored);
+        };
+        let next = stored.map_or(self.first_offset, |header| header.next_offset());
+        let journaled =
+            journal.last_batch_between((self.topic_id, self.name.partition), next, end)?;
+        // A damaged journal can have entries that predate a truncation.
+        let epoch = stored.map(|header| header.leader_epoch);
+        Ok(journaled
+            .filter(|header| Some(header.leader_epoch) >= epoch)
+            .or(stored))
+    }
+
+    fn last_segment_batch_before(
         &self,
         storage: &dyn Storage,
         end: Offset,
@@ -67,6 +92,23 @@ impl LogFolder {
 }
 
 impl ReplicaStore {
+    /// Like `inventory`, but includes the records that a crash has left in the journal. The broker must be stopped.
+    pub fn inventory_with_journal(&self) -> io::Result<Vec<LogFolder>> {
+        let journal = Arc::new(journal_replay::read_unreplayed(
+            &*self.storage,
+            self.path(),
+        )?);
+        let mut folders = self.inventory()?;
+        for folder in folders.iter_mut().filter(|folder| !folder.is_stray) {
+            if let Some(epoch) = journal.last_epoch((folder.topic_id, folder.name.partition))? {
+                folder.last_epoch = folder.last_epoch.max(epoch);
+                folder.journal = Some(Arc::clone(&journal));
+            }
+        }
+        Ok(folders)
+    }
+
+    /// Covers only the records in segment files.
     pub fn inventory(&self) -> io::Result<Vec<LogFolder>> {
         let storage = &*self.storage;
         let checkpoints = self.read_checkpoints()?;
@@ -99,6 +141,9 @@ impl ReplicaStore {
             }
             let owner = owner.unwrap_or_default();
             let starts_at_zero = files.iter().any(|file| file.name == FIRST_SEGMENT);
+            let first_offset = files
+                .iter()
+                .find_map(|file| file.name.strip_suffix(".log")?.parse::<i64>().ok());
             files.retain(|file| file.name.ends_with(".log") && file.len > 0);
             let segments: Vec<PathBuf> = files.iter().map(|file| path.join(&file.name)).collect();
             let mut epochs = checkpoint::read_epochs(storage, &path.join(LEADER_EPOCHS))?;
@@ -126,6 +171,8 @@ impl ReplicaStore {
                 is_stray,
                 starts_at_zero,
                 segments,
+                first_offset: Offset(first_offset.unwrap_or(0)),
+                journal: None,
             });
         }
         Ok(folders)
@@ -180,7 +227,12 @@ impl ReplicaStore {
         folder: &LogFolder,
         name: &TopicPartition,
         topic_id: TopicId,
+        config: LogConfig,
     ) -> io::Result<()> {
+        // Journal entries are keyed by topic id, so the next start would not find them under a new id.
+        if let Some(journal) = &folder.journal {
+            self.replay_into(&folder.path, &folder.name, journal, config)?;
+        }
         let (storage, dir) = (&*self.storage, self.path());
         let marker = dir.join(CLEAN_SHUTDOWN);
         if storage.exists(&marker) {

@@ -420,6 +420,38 @@ impl ReplicaStore {
         })
     }
 
+    /// Recovers one log of a stopped broker, so that its own files durably contain its records from the journal.
+    pub(super) fn replay_into(
+        &self,
+        path: &Path,
+        name: &TopicPartition,
+        journal: &JournalContents,
+        config: LogConfig,
+    ) -> io::Result<()> {
+        let found = self.read_checkpoints()?;
+        let owner = self
+            .folder_owner(path, name)?
+            .ok_or(io::ErrorKind::NotFound)?;
+        let remembered = found.of(name, owner.after_checkpoint);
+        let waiting = Waiting {
+            path: path.to_owned(),
+            open: OpenLog {
+                topic_partition: name.clone(),
+                topic_id: owner.topic_id,
+                config,
+                recovery_point: remembered.recovery_point,
+                log_start: remembered.log_start,
+                clean: false,
+                has_journal: found.is_readable(CheckpointKind::RecoveryPoint),
+                was_compacted: remembered.cleaned.is_some(),
+            },
+            remembered,
+            after_checkpoint: owner.after_checkpoint,
+        };
+        let mut opened = self.open(waiting, journal, &RecoveryProgress::default())?;
+        opened.log.flush_now()
+    }
+
     /// After a process crash, data in the page cache may not be durable. Flush it now, so that readers need not wait once the broker leads the
     /// log. On a full disk, the flusher does this later, unless some of the data is only in the journal.
     fn flush_recovered(

@@ -51,3 +51,34 @@ fn producers_survive_a_log_start_beyond_the_segment_file() {
         }
     }
 }
+
+#[test]
+fn the_inventory_of_a_stopped_broker_includes_the_journal() {
+    let storage = after_power_failure(0);
+    let logs = LogManager::open(Arc::clone(&storage), vec![DIR.into()]).unwrap();
+    let folder = logs.stores()[0].inventory_with_journal().unwrap().remove(0);
+    assert_eq!(folder.last_epoch, LeaderEpoch(5));
+    for (end, expected) in [(0, None), (1, Some(0)), (3, Some(2)), (9, Some(3))] {
+        let last = folder.last_batch_before(&*storage, Offset(end)).unwrap();
+        assert_eq!(last.map(|header| header.base_offset.0), expected);
+    }
+    drop(logs);
+    assert!(crate::has_unreplayed_journal(&*storage, Path::new(DIR)));
+    drop(start(&storage));
+    assert!(!crate::has_unreplayed_journal(&*storage, Path::new(DIR)));
+}
+
+#[test]
+fn adoption_under_a_new_id_keeps_the_records_in_the_journal() {
+    let storage = after_power_failure(0);
+    let logs = LogManager::open(Arc::clone(&storage), vec![DIR.into()]).unwrap();
+    let folder = logs.stores()[0].inventory_with_journal().unwrap().remove(0);
+    let (name, id) = (TopicPartition::new("u", 0), TopicId(Uuid::from_u128(2)));
+    logs.stores()[0]
+        .reinstate(&folder, &name, id, config())
+        .unwrap();
+    drop(logs);
+    let (_, found) = start(&storage);
+    assert_eq!(found[0].log.topic_id(), id);
+    assert_eq!(all_batches(&found[0].log, 0).len(), 4);
+}
