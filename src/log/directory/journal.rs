@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use super::journal_preparation::{Urgency, fill};
 use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
+use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::disk::storage::{FileSystem, OpenMode, Storage, read_exact_at};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, PartitionId, TopicId};
@@ -279,7 +280,26 @@ impl Journal {
         let capacity = self.capacity.next_multiple_of(BLOCK_BYTES as u64);
         move || {
             let file = storage.open(&path(&dir, index), OpenMode::Create)?;
-            fill(&*file, capacity, &urgency)?;
+            let length = file.len()?;
+            let needed = capacity.saturating_sub(length);
+            // Logs can flush without a journal, so it must not take the space that their records need.
+            if storage
+                .space(&dir)
+                .is_ok_and(|space| needed > space.usable / 2)
+            {
+                let message = format!(
+                    "a journal file would use more than half of the free space in {}. Free some space or lower log.durable.journal.bytes, \
+                     and restart the broker",
+                    dir.display()
+                );
+                return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+            }
+            if let Err(error) = fill(&*file, capacity, &urgency) {
+                if is_disk_full(&error) {
+                    file.truncate(length)?;
+                }
+                return Err(error);
+            }
             storage.sync_dir(&dir)
         }
     }

@@ -6,6 +6,7 @@ use super::*;
 use crate::test_log::*;
 use crate::{LogConfig, OpenLog, PartitionLog, open};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
+use dohle_base::disk::fault::FaultStorage;
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::types::{LeaderEpoch, TimestampMs, TopicPartition};
 
@@ -412,5 +413,21 @@ fn a_lost_first_header_is_damage_if_later_groups_exist() {
             .unwrap();
         let contents = journal_replay::read(&*storage, &dir()).unwrap();
         assert_eq!((contents.is_empty(), contents.has_gaps), (true, groups > 1));
+    }
+}
+
+#[test]
+fn a_journal_that_does_not_fit_leaves_the_space_free() {
+    for is_predictable in [true, false] {
+        let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+        disk.create_dir_all(&dir()).unwrap();
+        match is_predictable {
+            true => disk.set_space(1 << 30, 1 << 20),
+            false => disk.room(600_000),
+        }
+        let journal = Journal::new(Arc::new(disk.clone()), dir(), 1 << 20);
+        journal.preparation(0, true)().unwrap_err();
+        let file = disk.open(&path(&dir(), 0), OpenMode::Read).unwrap();
+        assert_eq!(file.len().unwrap(), 0);
     }
 }
