@@ -130,7 +130,7 @@ impl Partition {
     }
 
     /// Writes the log's tail to its segment, without holding the lock.
-    pub(crate) fn write_tail(&self) -> io::Result<()> {
+    pub fn write_tail(&self) -> io::Result<()> {
         let tail = self
             .state
             .lock()

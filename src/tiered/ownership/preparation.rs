@@ -33,6 +33,10 @@ pub(super) struct Preparation(Mutex<Option<(Work, Task)>>);
 async fn run(node: Arc<Node>, store: Store, work: Work) -> Result<Losses, String> {
     let image = node.metadata();
     let folders = blocking(move || {
+        // The comparison reads segment files by name. If a write fails, it reports the unwritten records as missing.
+        for partition in node.partitions.all() {
+            let _ = partition.write_tail();
+        }
         let (stores, mut folders) = (node.partitions.logs().stores(), Vec::new());
         for store in stores.iter().filter(|store| store.dir().is_online()) {
             folders.extend(store.inventory().map_err(|error| {
