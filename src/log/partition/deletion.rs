@@ -16,8 +16,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::partition_log::PartitionLog;
 use super::retention::{DELETED, FilesToDelete};
 use crate::integrity::ManifestUpdate;
+use crate::producers::producer_recovery::snapshot_path;
 use crate::segment::log_segment::file_name;
-use dohle_base::disk::storage::Storage;
+use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::{Offset, TimestampMs};
 
 const SEGMENTS_PER_STEP: usize = if cfg!(test) { 2 } else { 8 };
@@ -41,6 +42,8 @@ pub struct Deletion {
     dir: Arc<Path>,
     is_stale: Arc<AtomicBool>,
     until: Offset,
+    /// The producer snapshot at `until` may not be durable yet, and will be the only source of the producer state.
+    syncs_snapshot: bool,
     phase: Phase,
     /// The deleted segments whose transaction indexes are not renamed yet.
     with_aborts: Vec<Offset>,
@@ -65,6 +68,13 @@ impl Deletion {
     fn try_sync(&mut self) -> io::Result<()> {
         match &self.phase {
             Phase::WriteManifest(update) => {
+                if self.syncs_snapshot {
+                    let path = snapshot_path(&self.dir, self.until);
+                    match self.storage.open(&path, OpenMode::Read) {
+                        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                        file => file?.sync_data()?,
+                    }
+                }
                 // A new segment's directory entry must be durable before the old ones are removed.
                 self.storage.sync_dir(&self.dir)?;
                 update.run()?;
@@ -123,6 +133,7 @@ impl PartitionLog {
             dir: Arc::clone(&self.dir),
             is_stale: self.flushes.stale_flag(),
             until,
+            syncs_snapshot: !self.is_tiered && until >= self.flushed && !self.producers.is_empty(),
             phase: Phase::WriteManifest(self.manifest_without_first(count)),
             with_aborts: Vec::new(),
             files: FilesToDelete {

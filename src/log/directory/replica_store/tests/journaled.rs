@@ -82,3 +82,32 @@ fn adoption_under_a_new_id_keeps_the_records_in_the_journal() {
     assert_eq!(found[0].log.topic_id(), id);
     assert_eq!(all_batches(&found[0].log, 0).len(), 4);
 }
+
+#[test]
+fn producers_survive_the_deletion_of_an_unflushed_segment() {
+    let disk = CrashStorage::default();
+    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+    storage.create_dir_all(Path::new(DIR)).unwrap();
+    let (logs, _) = start(&storage);
+    let mut log = make(&logs, 1);
+    append_each(&mut log, 1);
+    flush(&mut log);
+    append(&mut log, &txn_batch(7, 0, 1));
+    log.delete_records_before(Offset(2)).unwrap();
+    log.roll_if_all_deleted().unwrap();
+    let mut deletion = log
+        .begin_deletion(Offset(2), TimestampMs(1), false)
+        .unwrap()
+        .unwrap();
+    deletion.sync().unwrap();
+    while log.continue_deletion(&mut deletion).unwrap() {
+        deletion.sync().unwrap();
+    }
+    storage.sync_dir(log.directory()).unwrap();
+    let left: Arc<dyn Storage> = Arc::new(disk.after_crash(disk.steps(), CrashOutcome::Nothing));
+    let (_, found) = start(&left);
+    assert_eq!(
+        found[0].log.producers().first_undecided_offset(),
+        Some(Offset(1))
+    );
+}
