@@ -200,13 +200,23 @@ impl Encoder {
         version: Option<u32>,
         message: Option<String>,
     ) -> Result<Self, String> {
-        let version = version.map_or_else(|| "latest".to_owned(), |number| number.to_string());
-        let path = format!("/subjects/{}/versions/{version}", encode(subject));
-        let stored: StoredSchema = registry.get(&path).map_err(|error| error.to_string())?;
-        let rules = stored.rule_set.as_ref();
-        if rules.is_some_and(dohle_subjects::has_encryption_rule) {
-            return Err("the schema has an encryption rule, which this command cannot run; produce with a client's serializer".to_owned());
-        }
+        let fetch = |version: &str| -> Result<StoredSchema, String> {
+            let path = format!("/subjects/{}/versions/{version}", encode(subject));
+            let stored: StoredSchema = registry.get(&path).map_err(|error| error.to_string())?;
+            let rules = stored.rule_set.as_ref();
+            if rules.is_some_and(dohle_subjects::has_encryption_rule) {
+                return Err(format!(
+                    "version '{version}' has an encryption rule, which this command cannot run; produce with a client's serializer"
+                ));
+            }
+            Ok(stored)
+        };
+        // Always check the latest version, because the requested one may be older than the rule.
+        let latest = fetch("latest")?;
+        let stored = match version {
+            Some(number) => fetch(&number.to_string())?,
+            None => latest,
+        };
         let format = stored.format_name();
         if message.is_some() && format != Format::Protobuf.name() {
             return Err(format!(

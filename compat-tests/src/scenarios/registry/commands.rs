@@ -198,6 +198,11 @@ pub fn import(_: &str) -> Result<()> {
     let error = failure(&target, "produce nests --create --value-schema a-nest {}")?;
     contains(&error, "encryption rule")?;
     ensure!(register(to, "new", r#""float""#)? > 4);
+    let older = "produce nests --create --value-schema new --value-schema-version 1 1.5";
+    dohle(&target, older)?;
+    let encrypted = json!({"schema": r#""float""#, "ruleSet": nest["ruleSet"]});
+    call(to, "POST /subjects/new/versions", &encrypted.to_string())?;
+    contains(&failure(&target, older)?, "encryption rule")?;
     Ok(())
 }
 
