@@ -7,9 +7,10 @@ use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
+use dohle_client::configs::TOPIC;
 use dohle_client::delete_records::delete_before;
 use dohle_client::log_position::{Moment, Zone, before_now};
-use dohle_client::{Client, ClientError, Position, Range, Refusal};
+use dohle_client::{Client, ClientError, Position, Range, Refusal, To};
 use serde_json::json;
 
 use crate::connection::connect::{Failure, fail_if_any};
@@ -245,6 +246,7 @@ pub async fn truncate(
     if yes {
         return trim(client, topic, &range, Consent::Given, output).await;
     }
+    reject_compact_only(client, topic).await?;
     let mut rows = Rows::new(&["topic", "partition", "start", "end"]);
     for (partition, position) in client.positions(&[topic], &range).await? {
         rows.push(vec![
@@ -256,6 +258,25 @@ pub async fn truncate(
     }
     rows.print(output);
     crate::print_error("dry run; add --yes to delete all of these records");
+    Ok(())
+}
+
+/// Keeps a preview from showing a deletion that the broker would reject.
+async fn reject_compact_only(client: &Client, topic: &str) -> Result<(), Failure> {
+    // Reading the configs requires DescribeConfigs, which a deletion does not.
+    let configs = client.configs(To::Any, (TOPIC, topic)).await;
+    let is_compact_only = configs.unwrap_or_default().iter().any(|config| {
+        let value = config.value.as_deref().unwrap_or_default();
+        config.name.as_str() == "cleanup.policy"
+            && value.contains("compact")
+            && !value.contains("delete")
+    });
+    if is_compact_only {
+        return Err(format!(
+            "cannot delete records of topic {topic}: its cleanup.policy does not include delete"
+        )
+        .into());
+    }
     Ok(())
 }
 
@@ -360,6 +381,7 @@ async fn trim(
         ).into());
     }
     if consent != Consent::Given {
+        reject_compact_only(client, topic).await?;
         let whole = Range {
             from: Moment::Start,
             ..range.clone()

@@ -415,3 +415,13 @@ fn mistaken_positions_change_nothing_and_deleted_records_are_reported() {
     let trimmed = text(&user, &format!("log trim t --before @{now} --json"));
     assert!(trimmed.contains("\"start\":10"), "{trimmed}");
 }
+
+#[test]
+fn a_deletion_preview_rejects_a_compact_only_topic() {
+    let user = User::new();
+    text(&user, "topics create t -c cleanup.policy=compact");
+    for command in ["log trim t --before end --dry-run", "topics truncate t"] {
+        let error = String::from_utf8(user.run(command, b"").stderr).unwrap();
+        assert!(error.contains("does not include delete"), "{error}");
+    }
+}
