@@ -247,10 +247,8 @@ fn write_group(flusher: &Flusher, journal: &Journal, group: &[Part], metrics: &M
     let parts: Vec<&JournalPart> = group.iter().map(|(_, part)| part).collect();
     match journal.write(&parts) {
         Ok(()) => {
-            let finish = |(partition, part): &Part| {
-                (Arc::clone(partition), partition.finish_journal(part.up_to))
-            };
-            let tails: Vec<_> = group.iter().map(finish).collect();
+            let finish = |(partition, part): &Part| partition.finish_journal(part.up_to);
+            let tails: Vec<_> = group.iter().map(|part| (part, finish(part))).collect();
             flusher
                 .segments
                 .on_journaled(&tails, journal.filled_percent());

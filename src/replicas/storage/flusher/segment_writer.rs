@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use super::Part;
 use super::file_flushes::Disk;
 use super::write_back::{Step, WriteBack};
 use crate::partition::Partition;
@@ -28,18 +29,19 @@ pub(super) struct SegmentWriter {
 }
 
 impl SegmentWriter {
-    /// Reports a durable group: its partitions with the sizes of their tails.
-    pub fn on_journaled(&self, logs: &[(Arc<Partition>, usize)], filled_percent: u64) {
+    /// Reports a durable group: its parts, each with the size of its log's tail.
+    pub fn on_journaled(&self, logs: &[(&Part, usize)], filled_percent: u64) {
         let (usage, now) = (budget().usage(Purpose::LogTails), monotonic_clock());
         let is_short = budget().available_bytes(Purpose::LogTails) < usage.used_bytes;
         let machine = &mut self.state.lock().machine;
         machine.set_filled(filled_percent);
         machine.set_memory_short(is_short);
-        for (log, tail_bytes) in logs {
+        for ((log, part), tail_bytes) in logs {
             if machine.on_journaled(
                 (log.topic_id, log.index),
                 Arc::downgrade(log),
-                *tail_bytes,
+                part.bytes(),
+                *tail_bytes > 0,
                 now,
             ) {
                 self.has_work.notify_one();
@@ -106,6 +108,7 @@ impl SegmentWriter {
             Step::WriteTail(log) => {
                 MutexGuard::unlocked(state, || _ = log.upgrade().map(|log| log.write_tail()))
             }
+            Step::SyncPiece(log) => MutexGuard::unlocked(state, || _ = sync(&[log], disk)),
             Step::Sync(logs) => {
                 let failed = MutexGuard::unlocked(state, || sync(&logs, disk));
                 state.machine.on_synced(failed, monotonic_clock());

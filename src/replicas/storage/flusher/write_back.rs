@@ -1,8 +1,8 @@
 //! Decides when journaled records are written to their segments, and when those segments are synced. Pure: `segment_writer` drives it.
 //!
-//! A tail is written when it is large or old, or when memory is short. A journal file is *released* by syncing every log that has entries in it. Nothing waits
+//! A tail is written when it is old, or when memory is short. A journal file is *released* by syncing every log that has entries in it. Nothing waits
 //! for a release until the other file is full, whereas producers wait for every journal sync on the same disk. Logs are therefore synced one at a time, and
-//! together only if that is too slow.
+//! together only if that is too slow. For the same reason, a busy log is synced in pieces, ahead of its release or roll.
 //!
 //! Invariant: `is_released` holds only after every log that was journaled before the last switch has been reported as synced.
 
@@ -12,7 +12,8 @@ use std::time::Duration;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{PartitionId, TopicId};
 
-const LARGE_TAIL_BYTES: usize = 512 << 10;
+/// A log is synced after this many of its bytes have been journaled.
+const PIECE_BYTES: usize = 512 << 10;
 const MAX_TAIL_AGE_MS: i64 = 500;
 /// The pause between two syncs while the release is ahead of its schedule.
 const PAUSE_MS: i64 = 2;
@@ -31,6 +32,8 @@ type Key = (TopicId, PartitionId);
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step<L> {
     WriteTail(L),
+    /// Write the tail and sync the log. No release depends on the result.
+    SyncPiece(L),
     /// Write the tails of these logs, sync their files, and call `on_synced`.
     Sync(Vec<L>),
     /// `None` means until the next event.
@@ -43,10 +46,11 @@ pub(super) struct WriteBack<L> {
     /// The logs with journaled records in their tails, and their deadlines in order.
     tails: BTreeMap<Key, L>,
     deadlines: VecDeque<(Tick, Key)>,
-    large: BTreeMap<Key, L>,
+    /// The members with a complete piece, in order of arrival.
+    pieces: VecDeque<Key>,
     is_memory_short: bool,
-    /// The logs with entries in the active journal file.
-    members: BTreeMap<Key, L>,
+    /// The logs with entries in the active journal file, and the bytes of their current pieces.
+    members: BTreeMap<Key, (L, usize)>,
     filled_percent: u64,
     /// The logs that the other file still waits for, without those in a running `Step::Sync`.
     unsynced: VecDeque<L>,
@@ -58,17 +62,26 @@ pub(super) struct WriteBack<L> {
 
 impl<L: Clone> WriteBack<L> {
     /// Returns whether the driver must stop waiting.
-    pub fn on_journaled(&mut self, key: Key, log: L, tail_bytes: usize, now: Tick) -> bool {
+    pub fn on_journaled(
+        &mut self,
+        key: Key,
+        log: L,
+        bytes: usize,
+        has_tail: bool,
+        now: Tick,
+    ) -> bool {
         let was_idle = self.tails.is_empty();
-        if tail_bytes > 0 && self.tails.insert(key, log.clone()).is_none() {
+        if has_tail && self.tails.insert(key, log.clone()).is_none() {
             self.deadlines
                 .push_back((now.plus_ms(MAX_TAIL_AGE_MS), key));
         }
-        if tail_bytes >= LARGE_TAIL_BYTES {
-            self.large.insert(key, log.clone());
+        let before = self.members.get(&key).map_or(0, |(_, bytes)| *bytes);
+        self.members.insert(key, (log, before + bytes));
+        let completes_piece = before < PIECE_BYTES && before + bytes >= PIECE_BYTES;
+        if completes_piece {
+            self.pieces.push_back(key);
         }
-        self.members.insert(key, log);
-        tail_bytes > 0 && (was_idle || self.is_memory_short || tail_bytes >= LARGE_TAIL_BYTES)
+        completes_piece || has_tail && (was_idle || self.is_memory_short)
     }
 
     pub fn set_filled(&mut self, percent: u64) {
@@ -95,7 +108,11 @@ impl<L: Clone> WriteBack<L> {
             self.is_released(),
             "a journal file was reused before its release"
         );
-        self.unsynced = std::mem::take(&mut self.members).into_values().collect();
+        self.unsynced = std::mem::take(&mut self.members)
+            .into_values()
+            .map(|(log, _)| log)
+            .collect();
+        self.pieces.clear();
         (self.release_size, self.filled_percent) = (self.unsynced.len(), 0);
     }
 
@@ -130,6 +147,12 @@ impl<L: Clone> WriteBack<L> {
             self.is_syncing = true;
             return Step::Sync(self.unsynced.drain(..count).collect());
         }
+        if let Some(key) = self.pieces.pop_front()
+            && let Some((log, bytes)) = self.members.get_mut(&key)
+        {
+            *bytes = 0;
+            return Step::SyncPiece(log.clone());
+        }
         let sync = self.next_sync.filter(|_| !self.unsynced.is_empty());
         Step::Wait(
             self.deadlines
@@ -142,12 +165,10 @@ impl<L: Clone> WriteBack<L> {
     }
 
     fn due_tail(&mut self, now: Tick) -> Option<L> {
-        self.large.pop_first().map(|(_, log)| log).or_else(|| {
-            let (_, key) = self
-                .deadlines
-                .pop_front_if(|(due, _)| *due <= now || self.is_memory_short)?;
-            self.tails.remove(&key)
-        })
+        let (_, key) = self
+            .deadlines
+            .pop_front_if(|(due, _)| *due <= now || self.is_memory_short)?;
+        self.tails.remove(&key)
     }
 
     fn due_syncs(&self, now: Tick) -> usize {
@@ -172,22 +193,41 @@ mod tests {
     fn journaled(tail_bytes: &[usize]) -> WriteBack<i32> {
         let mut machine = WriteBack::default();
         for (log, bytes) in (0..).zip(tail_bytes) {
-            machine.on_journaled((TopicId::ZERO, PartitionId(log)), log, *bytes, Tick(0));
+            machine.on_journaled(
+                (TopicId::ZERO, PartitionId(log)),
+                log,
+                *bytes,
+                *bytes > 0,
+                Tick(0),
+            );
         }
         machine
     }
 
     #[test]
-    fn a_tail_is_written_when_it_is_large_or_old_or_memory_is_short() {
-        let mut machine = journaled(&[1, 0, 1, LARGE_TAIL_BYTES]);
+    fn a_tail_is_written_when_it_is_old_or_memory_is_short() {
+        let mut machine = journaled(&[1, 0, 1]);
         let old = Tick(0).plus_ms(MAX_TAIL_AGE_MS);
-        assert_eq!(machine.next(Tick(0)), Step::WriteTail(3));
         assert_eq!(machine.next(Tick(0)), Step::Wait(Some(old)));
         machine.set_memory_short(true);
         assert_eq!(machine.next(Tick(0)), Step::WriteTail(0));
         machine.set_memory_short(false);
         assert_eq!(machine.next(old), Step::WriteTail(2));
         assert_eq!(journaled(&[0]).next(old), Step::Wait(None));
+    }
+
+    #[test]
+    fn a_busy_log_is_synced_in_pieces_and_again_for_its_release() {
+        let (mut machine, key) = (WriteBack::default(), (TopicId::ZERO, PartitionId(0)));
+        for _ in 0..2 {
+            let wakes =
+                [(); 3].map(|()| machine.on_journaled(key, 0, PIECE_BYTES / 2, false, Tick(0)));
+            assert_eq!(wakes, [false, true, false]);
+            assert_eq!(machine.next(Tick(0)), Step::SyncPiece(0));
+            assert_eq!(machine.next(Tick(0)), Step::Wait(None));
+        }
+        machine.on_switched();
+        assert_eq!(machine.next(Tick(0)), Step::Sync(vec![0]));
     }
 
     #[test]
