@@ -24,7 +24,12 @@ fn no_option_that_is_a_secret_is_shown() {
         .filter(|option| option.config_type == ConfigType::Password);
     let mut options = Vec::new();
     for secret in secrets {
-        options.push(format!("{}={SECRET}", secret.name));
+        let user = if secret.name == "declared.users" {
+            "app="
+        } else {
+            ""
+        };
+        options.push(format!("{}={user}{SECRET}", secret.name));
         if ["ssl.", "sasl."]
             .iter()
             .any(|kind| secret.name.starts_with(kind))

@@ -166,7 +166,7 @@ fn only_changed_configs_are_checked() {
             "app-a",
             Subtract,
             "cleanup.policy=delete",
-            "cleanup.policy=",
+            "an empty cleanup.policy, which implies retention.ms=-1,",
         ),
         (Topic, "old", Set, "flush.ms=5", "ok"),
         (Topic, "old", Set, "retention.ms=-1", "retention.ms=-1"),
