@@ -123,9 +123,10 @@ impl Partition {
     /// Cancels the move. The caller decides what happens to the copy's files.
     pub fn cancel_move(self: &Arc<Self>) -> Option<Arc<FutureLog>> {
         let mut state = self.state.lock();
-        let future = state.future.take();
+        // Without a copy, a swap may be finishing, and flushes must wait for that.
+        let future = state.future.take()?;
         self.release_flushes(&mut state);
-        future
+        Some(future)
     }
 
     /// Copies about `max_bytes` more. Returns the bytes copied, which is 0 once the copy has caught up.
@@ -161,10 +162,22 @@ impl Partition {
     }
 
     /// Suspends flushes. Returns false while an earlier flush is still in progress.
-    fn hold_flushes(&self) -> bool {
+    fn hold_flushes(&self) -> Result<bool, MoveError> {
         let mut state = self.state.lock();
+        // After a cancellation, nothing would resume the flushes.
+        if state.future.is_none() {
+            return Err(MoveError::Over);
+        }
         state.flushes_held = true;
-        !state.log.is_flushing()
+        Ok(!state.log.is_flushing())
+    }
+
+    /// Flushes stay suspended after `Swap::InUse`. Call this unless the next attempt follows promptly.
+    pub(crate) fn resume_flushes(self: &Arc<Self>) {
+        let mut state = self.state.lock();
+        if state.future.is_some() {
+            self.release_flushes(&mut state);
+        }
     }
 
     fn release_flushes(self: &Arc<Self>, state: &mut State) {
@@ -181,7 +194,7 @@ impl Partition {
         logs: &LogManager,
         now: TimestampMs,
     ) -> Result<Swap, MoveError> {
-        if !self.hold_flushes() {
+        if !self.hold_flushes()? {
             return Ok(Swap::InUse);
         }
         let swapped = self.try_swap(logs, now);

@@ -125,6 +125,9 @@ impl ReplicaMover {
                 return;
             }
         };
+        if wait > IN_USE_WAIT {
+            next.partition.resume_flushes();
+        }
         next.due = Instant::now() + wait;
         self.queue.lock().moves.push_back(next);
         self.changed.notify_one();

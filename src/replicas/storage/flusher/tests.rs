@@ -239,14 +239,34 @@ fn a_log_is_not_released_while_a_move_swaps_it() {
         start(Arc::new(CrashStorage::default())).0,
     );
     world.append_to_all(10);
+    let place = Place {
+        dir: Arc::clone(logs.stores()[0].dir()),
+        flusher: Arc::default(),
+    };
+    partition.begin_move(&logs, place).unwrap();
     // A flush in progress keeps the swap pending.
     let work = partition.begin_file_flush().unwrap();
     assert!(partition.swap_with_future(&logs, TimestampMs(1)).is_ok());
     partition.finish_flush(work.up_to, work.run());
     assert!(partition.begin_release().is_err());
-    // The swap fails, because the log has no copy.
-    assert!(partition.swap_with_future(&logs, TimestampMs(1)).is_err());
+    partition.resume_flushes();
     assert!(partition.begin_release().is_ok());
+}
+
+#[test]
+fn a_move_that_is_canceled_just_before_its_swap_does_not_suspend_flushes() {
+    let mut world = World::new(1, 1 << 16, &[]);
+    let (partition, logs) = (
+        &world.partitions[0],
+        start(Arc::new(CrashStorage::default())).0,
+    );
+    world.append_to_all(10);
+    let work = partition.begin_file_flush().unwrap();
+    assert!(partition.swap_with_future(&logs, TimestampMs(1)).is_err());
+    partition.finish_flush(work.up_to, work.run());
+    world.append_to_all(10);
+    world.manual.round();
+    assert_eq!(world.high_watermarks(), [3]);
 }
 
 #[test]
