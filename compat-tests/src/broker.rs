@@ -282,6 +282,11 @@ impl Broker {
         self.http.as_deref().context("the broker is not ours")
     }
 
+    /// Waits until the segment files contain all records.
+    pub fn wait_for_segment_files(&self) -> Result<()> {
+        wait::for_segment_files(|path| self.http_get(path))
+    }
+
     /// The body of a GET from the HTTP port.
     pub fn http_get(&self, path: &str) -> Result<String> {
         let (status, body) = self.http_ask(path, "")?;

@@ -72,6 +72,12 @@ pub trait Nodes: Sync {
         Ok(body.to_owned())
     }
 
+    /// Waits until the segment files of every broker contain all of its records. All brokers must be running.
+    fn wait_for_segment_files(&self) -> Result<()> {
+        (1..=self.brokers())
+            .try_for_each(|node| wait::for_segment_files(|path| self.http_get(node, path)))
+    }
+
     /// The node that reports itself as the ensemble leader.
     fn leader(&self) -> Result<u16> {
         wait::until("a node leads", wait::SOON, || {

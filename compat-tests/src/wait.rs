@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 
 /// The timeout for anything that should happen promptly. It is generous, because CI machines are slow.
 pub const SOON: Duration = Duration::from_secs(60);
@@ -23,4 +23,17 @@ pub fn until<T>(
         }
         std::thread::sleep(Duration::from_millis(50));
     }
+}
+
+/// Waits until a broker's segment files contain all of its records. Until then, acknowledged records may be only in memory and in the journal.
+///
+/// `http_get` requests a path from the broker's HTTP port. The producers must be idle.
+pub fn for_segment_files(http_get: impl Fn(&str) -> Result<String>) -> Result<()> {
+    const GAUGE: &str = "dohle_memory_used_bytes{purpose=\"log_tails\"} ";
+    until("the segment files contain all records", SOON, || {
+        let metrics = http_get("/metrics")?;
+        let value = metrics.lines().find_map(|line| line.strip_prefix(GAUGE));
+        let bytes: f64 = value.context("no metric for the log tails")?.parse()?;
+        Ok((bytes == 0.0).then_some(()))
+    })
 }

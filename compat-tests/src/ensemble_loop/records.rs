@@ -138,6 +138,7 @@ pub fn set_room(cluster: &dyn Nodes, node: u16, bytes: &str) -> Result<()> {
 
 /// Compares the replicas of each partition byte for byte. Compacted topics are skipped, because each node compacts at its own pace.
 fn differing(cluster: &dyn Nodes, topics: &[Topic]) -> Result<Vec<String>> {
+    cluster.wait_for_segment_files()?;
     let mut found = Vec::new();
     for topic in topics.iter().filter(|topic| !topic.compacted) {
         for partition in 0..topic.partitions {

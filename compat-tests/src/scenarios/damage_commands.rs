@@ -182,6 +182,7 @@ fn stopped() -> Result<()> {
     for topic in ["new", "old", "gone"] {
         fill(&cluster, topic, &[1])?;
     }
+    cluster.wait_for_segment_files()?;
     stop(&cluster, 1, Signal::KILL)?;
     // An unfinished write does not count as damage.
     let active = files(&folder(&cluster, 1, "new"), ".log")

@@ -194,6 +194,10 @@ fn round(cluster: &Cluster, cells: &mut [Cell], signal: Signal) -> Result<()> {
     create(cluster, cells)?;
     let first_timestamp = fill(cluster, cells)?;
     delete_first_records(cluster, cells)?;
+    // An active segment could otherwise be empty, with nothing to damage.
+    if signal == Signal::KILL && cells.iter().any(|cell| cell.file == ACTIVE_SEGMENT) {
+        cluster.wait_for_segment_files()?;
+    }
     stop(cluster, VICTIM, signal)?;
     let mut damaged = BTreeMap::new();
     let data = cluster.data_dir(VICTIM);

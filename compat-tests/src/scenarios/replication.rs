@@ -258,6 +258,7 @@ fn observer(_shared: &str) -> Result<()> {
 
 /// Checks that each partition's log files are identical on every node.
 pub fn replicas_are_equal(cluster: &Cluster, topic: &str, partitions: i32) -> Result<()> {
+    cluster.wait_for_segment_files()?;
     for partition in 0..partitions {
         let dir = |node| -> PathBuf {
             let data = cluster.node_dir(node).join("data");

@@ -73,6 +73,7 @@ fn linked_broker(source: &Broker) -> Result<Broker> {
 
 /// Waits until the logs on `nodes` are identical to the source's.
 fn all_have(cluster: &Cluster, nodes: &[u16], source: &Broker) -> Result<()> {
+    source.wait_for_segment_files()?;
     let wanted = fs::read(source.data_dir().join(FIRST_SEGMENT))?;
     nodes.iter().try_for_each(|node| {
         let file = cluster.data_dir(*node).join(FIRST_SEGMENT);

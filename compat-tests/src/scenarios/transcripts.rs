@@ -185,6 +185,11 @@ impl Terminal {
 
     /// Runs a command, with `$S` set to a broker's address and `$LOGS` to its data directory.
     fn types(&self, command: &str) -> Result<Exchange> {
+        if let Servers::Ours(cluster) = &self.servers
+            && command.contains("$LOGS/")
+        {
+            cluster.wait_for_segment_files()?;
+        }
         let (address, data) = self.servers.all().swap_remove(0);
         let ended = Command::new("sh")
             .args(["-c", &self.servers.fitted(command)])

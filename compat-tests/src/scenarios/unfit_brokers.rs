@@ -10,6 +10,7 @@ use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rustix::process::Signal;
 
+use super::damage::metric;
 use super::explain::Asker;
 use super::load::{self, Acknowledged, PARTITIONS, TOPIC};
 use super::{Test, replication};
@@ -185,22 +186,26 @@ fn pipelined_follower() -> Result<()> {
         let client = producer.client();
         Ok(client.fetch_watermarks(TOPIC, partition, wait::SOON)?.1)
     };
+    // While its flushes hang, the follower may keep the records in memory, so its segment file does not show its progress.
+    let log_end = format!("dohle_log_end_offset{{topic=\"{TOPIC}\",partition=\"{partition}\"}}");
 
     let hang = HangingFlushes::of(cluster.pid(1)?.as_raw_nonzero().get().try_into()?)?;
-    for _ in 0..3 {
+    for end in 2..=4 {
         let record = BaseRecord::<(), str>::to(TOPIC).partition(partition);
         let sent = producer.send(record.payload("value"));
         sent.map_err(|(error, _)| error)?;
         producer.flush(wait::SOON)?;
         wait::until("the follower has the record", wait::SOON, || {
-            Ok(replication::replicas_are_equal(&cluster, TOPIC, PARTITIONS).ok())
+            let reached = metric(&cluster.http_get(1, "/metrics")?, &log_end)?;
+            Ok((reached >= f64::from(end)).then_some(()))
         })?;
     }
     ensure!(high_watermark()? == 1, "unflushed records were committed");
     drop(hang);
     wait::until("the flush is reported", Duration::from_secs(15), || {
         Ok((high_watermark()? == 4).then_some(()))
-    })
+    })?;
+    replication::replicas_are_equal(&cluster, TOPIC, PARTITIONS)
 }
 
 fn full_disk() -> Result<()> {

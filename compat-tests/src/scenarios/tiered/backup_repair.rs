@@ -24,6 +24,7 @@ pub fn compacted() -> Result<()> {
     wait_for_backup(&broker)?;
     store.stop()?;
     run(&broker, "produce table --key c third")?;
+    broker.wait_for_segment_files()?;
     flip_text(&broker.data_dir().join("table-0"), "second")?;
     let verify = || {
         broker
