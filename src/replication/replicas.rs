@@ -205,7 +205,7 @@ impl Replicas {
         let mut observers = self.observers.iter().filter(|known| known.node == node);
         let is_recent = |at: Tick| now <= at.plus_ms(self.lag_ms);
         self.isr.contains(&node)
-            || observers.any(|observer| observer.caught_up.is_some_and(is_recent))
+            || observers.any(|observer| observer.complete_as_of().is_some_and(is_recent))
     }
 
     pub fn is_observed(&self) -> bool {
@@ -226,9 +226,6 @@ impl Replicas {
         let Some(follower) = found else {
             return false;
         };
-        if self.isr.contains(&fetch.node) {
-            follower.set_milestone(leader_end, now);
-        }
         follower.fetched(fetch, durable, leader_end, now)
     }
 
@@ -249,9 +246,11 @@ impl Replicas {
         is_away: impl Fn(NodeId) -> bool,
     ) -> Option<Tick> {
         let deadlines = self.followers.iter().filter_map(|follower| {
-            let expiry = follower
-                .caught_up
-                .map_or(now, |at| at.plus_ms(self.lag_ms).plus_ms(1));
+            let since = match self.isr.contains(&follower.node) {
+                true => follower.complete_as_of(),
+                false => follower.caught_up,
+            };
+            let expiry = since.map_or(now, |at| at.plus_ms(self.lag_ms).plus_ms(1));
             let lagging = (follower.acknowledged != Some(log.log_end)).then_some(expiry);
             if self.isr.contains(&follower.node) {
                 follower.is_damaged().then_some(now).or(lagging)

@@ -33,9 +33,11 @@ pub(super) struct Follower {
     /// whose flushes always trail its fetches would never count as caught up.
     unacknowledged: Option<[LogEndAt; 2]>,
     pub(super) last_fetch: Option<LogEndAt>,
-    /// An earlier leader log end that this in-sync follower has yet to acknowledge. If producers keep more in flight than one fetch returns, a
+    /// An earlier leader log end that this follower has yet to acknowledge. If producers keep more in flight than one fetch returns, a
     /// follower never reaches the log end of its previous fetch, although it lags by only a moment.
     milestone: Option<LogEndAt>,
+    /// The time of the last acknowledged milestone. Unlike `caught_up`, it never makes the high watermark wait for a replica outside the ISR.
+    passed_milestone: Option<Tick>,
 }
 
 impl Follower {
@@ -53,6 +55,7 @@ impl Follower {
             unacknowledged: None,
             last_fetch: None,
             milestone: None,
+            passed_milestone: None,
         }
     }
 
@@ -69,6 +72,7 @@ impl Follower {
             let oldest = self.unacknowledged.map_or(newest, |[oldest, _]| oldest);
             self.unacknowledged = Some([oldest, newest]);
         }
+        self.milestone.get_or_insert((now, leader_end));
         self.has_fetched = true;
         self.broker_epoch = fetch.broker_epoch;
         self.fetch_offset = fetch.offset;
@@ -79,9 +83,9 @@ impl Follower {
         std::mem::replace(&mut self.log_start, fetch.log_start) != fetch.log_start
     }
 
-    /// Only for members of the ISR, because the high watermark must not wait for a replica that is still copying a backlog.
-    pub(super) fn set_milestone(&mut self, leader_end: Offset, now: Tick) {
-        self.milestone.get_or_insert((now, leader_end));
+    /// The follower has acknowledged every record that the leader had at this time.
+    pub(super) fn complete_as_of(&self) -> Option<Tick> {
+        self.caught_up.max(self.passed_milestone)
     }
 
     /// Treats a session's heartbeat as a repetition of the last fetch, provided that fetch acknowledged the whole log.
@@ -116,7 +120,7 @@ impl Follower {
         let durable = durable.min(self.fetch_offset);
         self.acknowledged = Some(durable);
         if let Some((at, _)) = self.milestone.take_if(|(_, end)| durable >= *end) {
-            self.caught_up = self.caught_up.max(Some(at));
+            self.passed_milestone = Some(at);
         }
         let (at, remaining) = match self.unacknowledged {
             Some([_, (at, end)]) if durable >= end => (at, None),
@@ -128,7 +132,8 @@ impl Follower {
     }
 
     pub(super) fn forget_catching_up(&mut self) {
-        (self.caught_up, self.unacknowledged, self.milestone) = (None, None, None);
+        (self.caught_up, self.unacknowledged) = (None, None);
+        (self.milestone, self.passed_milestone) = (None, None);
     }
 
     pub(super) fn has_caught_up(&self, log: LeaderLog) -> bool {
@@ -150,6 +155,9 @@ impl Follower {
 
     pub(super) fn has_fallen_behind(&self, leader_end: Offset, lag_ms: i64, now: Tick) -> bool {
         let has_all = self.acknowledged == Some(leader_end);
-        !has_all && self.caught_up.is_none_or(|at| now > at.plus_ms(lag_ms))
+        !has_all
+            && self
+                .complete_as_of()
+                .is_none_or(|at| now > at.plus_ms(lag_ms))
     }
 }

@@ -89,17 +89,21 @@ fn lagging_followers_leave_the_isr_and_caught_up_followers_join() {
 }
 
 #[test]
-fn a_constant_backlog_shrinks_the_isr_only_if_it_takes_too_long() {
-    for (backlog, expected) in [(20, None), (120, Some(vec![1]))] {
+fn a_replica_with_a_constant_backlog_is_in_sync_unless_copying_takes_too_long() {
+    for (backlog, expected) in [(20, Some(vec![1, 2, 3])), (120, Some(vec![1]))] {
         let mut replicas = replicas(&[1, 2]);
         for offset in 0..500 {
+            let now = Tick(10 * offset as u64);
+            replicas.on_observer_fetch(fetch(4, offset), Offset(offset + backlog), now);
             for node in [2, 3] {
-                let now = Tick(10 * offset as u64);
                 replicas.on_fetch(fetch(node, offset), Offset(offset + backlog), now);
             }
         }
         assert_eq!(wanted(&replicas, log(499 + backlog, 499), 5_000), expected);
-        assert_eq!(reached(&replicas, 5_000), [499], "node 3 is not in sync");
+        assert_eq!(reached(&replicas, 5_000), [499], "node 3 has not joined");
+        assert_eq!(replicas.is_in_sync(NodeId(4), Tick(5_000)), backlog == 20);
+        let below_high_watermark = wanted(&replicas, log(499 + backlog, 500), 5_000);
+        assert!(below_high_watermark.is_none_or(|isr| !isr.contains(&3)));
     }
 }
 
