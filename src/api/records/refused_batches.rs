@@ -20,6 +20,9 @@ use dohle_runtime::monotonic_clock;
 
 /// Batches that were already in flight arrive within this time.
 const IN_FLIGHT_MS: i64 = 1_000;
+/// The same limit after an error that the producer retries on this broker. It covers the clients' default request timeouts, because a batch in
+/// flight can wait that long for memory or for a quota.
+const DELAYED_MS: i64 = 60_000;
 /// The most partitions that are tracked. Batches for further ones are handled as in Kafka.
 const MOST: usize = 1000;
 
@@ -85,7 +88,10 @@ impl RefusedBatches {
         }
         let mut refused = self.0.lock();
         if refused.len() < MOST {
-            let until = monotonic_clock().plus_ms(IN_FLIGHT_MS);
+            let until = monotonic_clock().plus_ms(match error {
+                ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError => DELAYED_MS,
+                _ => IN_FLIGHT_MS,
+            });
             refused.insert(
                 target(),
                 RejectedBatch {
@@ -154,6 +160,19 @@ mod tests {
             SIMULATED.set(Some(Tick(7).plus_ms(later)));
             let actual = refused.error_before(|| target(0), batch(0, 1, 2));
             assert_eq!(actual, expected, "{later} ms");
+        }
+        SIMULATED.set(None);
+    }
+
+    #[test]
+    fn a_delayed_batch_does_not_overtake_its_rejected_predecessor() {
+        let refused = RefusedBatches::default();
+        for error in [ErrorCode::NotEnoughReplicas, ErrorCode::KafkaStorageError] {
+            SIMULATED.set(Some(Tick(0)));
+            refused.refused(|| target(0), batch(0, 0, 1), error);
+            SIMULATED.set(Some(Tick(29_000)));
+            let actual = refused.error_before(|| target(0), batch(0, 1, 2));
+            assert_eq!(actual, Some(error));
         }
         SIMULATED.set(None);
     }
