@@ -457,3 +457,23 @@ fn a_move_that_cannot_catch_up_does_not_block_other_moves() {
     }
     assert_eq!(world.led_by(3).len(), 35);
 }
+
+#[test]
+fn a_move_is_canceled_before_its_destination_is_full() {
+    let mut world = World::new(1, &[DISK; 2], 0);
+    world.add_topic(2, 1, |_| Load {
+        bytes: 30.0 * GIB,
+        traffic: 0.0,
+    });
+    let key = world.led_by(1)[0];
+    world.drain(1);
+    world.run_for(2 * MINUTE);
+    assert!(world.state(key).is_reassigned());
+    world.broker(2).other_files_bytes = 45.0 * GIB;
+    assert_eq!(world.run_for(HOUR).reassignments, 0);
+    assert!(!world.state(key).is_reassigned());
+    assert!(has_note(&world, "No broker has enough disk space"));
+    world.broker(2).other_files_bytes = 0.0;
+    world.settle(10 * MINUTE);
+    assert!(world.led_by(1).is_empty());
+}

@@ -283,7 +283,11 @@ impl World {
         if let Command::AlterReassignments(command) = &command {
             for moved in &command.partitions {
                 let key = (self.image.topic_id(&moved.topic).unwrap(), moved.partition);
-                let (from, to) = (&self.state(key).replicas, moved.replicas.as_ref().unwrap());
+                let Some(to) = &moved.replicas else {
+                    self.copied.remove(&key);
+                    continue;
+                };
+                let from = &self.state(key).replicas;
                 let racks = |ids: &[NodeId]| {
                     BTreeSet::from_iter(ids.iter().map(|id| id.0.checked_rem(self.racks))).len()
                 };

@@ -132,6 +132,11 @@ impl ClusterLoad {
         self.bytes(key).saturating_sub(copied.unwrap_or(0))
     }
 
+    /// Whether the last round reported how much a new replica has copied.
+    pub(super) fn knows_progress(&self, broker: NodeId, key: PartitionKey) -> bool {
+        self.copied.contains_key(&(broker, key))
+    }
+
     pub fn is_complete(&self) -> bool {
         self.reported_at.is_some() && self.missing.is_empty()
     }

@@ -11,7 +11,7 @@ use super::imbalance::Imbalances;
 use super::load::{ClusterLoad, Goal, Round};
 use super::overview::{BrokerUsage, Cause, Overview};
 use super::reports::{NoReport, ReportRequest};
-use super::rollout::Rollout;
+use super::rollout::{Rollout, cancel_moves_without_space};
 use super::weighted::{self, Request};
 use super::{Scope, steps};
 use crate::command::{Command, MarkBrokers};
@@ -176,6 +176,7 @@ impl Rebalancer {
         }
         let has_fresh_sizes = std::mem::take(&mut self.has_fresh_sizes);
         self.observe(inputs, &mut actions);
+        actions.commands.extend(self.cancel_moves(inputs));
         if self.without_space > 0 && steps::task(image, inputs.gone, true).is_none() {
             self.without_space = 0;
         }
@@ -243,6 +244,16 @@ impl Rebalancer {
                 .plus_ms(2 * interval_ms);
             self.sizes_due = self.sizes_due.min(now.plus_ms(interval_ms));
         }
+    }
+
+    /// Acts only on fresh reports, and visits no partition while the cluster is at rest.
+    fn cancel_moves(&self, inputs: &Inputs<'_>) -> Option<Command> {
+        let is_at_risk =
+            self.current.is_some() || self.load.disks.values().any(|disk| disk.is_filling());
+        if !is_at_risk || self.load.reported_at != Some(inputs.now) {
+            return None;
+        }
+        cancel_moves_without_space(inputs.image, &self.load)
     }
 
     /// Lets a drain finish if only replicas of internal topics have no destination.

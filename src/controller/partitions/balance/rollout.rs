@@ -14,6 +14,7 @@ use super::weighted::max_produce_rate;
 use crate::command::{AlterReassignments, Command, Reassignment};
 use crate::image::MetadataImage;
 use crate::image::node_list::NodeList;
+use crate::image::topic_image::PartitionState;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
 
@@ -229,6 +230,60 @@ impl Rollout {
             moves: moves.collect(),
         }
     }
+}
+
+/// Whether the balancer started this move, and canceling it removes no in-sync replica.
+fn may_cancel(state: &PartitionState) -> bool {
+    state.is_throttled()
+        && state.leader != NodeId::NONE
+        && !state.removing_replicas().is_empty()
+        && !state
+            .adding_replicas()
+            .iter()
+            .any(|id| state.isr.contains(id))
+}
+
+/// Cancels the moves whose remaining bytes no longer fit on their destinations. It reads the image, because a move can outlive its plan.
+pub(super) fn cancel_moves_without_space(
+    image: &MetadataImage,
+    load: &ClusterLoad,
+) -> Option<Command> {
+    let mut arriving: BTreeMap<usize, f64> = BTreeMap::new();
+    let mut partitions = Vec::new();
+    for topic in image.topics() {
+        for (partition, state) in topic.partitions().filter(|(_, state)| may_cancel(state)) {
+            let key = (topic.id, partition);
+            let mut with_move = arriving.clone();
+            let mut overflows = false;
+            for id in state.adding_replicas().iter() {
+                if let Some(disk) = load.disks.get(id)
+                    && !load.missing.contains_key(id)
+                {
+                    let bytes = with_move.entry(disk.pool).or_default();
+                    if load.knows_progress(*id, key) {
+                        *bytes += load.uncopied_bytes(*id, key) as f64;
+                    }
+                    overflows |= disk.used_fraction_with(*bytes) >= 1.0;
+                }
+            }
+            // An empty partition fits on any disk, so the next plan would start its move again.
+            if overflows && load.bytes(key) > 0 {
+                partitions.push(Reassignment {
+                    topic: topic.name.to_string(),
+                    partition,
+                    replicas: None,
+                });
+            } else {
+                arriving = with_move;
+            }
+        }
+    }
+    (!partitions.is_empty()).then_some(Command::AlterReassignments(AlterReassignments {
+        partitions,
+        allow_replication_factor_change: false,
+        // Otherwise the partitions would count as manually placed.
+        throttled: Some(true),
+    }))
 }
 
 /// The disk space and the part of the throttled rate that running moves need.

@@ -100,6 +100,7 @@ impl Driver<'_> {
         self.elections_due
             .fetch_or(actions.elects_leaders, Ordering::Relaxed);
         for command in actions.commands {
+            log_cancellations(&command);
             submit(self.node, command).await;
         }
         if actions.awaits_reports {
@@ -207,6 +208,18 @@ impl Driver<'_> {
         let gone = self.unavailable_since.iter();
         let gone = gone.filter(|(_, since)| since.elapsed() >= timeout);
         gone.map(|(id, _)| *id).collect()
+    }
+}
+
+fn log_cancellations(command: &Command) {
+    if let Command::AlterReassignments(command) = command {
+        for canceled in command
+            .partitions
+            .iter()
+            .filter(|entry| entry.replicas.is_none())
+        {
+            dohle_base::warn!(topic = %canceled.topic, partition = canceled.partition.0, "canceling a replica move: the destination lacks disk space");
+        }
     }
 }
 
