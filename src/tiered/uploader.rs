@@ -48,6 +48,14 @@ pub(crate) struct Uploader {
 struct Progress {
     builder: SegmentBuilder,
     buffer: BytesMut,
+    buffer_bytes: usize,
+}
+
+/// Appends `bytes` zeros. The buffer regains its `capacity` in one step, and reuses the previous part's memory if that part has been sent. Growing
+/// by doubling would exceed `UPLOAD_BYTES`, and leave free blocks in the allocator's arenas.
+fn grow(buffer: &mut BytesMut, bytes: usize, capacity: usize) {
+    buffer.reserve(capacity.saturating_sub(buffer.len()).max(bytes));
+    buffer.resize(buffer.len() + bytes, 0);
 }
 
 fn local_error(cause: impl std::fmt::Display) -> TierError {
@@ -119,7 +127,11 @@ impl Uploader {
 
     /// Reads until the buffer holds more than one part, or the segment is complete.
     fn fill(&self, mut progress: Progress) -> Result<Progress, TierError> {
-        let Progress { builder, buffer } = &mut progress;
+        let Progress {
+            builder,
+            buffer,
+            buffer_bytes,
+        } = &mut progress;
         while let Some(offset) = builder.next_offset().filter(|_| buffer.len() <= PART_BYTES) {
             let Some(slice) = self.read_local(offset)? else {
                 // Compaction has removed the remaining records.
@@ -127,7 +139,7 @@ impl Uploader {
                 break;
             };
             let filled = buffer.len();
-            buffer.resize(filled + slice.len as usize, 0);
+            grow(buffer, slice.len as usize, *buffer_bytes);
             let (_, added) = buffer.split_at_mut(filled);
             read_exact_at(&*slice.file, added, slice.position).map_err(local_error)?;
             let accepted = builder.add(added)?;
@@ -150,7 +162,8 @@ impl Uploader {
             .await;
         let mut progress = Progress {
             builder: SegmentBuilder::new(local.start..local.end),
-            buffer: BytesMut::with_capacity((local.bytes as usize).min(PART_BYTES + READ_BYTES)),
+            buffer: BytesMut::new(),
+            buffer_bytes: (local.bytes as usize).min(PART_BYTES + READ_BYTES),
         };
         loop {
             let uploader = self.clone();
@@ -384,5 +397,24 @@ impl Environment for Uploader {
             Ok(())
         })
         .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_part_allocates_no_more_than_it_is_charged() {
+        let (mut buffer, mut in_flight) = (BytesMut::new(), None);
+        for is_sent in [false, true, false, true] {
+            while buffer.len() <= 8_000 {
+                grow(&mut buffer, 1_900, 10_000);
+            }
+            assert_eq!(buffer.capacity(), 10_000);
+            drop(in_flight);
+            let part = buffer.split_to(8_000).freeze();
+            in_flight = (!is_sent).then_some(part);
+        }
     }
 }
