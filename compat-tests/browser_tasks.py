@@ -119,6 +119,52 @@ def produce_again(cluster: Cluster, browser: Browser) -> None:
     check("the copy keeps the key, headers and partition", all(copy[field] == first[field] for field in ("key", "headers", "partition")))
 
 
+def copy_and_clean_up(cluster: Cluster, browser: Browser) -> None:
+    topics = ("retry", "retry." + "with_a_long_name" * 9)
+    for topic in topics:
+        cluster.dohle("topics", "create", topic)
+    browser.devtools("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+    open_page(browser, "Topics", "orders")
+    browser.fill({"Filter": "offset < 2", "Columns": "value.id, value.status"})
+    browser.click("Show")
+    browser.wait_for("6 found")
+    local, utc = browser.run("const time = document.querySelector('td time'); return [time.textContent, time.title]")
+    check(f"{local} is {utc} in Tokyo", datetime.fromisoformat(f"{local}+09:00") == datetime.fromisoformat(utc))
+    browser.screenshot_layouts("columns")
+    browser.click("Copy to a topic")
+    browser.fill({"Target topic": "retry"})
+    browser.click("Preview")
+    browser.wait_for("records to copy")
+    browser.screenshot_layouts("copy")
+    submit(browser, "Copy records")
+    check("the matches are copied", len(rows(cluster, "consume", "retry")) == 6)
+    browser.click("Change replicas")
+    browser.fill({"Replication factor": "3"})
+    browser.click("Preview")
+    browser.wait_for("replicas to copy")
+    browser.screenshot("replicas")
+    submit(browser, "Change replicas")
+    open_page(browser, "Topics")
+    for topic in topics:
+        browser.request("POST", browser.element(f'//input[@name="select.{topic}"]') + "/click", {})
+    browser.screenshot_layouts("selected-topics")
+    check("the table is not clipped", browser.run("const table = document.querySelector('.wide'); return table.scrollWidth <= table.clientWidth"))
+    browser.click("Delete topics")
+    browser.fill({"Type 2 topics to confirm": "2 topics"})
+    browser.screenshot("delete-topics")
+    submit(browser, "Delete topics")
+    check("both topics are deleted", "retry" not in cluster.dohle("topics", "list"))
+
+
+def pause_balancing(browser: Browser) -> None:
+    browser.open("/console/balance")
+    browser.click("Pause balancing")
+    browser.wait_for("rebalancing is paused")
+    browser.screenshot("balance")
+    browser.click("Resume balancing")
+    browser.wait_for("rebalancing is on")
+
+
 def preview_replay(browser: Browser) -> None:
     open_page(browser, "Groups", "billing", "Reset offsets", "A time")
     browser.fill({"Time, offset or shift": "9:00", "Time zone": "UTC"})
@@ -271,6 +317,8 @@ def main() -> None:
         set_quota(cluster, browser)
         if arguments.docs:
             regenerate_docs(cluster, browser)
+        copy_and_clean_up(cluster, browser)
+        pause_balancing(browser)
         drain_broker(cluster, browser)
         empty_and_delete_topic(cluster, browser)
         browser.check_log()

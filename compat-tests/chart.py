@@ -10,6 +10,7 @@ import importlib
 import json
 import os
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -29,8 +30,10 @@ SECURE = "tls.secretName=tls,auth.users={admin,alice},auth.superUsers={admin}"
 MONITORED = "monitoring.serviceMonitor=true,monitoring.alerts=true"
 EVERYTHING = f"{SECURE},{MONITORED},external.type=NodePort,racks.fromZones=true,tieredStorage.url=s3://b,tieredStorage.credentialsSecret=b"
 GROUPS = {"apps": ["StatefulSet"], "policy": ["PodDisruptionBudget"], "monitoring.coreos.com": ["ServiceMonitor", "PrometheusRule"]}
+GROUPS |= {"networking.k8s.io": ["NetworkPolicy"], "cert-manager.io": ["Certificate"], "batch": ["Job"]}
+GROUPS["admissionregistration.k8s.io"] = ["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"]
 KINDS = {f"/apis/{group}/v1": kinds for group, kinds in GROUPS.items()}
-KINDS["/api/v1"] = ["Secret", "Service", "ServiceAccount", "ConfigMap", "PersistentVolumeClaim"]
+KINDS["/api/v1"] = ["Secret", "Service", "ServiceAccount", "ConfigMap", "PersistentVolumeClaim", "Pod"]
 # The objects that the mock returns, by path.
 installed = {}
 
@@ -46,6 +49,8 @@ class MockApi(BaseHTTPRequestHandler):
         elif path == "/apis":
             groups = [{"name": group, "versions": [{"groupVersion": f"{group}/v1", "version": "v1"}]} for group in GROUPS]
             body = {"kind": "APIGroupList", "groups": groups}
+        elif path.endswith("/pods"):
+            body = {"apiVersion": "v1", "kind": "PodList", "items": []}
         elif path in KINDS:
             resources = [{"name": f"{kind.lower()}s", "kind": kind, "namespaced": True} for kind in KINDS[path]]
             body = {"kind": "APIResourceList", "resources": resources}
@@ -81,6 +86,43 @@ def one(objects, kind):
     return pods.of_kind(objects, kind)["dohle"]
 
 
+def options_of(objects: list) -> dict:
+    return tomllib.loads(one(objects, "StatefulSet")["spec"]["template"]["metadata"]["annotations"]["dohle/options"])
+
+
+def test_a_copy_renders_the_same_objects_each_time() -> None:
+    command = ["helm", "template", "dohle", shutil.copytree(CHART, work / "copy", symlinks=True), "--kube-version=1.28.0"]
+    first = subprocess.check_output(command, text=True)
+    assert first == subprocess.check_output(command, text=True) and "AdmissionPolicy" not in first
+    pods.validate(pods.load(first), pods.OLDEST_AND_NEWEST)
+
+
+def test_optional_objects_and_pod_additions() -> None:
+    objects = render(
+        "fullnameOverride=kafka,commonLabels.team=a,networkPolicy.enabled=true,tls.issuerRef.name=ca,tls.extraHosts={10.0.0.1},"
+        "external.type=LoadBalancer,external.host=k-{id}.test,external.allowAnonymous=true,external.bootstrap.enabled=true,"
+        "extraVolumes[0].name=v,extraVolumeMounts[0].name=v,extraVolumeMounts[0].mountPath=/v,extraContainers[0].name=c,"
+        "initContainers[0].name=i,rollout.preflight=true"
+    )
+    pods.validate(objects, pods.OLDEST_AND_NEWEST)
+    assert all(each["metadata"]["name"].startswith("kafka") and each["metadata"]["labels"]["team"] == "a" for each in objects)
+    pod = pods.check_references(objects)["spec"]["template"]["spec"]
+    lists = [pod["volumes"], pod["containers"][0]["volumeMounts"], pod["containers"], pod["initContainers"]]
+    assert [entries[-1]["name"] for entries in lists] == ["v", "v", "c", "i"]
+    certificate = pods.of_kind(objects, "Certificate")["kafka"]["spec"]
+    assert {"k-2.test", "k-bootstrap.test", "*.kafka-brokers.default.svc"} < set(certificate["dnsNames"])
+    assert certificate["ipAddresses"] == ["10.0.0.1"]
+
+
+def test_only_a_new_installation_gets_a_console_login_by_default() -> None:
+    first, service = render(), "/api/v1/namespaces/default/services/dohle-brokers"
+    installed[service] = pods.of_kind(first, "Service")["dohle-brokers"]
+    assert "console-password" in one(first, "Secret")["data"] and "KAFKA_CONSOLE_PASSWORD" in str(render())
+    del installed[service]["metadata"]["annotations"]
+    assert "KAFKA_CONSOLE_PASSWORD" not in str(render()) and "KAFKA_CONSOLE_PASSWORD" in str(render("console.login=true"))
+    installed.clear()
+
+
 def test_objects_match_the_schemas():
     subprocess.run(["helm", "lint", "--strict", "--quiet", CHART, "--set", EVERYTHING], check=True)
     balanced = "external.type=LoadBalancer,external.host=k-{id}.example.com,external.allowAnonymous=true"
@@ -114,7 +156,7 @@ def test_a_keytab_can_be_mounted():
     pod = one(objects, "StatefulSet")["spec"]["template"]["spec"]
     (volume,) = [volume["name"] for volume in pod["volumes"] if volume.get("secret", {}).get("secretName") == "keytab"]
     assert {"name": volume, "mountPath": "/etc/dohle-secrets/keytab", "readOnly": True} in pod["containers"][0]["volumeMounts"]
-    assert tomllib.loads(one(objects, "ConfigMap")["data"]["dohle.toml"])["create.topics"] == ["a:1", "b:2"]
+    assert options_of(objects)["create.topics"] == ["a:1", "b:2"]
 
 
 def test_a_reinstallation_must_match_the_volumes():
@@ -142,7 +184,7 @@ def test_upgrades_are_safe():
     assert one(scaled, "StatefulSet")["spec"]["template"] == pod, "scaling must not restart pods"
     changed = render(rf"{SECURE},brokers=5,options.log\.retention\.ms=604800000,options.min\.insync\.replicas=3")
     assert one(changed, "StatefulSet")["spec"]["template"] != pod, "a changed option must restart pods"
-    options = tomllib.loads(one(changed, "ConfigMap")["data"]["dohle.toml"])
+    options = options_of(changed)
     assert (options["log.retention.ms"], options["min.insync.replicas"]) == (604800000, 3)
     more_users = render(f"{SECURE},brokers=5,auth.users={{bob,admin,alice}}")
     assert one(more_users, "Secret")["data"].items() > one(first, "Secret")["data"].items()

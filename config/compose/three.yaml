@@ -1,4 +1,5 @@
 # Three brokers. Programs on the host connect to localhost:9092, other services in this file to kafka-1:9092.
+# The console is at http://localhost:9404/console. To require a login as admin, set KAFKA_CONSOLE_PASSWORD on every broker.
 #
 #   docker compose -f config/compose/three.yaml up
 #
@@ -13,7 +14,7 @@ services:
   kafka-1:
     image: dohle
     environment: {<<: *options, KAFKA_NODE_ID: 1, KAFKA_LISTENERS: "PLAINTEXT://:9092"}
-    ports: ["9092:9092"]
+    ports: ["9092:9092", "127.0.0.1:9404:9404"]
     volumes: ["data-1:/data"]
   kafka-2:
     image: dohle

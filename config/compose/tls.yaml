@@ -1,5 +1,5 @@
 # One broker with TLS and passwords. Programs on the host connect to localhost:9093, other services in this file to kafka:9093, as
-# the user admin with the password admin-secret.
+# the user admin with the password admin-secret. The console is at https://localhost:9404/console, with the same login.
 #
 # Create the certificate first. Clients have to trust server.pem.
 #
@@ -21,7 +21,8 @@ services:
       KAFKA_SCRAM_FIRST_USERS: SCRAM-SHA-256=[name=admin,password=admin-secret]
       KAFKA_AUTHORIZER_CLASS_NAME: org.apache.kafka.metadata.authorizer.StandardAuthorizer
       KAFKA_SUPER_USERS: User:admin
-    ports: ["9093:9093"]
+      KAFKA_HTTP_TLS: "true"
+    ports: ["9093:9093", "127.0.0.1:9404:9404"]
     volumes: ["data:/data", "./secrets:/etc/kafka/secrets:ro"]
 volumes:
   data:

@@ -9,11 +9,16 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_util::future::join;
 
 use crate::{Api, RequestContext, RequestError, Response, ResponsePart, ServedRequest};
+use dohle_audit_events::changes::State;
 use dohle_audit_events::kafka::{self, Audited, Change, Messages};
 use dohle_audit_events::{Actor, Event, Kind, Outcome};
+use dohle_base::types::{Offset, PartitionId};
+use dohle_group::command::{OffsetFetch, OffsetFetchTopic, Reply, Request};
 use dohle_protocol::schema;
+use dohle_runtime::clients::audit_trail::Trail;
 use dohle_security::{Operation, ResourceType};
 
 fn is_audited(ctx: &RequestContext) -> bool {
@@ -21,7 +26,7 @@ fn is_audited(ctx: &RequestContext) -> bool {
 }
 
 fn actor(ctx: &RequestContext) -> Actor {
-    Actor::kafka(ctx.client, &ctx.listener, ctx.client_id.as_deref()).with_principal(&ctx.principal)
+    Actor::kafka(ctx.client, &ctx.listener, ctx.client_id.as_deref()).logged_in_as(&ctx.principal)
 }
 
 pub(crate) fn denial(ctx: &RequestContext, operation: Operation, kind: ResourceType, name: &str) {
@@ -46,6 +51,82 @@ pub(crate) fn topic_creation(ctx: &RequestContext, api: &str, topic: &str) {
     }
 }
 
+/// Notes that a request moves the log start offset of a partition.
+pub(crate) fn log_start(topic: &str, partition: PartitionId, before: Offset, after: Offset) {
+    if let Some(trail) = Trail::current() {
+        let [before, after] = [before, after].map(|offset| {
+            let mut state = State::default();
+            state.set(
+                format!("partition {} log start offset", partition.0),
+                offset.0,
+            );
+            state
+        });
+        trail.compare(("TOPIC", topic.to_owned()), &before, &after);
+    }
+}
+
+/// Sends a request to the group coordinator. If the request is audited, notes its effect on the committed offsets.
+pub(crate) async fn change_offsets(
+    ctx: &RequestContext,
+    group: &Arc<str>,
+    request: Request,
+) -> Reply {
+    let Some(trail) = Trail::current() else {
+        return ctx.node.groups.request(group, request).await;
+    };
+    let topics = match &request {
+        Request::OffsetCommit(commit) => {
+            let topics = commit.topics.iter().map(|topic| OffsetFetchTopic {
+                name: Arc::clone(&topic.name),
+                topic_id: topic.topic_id,
+                partitions: topic
+                    .partitions
+                    .iter()
+                    .map(|entry| entry.partition)
+                    .collect(),
+            });
+            Some(topics.collect())
+        }
+        _ => None,
+    };
+    let fetch = OffsetFetch {
+        group_id: Arc::clone(group),
+        member: None,
+        topics,
+        require_stable: false,
+    };
+    // Send both at once, so that pipelined commits reach the coordinator in their original order.
+    let (before, reply) = join(
+        offsets(ctx, &fetch),
+        ctx.node.groups.request(group, request),
+    )
+    .await;
+    if let Some((before, after)) = before.zip(offsets(ctx, &fetch).await) {
+        trail.compare(("GROUP", group.to_string()), &before, &after);
+    }
+    // Another client can commit between the two reads.
+    trail.mark_uncertain();
+    reply
+}
+
+async fn offsets(ctx: &RequestContext, fetch: &OffsetFetch) -> Option<State> {
+    let request = Request::OffsetFetch(fetch.clone());
+    let Reply::OffsetFetch(reply) = ctx.node.groups.request(&fetch.group_id, request).await else {
+        return None;
+    };
+    let mut state = State::default();
+    for topic in &reply.topics {
+        for entry in topic.partitions.iter().filter(|entry| entry.offset.0 >= 0) {
+            state.set(
+                format!("{}-{}", topic.name, entry.partition),
+                entry.offset.0,
+            );
+        }
+    }
+    (!reply.error.is_error()).then_some(state)
+}
+
 /// Runs the handler of `api`, and records the request if it is a change.
 pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
     let Some(change) = change_of(api, &ctx, &body) else {
@@ -59,6 +140,7 @@ pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedReques
             ctx,
             request: Some(body),
             response: None,
+            trail: Trail::default(),
         };
         Uncancellable(Some(Box::pin(pending.finish(served)))).await
     })
@@ -89,11 +171,12 @@ struct PendingChange {
     request: Option<Bytes>,
     /// The whole frame.
     response: Option<Bytes>,
+    trail: Trail,
 }
 
 impl PendingChange {
     async fn finish(mut self, served: ServedRequest) -> Result<Option<Response>, RequestError> {
-        let result = served.await;
+        let result = self.trail.follow(served).await;
         match &result {
             Ok(Some(response)) => {
                 if let Some(ResponsePart::Bytes(frame)) = response.parts.first() {
@@ -122,6 +205,7 @@ impl Drop for PendingChange {
             version,
             request,
             response: response.and_then(|frame| frame.get(header..)),
+            changes: &self.trail.take(),
         };
         let hooks = &self.ctx.node.hooks;
         change.record(messages, &actor(&self.ctx), &mut |event| {

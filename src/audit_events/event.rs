@@ -4,7 +4,7 @@ use core::net::{IpAddr, SocketAddr};
 
 use crate::json::{Encoder, Value, limited};
 use dohle_base::types::TimestampMs;
-use dohle_security::Operation;
+use dohle_security::{Credential, Operation, Principal};
 
 /// Increases when a field is removed or changes its meaning. Adding a field or a value does not change it.
 const SCHEMA_VERSION: i64 = 1;
@@ -62,13 +62,16 @@ impl Outcome {
     }
 }
 
-/// The interface that received a request.
+/// The interface that received a request, or the origin of a change that no client requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Via {
     Kafka,
     Http,
     Console,
     Registry,
+    Link,
+    Config,
+    Offline,
 }
 
 impl Via {
@@ -78,6 +81,9 @@ impl Via {
             Self::Http => "http",
             Self::Console => "console",
             Self::Registry => "registry",
+            Self::Link => "link",
+            Self::Config => "config",
+            Self::Offline => "offline",
         }
     }
 }
@@ -87,6 +93,7 @@ impl Via {
 pub struct Actor {
     /// `None` unless the client has authenticated, or needs no authentication.
     pub(crate) principal: Option<String>,
+    pub(crate) credential: Option<Credential>,
     pub(crate) address: Option<IpAddr>,
     pub(crate) port: Option<u16>,
     pub(crate) via: Option<Via>,
@@ -110,6 +117,35 @@ impl Actor {
             client_id: client_id.map(limited),
             ..Self::new(Via::Kafka, client)
         }
+    }
+
+    pub fn link(name: &str) -> Self {
+        Self::internal(Via::Link, &format!("Link:{name}"))
+    }
+
+    /// The option that declares a resource.
+    pub fn config(option: &str) -> Self {
+        Self::internal(Via::Config, &format!("Config:{option}"))
+    }
+
+    /// The operating system's user who ran a command on a stopped node.
+    pub fn offline(uid: &str) -> Self {
+        Self::internal(Via::Offline, &format!("Uid:{uid}"))
+    }
+
+    fn internal(via: Via, principal: &str) -> Self {
+        Self {
+            via: Some(via),
+            principal: Some(limited(principal)),
+            ..Self::default()
+        }
+    }
+
+    /// Sets the principal and its credential.
+    #[must_use]
+    pub fn logged_in_as(mut self, principal: &Principal) -> Self {
+        self.credential = principal.credential().cloned();
+        self.with_principal(principal)
     }
 
     #[must_use]
@@ -226,6 +262,10 @@ impl Event {
             let name = text(name).unwrap_or(Value::Null);
             Value::Object(vec![("type", Value::text(kind)), ("name", name)])
         });
+        let credential = actor.credential.as_ref().map(|Credential { kind, id }| {
+            let id = text(id).unwrap_or(Value::Null);
+            Value::Object(vec![("type", Value::text(kind)), ("id", id)])
+        });
         let summary_kind = summary.map(|summary| match summary.is_overflow {
             true => "overflow",
             false => "repeated",
@@ -250,6 +290,7 @@ impl Event {
             ("port", actor.port.map(|port| Value::Integer(port.into()))),
             ("listener", text(&actor.listener)),
             ("client_id", text(&actor.client_id)),
+            ("credential", credential),
             ("count", Some(number(self.count()))),
             ("summary", summary_kind.map(Value::text)),
             ("since", summary.map(|summary| time(summary.since))),

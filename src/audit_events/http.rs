@@ -3,10 +3,11 @@
 //! A request with an unsafe HTTP method, such as POST, counts as a change unless its handler declares otherwise, so a new route is audited without
 //! any code of its own. Request and response bodies are never recorded.
 
+use crate::changes::Changes;
 use crate::event::{Actor, Event, Kind, Outcome, Via};
 use crate::json::{Value, limited};
 use crate::redaction;
-use dohle_security::Operation;
+use dohle_security::{Credential, Operation, Principal};
 
 /// A handler's own description of its change. It replaces the method and path as the event's action.
 #[derive(Debug, Clone)]
@@ -33,6 +34,7 @@ pub struct Exchange {
     path: String,
     pub parameters: Vec<(String, String)>,
     pub is_change: bool,
+    pub changes: Changes,
     pub description: Option<Description>,
     /// `None` if the request has no credentials.
     pub mechanism: Option<&'static str>,
@@ -64,6 +66,15 @@ impl Exchange {
 
     pub fn set_principal(&mut self, principal: &dyn std::fmt::Display) {
         self.actor = std::mem::take(&mut self.actor).with_principal(principal);
+    }
+
+    /// Sets the principal and its credential.
+    pub fn set_user(&mut self, user: &Principal) {
+        self.actor = std::mem::take(&mut self.actor).logged_in_as(user);
+    }
+
+    pub fn set_credential(&mut self, credential: Credential) {
+        self.actor.credential = Some(credential);
     }
 
     /// Records that the authorizer refused an operation. Most refusals only hide a name or a button, so the response status determines whether a
@@ -140,12 +151,14 @@ impl Exchange {
         let outcome = match self.status {
             _ if !self.is_change => return None,
             Some(401 | 405) => return None,
+            Some(..=399) if self.changes.is_no_op() => return None,
             Some(..=399) => Outcome::Success,
             None | Some(502..=504) if self.actor.principal.is_some() => Outcome::Unknown,
             _ => Outcome::Failure,
         };
         let event = |action: &str| Event::new(Kind::Change, outcome, self.actor.clone(), action);
         let mut details = self.details();
+        details.extend(self.changes.detail());
         let parameters = self.parameters.iter();
         let parameters = parameters.map(|(name, value)| redaction::parameter(name, value));
         details.push(("parameters", Value::List(parameters.collect())));

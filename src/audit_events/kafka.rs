@@ -3,10 +3,12 @@
 //! A test in `api/audit.rs` fails if an API has no declaration. Denials need no declaration, because the authorizer's callers record them for every
 //! API.
 
+mod effect;
 mod message;
 
 use std::collections::BTreeMap;
 
+use crate::changes::Changes;
 use crate::event::{Actor, Event, Kind, Outcome};
 use crate::json::Value;
 use dohle_base::error::ErrorCode;
@@ -179,6 +181,7 @@ pub struct Messages<'a> {
     pub request: &'a [u8],
     /// `None` if the request did not finish.
     pub response: Option<&'a [u8]>,
+    pub changes: &'a Changes,
 }
 
 impl Change {
@@ -191,36 +194,65 @@ impl Change {
         let response = messages.response;
         let response = response.map(|body| message::read(&api.response, version, body));
         let mut response = response.unwrap_or(Value::Null);
-        let mut emit = |subject: (&str, Option<String>), request: Value, response: Value| {
+        let mut emit = |subject: (&str, Option<String>),
+                        request: Value,
+                        response: Value,
+                        changes: &Changes| {
             let Some((outcome, error)) = outcome_of(&response) else {
                 return;
             };
+            if outcome == Outcome::Success && changes.is_no_op() {
+                return;
+            }
             let mut event = Event::new(Kind::Change, outcome, actor.clone(), api.name);
             event.reason = error.map(str::to_owned);
             event.is_routine = api.name == "OffsetCommit";
-            let details = Value::Object(vec![("request", request), ("response", response)]);
+            let mut details = vec![("request", request), ("response", response)];
+            details.extend(changes.detail().filter(|_| outcome != Outcome::Failure));
             let event = event.with_resource(subject.0, subject.1.as_deref());
-            record(event.with_details(&details));
+            record(event.with_details(&Value::Object(details)));
         };
         let results = response.take_list(self.results);
         if results.is_empty() {
             let name = name_of(&request).or_else(|| name_of(&response));
-            emit((self.resource_type, name), request, response);
+            emit(
+                (self.resource_type, name),
+                request,
+                response,
+                messages.changes,
+            );
             return;
         }
         let mut entries = self.take_entries(&mut request);
         for (position, result) in results.into_iter().enumerate() {
+            if effect::is_nothing(&result) {
+                continue;
+            }
             let own = entries.remove(&self.key(position, &result));
             let own = own.unwrap_or_default();
             let first = own.first().map(|(_, entry)| entry);
-            let name = name_of(&result).or_else(|| name_of(first?));
+            let name = name_of(&result)
+                .or_else(|| name_of(first?))
+                .or_else(|| effect::quota(first?));
             let kind = first.and_then(|entry| {
                 let kind = entry.get_text("resource_type");
                 kind.or_else(|| entry.get_text("resource_type_filter"))
             });
             let kind = kind.unwrap_or(self.resource_type).to_owned();
+            let changes = effect::of_entry(
+                messages.changes,
+                &kind,
+                name.as_deref(),
+                first.unwrap_or(&Value::Null),
+                &result,
+            );
             let response = narrowed(&response, vec![(self.results, result)]);
-            emit((kind.as_str(), name), narrowed(&request, own), response);
+            emit(
+                (kind.as_str(), name),
+                narrowed(&request, own),
+                response,
+                &changes,
+            );
         }
     }
 

@@ -3,6 +3,7 @@
 //! This crate is pure. `runtime/clients/audit.rs` shares its queue between tasks, and `audit/` writes the queue out. The schema is documented in
 //! `docs/audit.md`.
 
+pub mod changes;
 mod event;
 pub mod http;
 mod json;

@@ -77,6 +77,7 @@ fn key_of(event: &Event, class: Class) -> Key {
     }
     let actor = Actor {
         listener: event.actor.listener.clone(),
+        credential: event.actor.credential.clone(),
         ..client_of(&event.actor)
     };
     let mut key = Event::new(event.kind, event.outcome, actor, &event.action);

@@ -6,7 +6,7 @@ use dohle_base::config::{
 };
 use dohle_base::url_credentials;
 
-const HIDDEN: &str = "[hidden]";
+pub(crate) const HIDDEN: &str = "[hidden]";
 
 const SECRET_WORDS: [&str; 3] = ["password", "secret", "jaas"];
 const CLIENT_METRICS_CONFIGS: [&str; 3] = ["metrics", "interval.ms", "match"];

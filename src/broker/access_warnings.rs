@@ -29,6 +29,7 @@ pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
     warnings.extend(without_authorizer(config));
     warnings.extend(super_users_of_no_certificate(config));
     warnings.extend(open_pages(config));
+    warnings.extend(unused_console_password(config));
     warnings.extend(unreadable_metrics(config));
     warnings.extend(exposed_metrics(config));
     warnings.extend(first_users_warning(config));
@@ -216,11 +217,24 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-/// Warns if `/metrics` requires a login, but the node accepts neither a password nor `http.token`.
+fn unused_console_password(config: &BrokerConfig) -> Option<String> {
+    dohle_console::LoginOptions::of(config).console_password?;
+    let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
+        protocol.has_sasl()
+            || (protocol.has_tls()
+                && config.for_listener(name, None).ssl_client_auth == ClientAuth::Required)
+    };
+    let has_users = config.authorizer_class_name != AuthorizerClass::None
+        || listeners(config).any(authenticates);
+    has_users.then(|| "console.password: has no effect, because the console requires the login of one of the cluster's users: remove the option".to_owned())
+}
+
+/// Warns if `/metrics` requires a login, but the node accepts no password, certificate or `http.token`.
 fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
     if !config.http_metrics_login_required
         || config.http_listen.is_empty()
         || config.http_token.is_some()
+        || (config.http_tls && config.for_listener(PAGES, None).ssl_client_auth != ClientAuth::None)
     {
         return None;
     }
@@ -279,7 +293,8 @@ fn first_users_warning(config: &BrokerConfig) -> Option<String> {
     }
     let is_scram = |name: &String| ScramMechanism::named(name).is_some();
     let is_scram_alone = !enabled.is_empty() && enabled.iter().all(is_scram);
-    if !users.is_empty() || !is_scram_alone || allows_anonymous_setup(config) {
+    let has_users = !users.is_empty() || crate::declared_access::declares_users(config);
+    if has_users || !is_scram_alone || allows_anonymous_setup(config) {
         return None;
     }
     Some(

@@ -10,6 +10,7 @@ use dohle_base::error::ErrorCode;
 use dohle_controller::command::{Command, CreateTopics, Reply};
 use dohle_controller::declared_topics::{Step, creatable, next_step};
 use dohle_runtime::Node;
+use dohle_runtime::clients::audit_trail::{self, Actor};
 use dohle_runtime::monitoring::readiness::Readiness;
 
 const FIRST_RETRY: Duration = Duration::from_millis(100);
@@ -115,7 +116,9 @@ async fn create(node: &Node, topic: &DeclaredTopic) -> Result<(), String> {
         topics: vec![creatable(topic)],
         validate_only: false,
     });
-    let reply = tokio::time::timeout(REQUEST_TIMEOUT, node.submit(command)).await;
+    let actor = Actor::config("create.topics");
+    let submitted = audit_trail::record(node, actor, "apply-declaration", node.submit(command));
+    let reply = tokio::time::timeout(REQUEST_TIMEOUT, submitted).await;
     let reply = reply.map_err(|_| "the controller did not respond".to_owned())?;
     let Reply::CreateTopics(results) = reply.map_err(|error| error.to_string())? else {
         return Err("the controller sent an unexpected response".to_owned());

@@ -5,7 +5,7 @@
 //! ACL. After that node stops, Kafka's logs replace its empty ones, since the file format is the same. All of this happens in a staging directory
 //! inside each log directory. Once the import is complete, the staged files are moved into the log directory.
 
-mod access;
+pub(crate) mod access;
 mod configs;
 mod kafka_dirs;
 mod kafka_indexes;
@@ -228,6 +228,8 @@ pub async fn import(
         adoption.discard(directory).await;
     }
     let taken = taken?;
+    let source = format!("Kafka cluster {}", found.cluster_id);
+    crate::offline_audit::leave_note(&dirs, "import", &source)?;
     // Finish the first directory last. It has the metadata, without which the node does not start.
     for (unfinished, dir) in dirs.iter().zip(&config.log_dirs).rev() {
         finish(unfinished, dir)?;

@@ -31,14 +31,17 @@ use dohle_runtime::storage::descriptor_budget::FileShares;
 use dohle_service::Stop;
 
 mod absent_brokers;
+pub mod access_syntax;
 mod access_warnings;
 mod bucket_check;
 mod certificate_names;
 mod check;
+mod declared_access;
 mod declared_topics;
 pub mod import;
 mod kill;
 mod listeners;
+pub mod offline_audit;
 mod registration;
 pub mod released;
 mod security;
@@ -222,6 +225,8 @@ async fn open_and_start(
     });
     let (context, bound) =
         startup::start_node(&config, &listeners, &services, &shown, shutdown.subscribe()).await?;
+    offline_audit::record(&context.node);
+    declared_access::start(&context.node, shutdown.subscribe()).await;
     declared_topics::start(&context.node, &shown.readiness, shutdown.subscribe()).await;
     let stop_services = services.start(&context).map_err(BrokerError::Thread)?;
     // This cannot fail, because the cell is set only once per node.

@@ -202,6 +202,7 @@ fn selectors(command: &mut Command) -> (Kind, NodeArgs) {
             }
         }
         Command::AsOwnerOf { .. }
+        | Command::KubernetesSecret(_)
         | Command::InstallTools { .. }
         | Command::Completions { .. }
         | Command::ManPages { .. } => (Kind::NoCluster, NodeArgs::default()),

@@ -32,7 +32,7 @@ use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_runtime::monitoring::readiness::Phase;
 use launch::signals::StopSignals;
-use launch::{as_owner, cluster, signals};
+use launch::{as_owner, cluster, kubernetes_secret, signals};
 use monitoring::status;
 use recovery::{import, restore, standalone, standalone_bucket};
 use selection::{Inputs as _, Invocation, Target, confirmation};
@@ -143,6 +143,9 @@ enum Command {
     Restore(restore::RestoreArgs),
     /// Run a multi-node cluster on this machine, to try out replication and failover
     Cluster(cluster::ClusterArgs),
+    /// Generate the missing keys of a Kubernetes Secret
+    #[command(hide = true)]
+    KubernetesSecret(kubernetes_secret::SecretArgs),
     /// Re-execute dohle as the owner of a directory
     #[command(hide = true)]
     AsOwnerOf {
@@ -213,6 +216,7 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
         (Some(Command::InstallTools { dir }), _) => kafka::install(&dir),
         (Some(Command::Completions { shell }), _) => shell::completions(shell),
         (Some(Command::ManPages { dir }), _) => shell::man_pages(&dir),
+        (Some(Command::KubernetesSecret(args)), _) => kubernetes_secret::run(&args),
         (Some(Command::AsOwnerOf { dir, args }), _) => as_owner::run(&dir, &args),
         _ => Err(wrong_target()),
     }

@@ -1,9 +1,12 @@
 //! A position in a log (an offset, a time, the start or the end), and human-readable times.
+//!
+//! This is the only parser for positions, in the command line and in the console. A time without a zone is in the user's zone: that of the
+//! command's machine, or the one that the browser sends. The broker's zone is never used.
 
 use std::str::FromStr;
 
 use jiff::civil::{Date, DateTime, Time};
-use jiff::tz::TimeZone;
+use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,46 +22,137 @@ pub enum Moment {
     Ago(i64),
 }
 
+/// The time zone of times that name none.
+#[derive(Debug, Clone)]
+pub struct Zone(Result<TimeZone, String>);
+
+impl Zone {
+    pub const UTC: Self = Self(Ok(TimeZone::UTC));
+
+    /// This machine's zone. An invalid `TZ` fails only the times that depend on it.
+    pub fn local() -> Self {
+        Self(local_zone())
+    }
+
+    /// Parses `UTC`, `+01:00`, `UTC-5` or `Europe/Berlin`; an empty text is UTC. In `Europe/Berlin +01:00`, the offset applies if this machine
+    /// does not know the name, as in an image without tzdata.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let one = |word: &str| fixed_zone(word).or_else(|| TimeZone::get(word).ok());
+        let zone = text
+            .trim()
+            .trim_start_matches("UTC ")
+            .trim_start_matches("GMT ")
+            .splitn(2, ' ')
+            .find_map(one);
+        zone.map(|zone| Self(Ok(zone))).ok_or_else(|| {
+            format!("unknown time zone '{text}': expected UTC, an offset such as +01:00, or a name in tzdata such as Europe/Berlin")
+        })
+    }
+
+    /// Formats a timestamp as `2026-12-23 07:15:00 +01:00`.
+    pub fn show(&self, ms: i64) -> String {
+        match (Timestamp::from_millisecond(ms), &self.0) {
+            (Ok(time), Ok(zone)) => time
+                .to_zoned_datetime(zone.clone())
+                .strftime("%Y-%m-%d %H:%M:%S %:z")
+                .to_string(),
+            _ => show(ms),
+        }
+    }
+}
+
+fn fixed_zone(text: &str) -> Option<TimeZone> {
+    let upper = text.to_ascii_uppercase();
+    let (sign, clock) = match upper.trim_start_matches("UTC").split_at_checked(1) {
+        _ if matches!(upper.as_str(), "" | "UTC" | "Z") => return Some(TimeZone::UTC),
+        Some(("+", clock)) => (1, clock),
+        Some(("-", clock)) => (-1, clock),
+        _ => return None,
+    };
+    let time = clock_time(clock).or_else(|| clock_time(&format!("{clock}:00")))?;
+    let seconds = i32::from(time.hour()) * 3600 + i32::from(time.minute()) * 60;
+    Offset::from_seconds(sign * seconds)
+        .ok()
+        .map(TimeZone::fixed)
+}
+
 impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text, &Zone::local())
+    }
+}
+
+impl Moment {
+    pub fn parse(text: &str, zone: &Zone) -> Result<Self, String> {
         match text {
             "start" | "beginning" | "earliest" => return Ok(Self::Start),
             "end" | "latest" | "now" => return Ok(Self::End),
             _ => {}
         }
-        if let Some(ms) = text.strip_prefix('@').and_then(|ms| ms.parse().ok()) {
-            return Ok(Self::Time(ms));
+        let last = || count(text.strip_prefix('-')?).map(Self::Last);
+        if let Some(moment) = count(text)
+            .map(Self::Offset)
+            .or_else(last)
+            .or_else(|| ago(text).map(Self::Ago))
+        {
+            return Ok(moment);
         }
-        if let Ok(number) = text.parse::<i64>() {
-            return Ok(match number {
-                0.. => Self::Offset(number),
-                _ => Self::Last(number.saturating_neg()),
-            });
+        match time(text, zone)? {
+            // ListOffsets gives negative timestamps other meanings, such as the end of the log.
+            ..0 => Err("the time is before 1970; check the year, or use start".to_owned()),
+            ms => Ok(Self::Time(ms)),
         }
-        if let Some(ms) = ago(text) {
-            return Ok(Self::Ago(ms));
-        }
-        if let Ok(time) = text.parse::<Timestamp>() {
-            return Ok(Self::Time(time.as_millisecond()));
-        }
-        let zone = local_zone();
-        let now = Timestamp::now().to_zoned_datetime(zone.clone().unwrap_or(TimeZone::UTC));
-        let Some(ms) = local_time(text, now.time_zone()).or_else(|| time_of_day(text, &now)) else {
-            return Err(
-                "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 9:00 or 2026-12-23T06:15. \
-                 A time with a date may end with a time zone: Z, +01:00"
-                    .to_owned(),
-            );
-        };
-        zone.map(|_| Self::Time(ms))
     }
+
+    /// Prepares the position for a change, in which a mistyped time would skip, replay or delete all records. An age becomes a time, so that a
+    /// preview can show it.
+    pub fn for_change(self) -> Result<Self, String> {
+        match self {
+            Self::Ago(ms) => Ok(Self::Time(before_now(ms).max(0))),
+            Self::Time(ms) if ms > before_now(0) => Err(format!(
+                "the time {} is in the future; check the date and the time zone, or select the end of the log explicitly",
+                show(ms)
+            )),
+            Self::Time(ms @ 1_000_000_000..10_000_000_000) => Err(format!(
+                "@{ms} is in 1970; if it is in seconds, write @{ms}000"
+            )),
+            other => Ok(other),
+        }
+    }
+}
+
+/// Parses digits without a sign.
+pub(crate) fn count(text: &str) -> Option<i64> {
+    text.parse().ok().filter(|_| !text.starts_with(['+', '-']))
+}
+
+fn time(text: &str, zone: &Zone) -> Result<i64, String> {
+    if let Some(ms) = text.strip_prefix('@').and_then(count) {
+        return Ok(ms);
+    }
+    // Accept the output of `Zone::show`, and an hour with one digit.
+    let mut text = text.replace(" +", "+").replace(" -", "-");
+    if let Some((date, clock)) = text.split_once(['T', ' '])
+        && clock.find(':') == Some(1)
+    {
+        text = format!("{date}T0{clock}");
+    }
+    if let Ok(time) = text.parse::<Timestamp>() {
+        return Ok(time.as_millisecond());
+    }
+    let now = Timestamp::now().to_zoned_datetime(zone.0.clone().unwrap_or(TimeZone::UTC));
+    let ms = local_time(&text, now.time_zone()).or_else(|| time_of_day(&text, &now)).ok_or(
+        "expected start, end, an offset, -N (the last N records), 15m (ago), or a time such as 9:00 or 2026-12-23T06:15. \
+         A time with a date may end with a time zone: Z, +01:00",
+    )?;
+    zone.0.clone().map(|_| ms)
 }
 
 /// Converts `90s`, `15m`, `15min`, `2h`, `7d` or `1w` to milliseconds.
 fn ago(text: &str) -> Option<i64> {
-    let (count, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
+    let (digits, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic())?);
     let seconds = match unit {
         "s" => 1,
         "m" | "min" => 60,
@@ -67,8 +161,7 @@ fn ago(text: &str) -> Option<i64> {
         "w" => 604_800,
         _ => return None,
     };
-    let count: u32 = count.parse().ok()?;
-    i64::from(count).checked_mul(seconds * 1000)
+    count(digits)?.checked_mul(seconds * 1000)
 }
 
 /// The machine's time zone, or UTC if it has none. An unknown zone in `TZ` is an error, because falling back to UTC would select the wrong records.
@@ -82,13 +175,12 @@ fn local_zone() -> Result<TimeZone, String> {
 }
 
 fn local_time(text: &str, zone: &TimeZone) -> Option<i64> {
-    let time: DateTime = text.parse().ok()?;
+    // A `DateTime` would ignore a zone in brackets.
+    let time: DateTime = text.parse().ok().filter(|_| !text.contains('['))?;
     Some(zone.to_timestamp(time).ok()?.as_millisecond())
 }
 
-/// The most recent occurrence of a time of day such as `9:00` or `09:00:30`. The result is never in the future, because a group reset to a future
-/// time would skip all records.
-fn time_of_day(text: &str, now: &ZonedDateTime) -> Option<i64> {
+fn clock_time(text: &str) -> Option<Time> {
     let is_plain = text
         .bytes()
         .all(|byte| byte.is_ascii_digit() || byte == b':');
@@ -96,7 +188,13 @@ fn time_of_day(text: &str, now: &ZonedDateTime) -> Option<i64> {
     if !(1..=2).contains(&hour.len()) {
         return None;
     }
-    let time: Time = format!("{hour:0>2}:{rest}").parse().ok()?;
+    format!("{hour:0>2}:{rest}").parse().ok()
+}
+
+/// The most recent occurrence of a time of day such as `9:00` or `09:00:30`. The result is never in the future, because a group reset to a future
+/// time would skip all records.
+fn time_of_day(text: &str, now: &ZonedDateTime) -> Option<i64> {
+    let time = clock_time(text)?;
     let on = |date: Date| now.time_zone().to_timestamp(date.to_datetime(time)).ok();
     let today = on(now.date()).filter(|today| *today <= now.timestamp());
     let latest = today.or_else(|| on(now.date().yesterday().ok()?))?;
@@ -137,7 +235,19 @@ mod tests {
         for (text, expected) in table {
             assert_eq!(text.parse(), Ok(expected), "{text}");
         }
-        for text in ["", "yesterday", "m", "5y", "1.5", "2026-13-01", "@x"] {
+        for text in [
+            "",
+            "yesterday",
+            "m",
+            "5y",
+            "1.5",
+            "2026-13-01",
+            "@x",
+            "+1",
+            "+5m",
+            "@-1",
+            "1026-01-01",
+        ] {
             assert!(text.parse::<Moment>().is_err(), "{text}");
         }
         // In the user's time zone.
@@ -165,6 +275,22 @@ mod tests {
         let shown = |text: &str| time_of_day(text, &now).map(show).unwrap();
         assert_eq!(shown("9:00"), "2026-03-29T07:00:00.000Z");
         assert_eq!(shown("11:00"), "2026-03-28T10:00:00.000Z");
+    }
+
+    #[test]
+    fn a_time_is_read_in_the_given_zone() {
+        for (text, zone) in [
+            ("2026-12-23 6:15", ""),
+            ("2026-12-23 7:15", "UTC +1"),
+            ("2026-12-23 11:45", "+05:30"),
+            ("2026-12-23T01:15", "UTC-5"),
+            ("2026-12-23 07:15", "Nowhere/Town +01:00"),
+            ("2026-12-23 07:15:00 +01:00", "-08:00"),
+        ] {
+            let moment = Moment::parse(text, &Zone::parse(zone).unwrap());
+            assert_eq!(moment, Ok(Moment::Time(1_798_006_500_000)), "{text}");
+        }
+        assert!(Zone::parse("Mars").is_err());
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::connection::{Connection, ConnectionError};
 use dohle_protocol::messages::StrBytes;
 use dohle_security::scram_client::{ScramUser, is_proven};
 
-/// A custom login method, used between the nodes of a cluster.
+/// A custom login method, such as Kerberos or the login between the nodes of a cluster.
 pub trait Enter: fmt::Debug + Send + Sync {
     /// Logs in to the broker with this host and port.
     fn enter<'a>(
@@ -63,7 +63,7 @@ pub enum LoginError {
     Refused(String),
 }
 
-fn refused(reason: impl ToString) -> LoginError {
+pub(crate) fn refused(reason: impl ToString) -> LoginError {
     LoginError::Refused(reason.to_string())
 }
 
@@ -124,7 +124,10 @@ impl Login {
     }
 }
 
-async fn choose(connection: &mut Connection, mechanism: &'static str) -> Result<(), LoginError> {
+pub(crate) async fn choose(
+    connection: &mut Connection,
+    mechanism: &'static str,
+) -> Result<(), LoginError> {
     const VERSION: i16 = 1;
     let request =
         SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str(mechanism));
@@ -144,7 +147,10 @@ async fn choose(connection: &mut Connection, mechanism: &'static str) -> Result<
     Err(refused(format!("{mechanism} is not enabled: {known}")))
 }
 
-async fn send(connection: &mut Connection, token: Vec<u8>) -> Result<Vec<u8>, LoginError> {
+pub(crate) async fn send(
+    connection: &mut Connection,
+    token: Vec<u8>,
+) -> Result<Vec<u8>, LoginError> {
     // Brokers support version 2 from Kafka 2.5 on.
     const VERSION: i16 = 2;
     let request = SaslAuthenticateRequest::default().with_auth_bytes(token.into());

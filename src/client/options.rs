@@ -3,8 +3,10 @@
 //! Like Kafka's tools, the client ignores options that apply only to producers, consumers or Java.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::kerberos::KerberosOptions;
 use crate::login::Login;
 use dohle_base::config::{BrokerConfig, LoginModule, Origin, SecurityProtocol};
 use dohle_security::scram::ScramMechanism;
@@ -37,7 +39,7 @@ pub struct InvalidOption {
     pub why: String,
 }
 
-fn invalid(option: &str, reason: impl ToString) -> InvalidOption {
+pub(crate) fn invalid(option: &str, reason: impl ToString) -> InvalidOption {
     InvalidOption {
         option: option.to_owned(),
         why: reason.to_string(),
@@ -67,6 +69,7 @@ struct LoginParts {
     user: Option<String>,
     password: Option<String>,
     token_url: Option<String>,
+    kerberos: KerberosOptions,
 }
 
 impl ClientOptions {
@@ -105,6 +108,9 @@ impl ClientOptions {
                 "request.timeout.ms" => options.answer_within = milliseconds(name, trimmed)?,
                 "socket.connection.setup.timeout.ms" => {
                     options.connect_within = milliseconds(name, trimmed)?;
+                }
+                kerberos if kerberos.starts_with("sasl.kerberos.") => {
+                    login.kerberos.0.insert(name.clone(), trimmed.to_owned());
                 }
                 "ssl.ca.location" => options.set_tls("ssl.truststore.location", value)?,
                 ssl if ssl.starts_with("ssl.") => options.set_tls(ssl, value)?,
@@ -196,13 +202,19 @@ impl LoginParts {
                 Some("ScramLoginModule") => "SCRAM-SHA-256",
                 Some("OAuthBearerLoginModule") => "OAUTHBEARER",
                 Some("Krb5LoginModule") => "GSSAPI",
+                _ if module.is_none() && self.user.is_none() && self.kerberos.are_present() => {
+                    "GSSAPI"
+                }
                 _ => "PLAIN",
             }
         });
         if mechanism == "GSSAPI" {
-            let reason = "dohle's commands and cluster links cannot log in with GSSAPI (Kerberos); use SCRAM with a password or a \
-                       delegation token, or use Kafka's tools";
-            return Err(invalid("sasl.mechanism", reason));
+            if self.password.is_some() {
+                let reason =
+                    "GSSAPI does not use sasl.password; run kinit, or set sasl.kerberos.keytab";
+                return Err(invalid("sasl.mechanism", reason));
+            }
+            return Ok(Login::By(Arc::new(self.kerberos.login(module)?)));
         }
         if mechanism == "OAUTHBEARER" {
             return self.bearer();
@@ -217,7 +229,7 @@ impl LoginParts {
         }
         let Some(mechanism) = ScramMechanism::named(mechanism) else {
             let reason = format!(
-                "expected PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER, got {mechanism}"
+                "expected PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, GSSAPI or OAUTHBEARER, got {mechanism}"
             );
             return Err(invalid("sasl.mechanism", reason));
         };
@@ -237,8 +249,8 @@ impl LoginParts {
             (None, None, Some(_)) => ("sasl.username", "a user name for sasl.password"),
             // In Kafka's clients, a file without a mechanism selects Kerberos.
             (None, None, None) if self.mechanism.is_none() => {
-                let reason = "no credentials: set this option, or sasl.username and sasl.password; dohle's commands and cluster links \
-                           cannot use Kafka's default mechanism, GSSAPI (Kerberos)";
+                let reason = "no credentials: set this option, or sasl.username and sasl.password; for Kafka's default mechanism, \
+                           GSSAPI (Kerberos), set sasl.kerberos.service.name";
                 return invalid("sasl.jaas.config", reason);
             }
             (None, None, None) => (
@@ -313,6 +325,8 @@ mod tests {
             (format!("security.protocol=SASL_SSL|sasl.mechanism=SCRAM-SHA-512|sasl.jaas.config={SCRAM} username=\"a\" password=\"b\" tokenauth=true;"), "a (SCRAM-SHA-512)"),
             ("security.protocol=SASL_SSL|sasl.mechanisms=PLAIN|sasl.username=a|sasl.password=b".to_owned(), "a (PLAIN)"),
             ("security.protocol=SASL_SSL|sasl.mechanism=OAUTHBEARER|sasl.oauthbearer.token.endpoint.url=file:///tmp/t".to_owned(), "the token in /tmp/t"),
+            ("security.protocol=SASL_SSL|sasl.kerberos.principal=a".to_owned(), "a (GSSAPI)"),
+            ("security.protocol=SASL_SSL|sasl.kerberos.service.name=kafka|sasl.username=a|sasl.password=b".to_owned(), "a (PLAIN)"),
         ];
         for (text, expected) in table {
             let login = parse(&text).unwrap().login.unwrap();
@@ -338,7 +352,8 @@ mod tests {
             ("security.protocol=SASL_SSL|sasl.password=hush".to_owned(), "sasl.username"),
             ("security.protocol=SASL_SSL|sasl.mechanism=GSSAPI|sasl.username=a|sasl.password=hush".to_owned(), "sasl.mechanism"),
             ("security.protocol=SASL_SSL|sasl.mechanism=OAUTHBEARER".to_owned(), "sasl.oauthbearer.token.endpoint.url"),
-            ("security.protocol=SASL_SSL|sasl.jaas.config=a.Krb5LoginModule required;".to_owned(), "sasl.mechanism"),
+            ("security.protocol=SASL_SSL|sasl.jaas.config=a.Krb5LoginModule required useKeyTab=true;".to_owned(), "sasl.jaas.config"),
+            ("security.protocol=SASL_SSL|sasl.jaas.config=a.Krb5LoginModule required serviceName=a;|sasl.kerberos.service.name=b".to_owned(), "sasl.kerberos.service.name"),
             ("request.timeout.ms=soon".to_owned(), "request.timeout.ms"),
             ("bootstrap.servers=".to_owned(), "bootstrap.servers"),
         ];

@@ -31,7 +31,7 @@ impl Client {
             let leaders = self.leaders(topics, &range.partitions).await?;
             let to = range.to.unwrap_or(Moment::End);
             let wanted = [range.from, to].map(|moment| match moment {
-                Moment::Ago(ms) => Moment::Time(log_position::before_now(ms)),
+                Moment::Ago(ms) => Moment::Time(log_position::before_now(ms).max(0)),
                 moment => moment,
             });
             let committed = range.committed;

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::value::RawValue;
 
-use crate::json_text::laid_out;
+use crate::json_text::{laid_out, unescaped};
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -98,7 +98,7 @@ impl Format {
         Some(Cow::Owned(match self {
             Self::Auto | Self::Text => return text().map(Cow::Borrowed),
             Self::Uuid => return text().filter(|text| is_uuid(text)).map(Cow::Borrowed),
-            Self::Json => laid_out(text().filter(|text| is_json(text))?, false),
+            Self::Json => unescaped(laid_out(text().filter(|text| is_json(text))?, false)),
             Self::Hex => hex(bytes),
             Self::Base64 => BASE64.encode(bytes),
             Self::Int => i32::from_be_bytes(bytes.try_into().ok()?).to_string(),

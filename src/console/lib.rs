@@ -26,7 +26,8 @@ use axum::middleware::{self, Next};
 use axum::response::{Redirect, Response};
 use axum::routing::get;
 
-use admission::{login, quota, read_only, viewer};
+pub use admission::password::LoginOptions;
+use admission::{login, password, quota, read_only, viewer};
 use cluster::{access, balance, brokers, clients, findings, overview};
 use dohle_links::ClusterLinks;
 use dohle_net::http::HttpState;
@@ -74,6 +75,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(actions::routes())
         .route_layer(middleware::from_fn_with_state(state.clone(), quota::meter))
         .route_layer(middleware::from_fn(read_only::enforce))
+        .route_layer(middleware::from_fn(password::enforce))
         .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))
         .route_layer(middleware::from_fn_with_state(state.clone(), login::prompt))
         // The routes below need no login.
@@ -84,6 +86,10 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         )
         .merge(assets::routes())
         .route_layer(middleware::from_fn(add_security_headers))
+        .route_layer(middleware::map_response_with_state(
+            state.clone(),
+            render::base_path::apply,
+        ))
         .with_state(state)
 }
 

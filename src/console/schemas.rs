@@ -14,13 +14,15 @@ use dohle_registry::{VersionSummary, View};
 use dohle_registry_client::{
     Problem, Reference, RegistryError, Source, StoredSchema, diff, problems, readable,
 };
-use dohle_schema::{Format, Strictness};
+use dohle_schema::Format;
 use maud::{Markup, html};
 
 use crate::ConsoleState;
 use crate::admission::viewer::Viewer;
 use crate::render::formats::visible;
-use crate::render::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
+use crate::render::layout::{
+    Section, Tone, badge, empty, finder, grouped, is_found, more, page, segment,
+};
 use crate::render::response::{PageError, html_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
@@ -117,7 +119,7 @@ async fn check(
 fn list(viewer: &Viewer, view: &View, query: &Parameters) -> Markup {
     let (find, from) = (parameter(query, "find").trim(), parameter(query, "from"));
     let mut subjects = view.subjects();
-    subjects.retain(|subject| subject.name.contains(find) && subject.name.as_str() >= from);
+    subjects.retain(|subject| is_found(&subject.name, find) && subject.name.as_str() >= from);
     let next = subjects.get(PAGE_SIZE).map(|subject| &subject.name);
     let body = html! {
         @if view.exists() && !view.is_writable() {
@@ -128,7 +130,7 @@ fn list(viewer: &Viewer, view: &View, query: &Parameters) -> Markup {
             @if find.is_empty() {
                 (empty("No subjects exist, or you are not authorized to see them.", "Register a schema with: dohle schemas register SUBJECT FILE"))
             } @else {
-                (empty("No matching subjects.", "The search is case-sensitive."))
+                (empty("No matching subjects.", ""))
             }
         } @else { div.wide { table {
             thead { tr {
@@ -299,7 +301,7 @@ fn find_problems(
         ..StoredSchema::default()
     };
     let (source, level) = (BuiltIn(view), view.compatibility(subject));
-    let parsed = schema.parse(&source, Strictness::New);
+    let parsed = schema.parse(&source, view.strictness(subject));
     let found = parsed.and_then(|new| problems(&source, subject, versions, level, &new));
     found.map_err(|error| error.to_string())
 }

@@ -78,6 +78,25 @@ pub fn explain(facts: &BrokerFacts) -> Vec<Finding> {
     findings
 }
 
+fn restart_advice(id: i32) -> String {
+    format!(
+        "check the log of broker {id} for why it stopped or lost its connections, and restart it"
+    )
+}
+
+/// Adds a drain to the advice about each absent broker in `drainable`, whose replicas the other brokers can take.
+pub fn offer_drains(drainable: &[i32], mut findings: Vec<Finding>) -> Vec<Finding> {
+    for finding in &mut findings {
+        if let Some(id) = drainable
+            .iter()
+            .find(|id| finding.next == restart_advice(**id))
+        {
+            finding.next += &format!(", or move its replicas away with `dohle drain {id}`");
+        }
+    }
+    findings
+}
+
 fn absent(facts: &BrokerFacts) -> Option<Finding> {
     let BrokerFacts {
         id,
@@ -87,9 +106,7 @@ fn absent(facts: &BrokerFacts) -> Option<Finding> {
         ..
     } = facts;
     let mut evidence = vec![format!("replicas on this broker: {holds}")];
-    let next = format!(
-        "check the broker's log for why it stopped or lost its connections; restart it, or move its replicas away with `dohle drain {id}`"
-    );
+    let next = restart_advice(*id);
     match facts.state {
         State::Alive => return None,
         State::Silent => {
@@ -197,6 +214,21 @@ mod tests {
             }),
             ..BrokerFacts::default()
         }
+    }
+
+    #[test]
+    fn a_drain_is_offered_only_for_a_drainable_broker() {
+        let down = BrokerFacts {
+            id: 2,
+            state: State::Fenced,
+            ..BrokerFacts::default()
+        };
+        let offers = |drainable: &[i32]| {
+            offer_drains(drainable, explain(&down))[0]
+                .next
+                .contains("dohle drain")
+        };
+        assert!(offers(&[2]) && !offers(&[3]));
     }
 
     #[test]

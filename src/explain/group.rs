@@ -267,6 +267,56 @@ pub fn explain_shared(facts: &GroupFacts) -> Vec<Finding> {
     findings
 }
 
+/// Reports committed offsets that are outside the log. `starts` has the log start offsets. This does not apply to a share group, whose offsets
+/// follow the start of the log.
+pub fn out_of_range(facts: &GroupFacts, starts: &BTreeMap<TopicPartition, i64>) -> Vec<Finding> {
+    let (mut before, mut past, mut deleted) = (Vec::new(), Vec::new(), 0);
+    for state in &facts.partitions {
+        let partition = &state.partition;
+        let ([_, Some(committed)], Some(&start), [_, Some(end)]) =
+            (state.committed, starts.get(partition), state.end)
+        else {
+            continue;
+        };
+        let line = || {
+            format!(
+                "{partition}: committed offset {committed}, log start offset {start}, end offset {end}"
+            )
+        };
+        if committed < start {
+            deleted += start - committed;
+            before.push(line());
+        } else if committed > end {
+            past.push(line());
+        }
+    }
+    let group = &facts.group;
+    let finding = |cause: String, mut evidence: Vec<String>, next: &str| {
+        let more = evidence.len().saturating_sub(NAMED_PARTITIONS);
+        evidence.truncate(NAMED_PARTITIONS);
+        evidence.extend((more > 0).then(|| format!("further partitions: {more}")));
+        (!evidence.is_empty()).then(|| Finding {
+            cause,
+            evidence,
+            next: next.to_owned(),
+        })
+    };
+    let expired = finding(
+        format!(
+            "up to {deleted} records were deleted before {group} read them: its offset is before the start of the log"
+        ),
+        before,
+        "a consumer with auto.offset.reset=latest, the default, will also skip the remaining records. To read them, run \
+         `dohle groups reset GROUP --to +0 --yes` before starting the consumers; it moves only the offsets that are out of range. Then check the topic's retention",
+    );
+    let truncated = finding(
+        format!("the offset of {group} is past the end of the log"),
+        past,
+        "the log was truncated or restored, or a wrong offset was committed, so the group may skip new records. Choose a position with `dohle groups reset`",
+    );
+    expired.into_iter().chain(truncated).collect()
+}
+
 fn not_ready(facts: &GroupFacts) -> Finding {
     let missing = facts.rebalance.as_ref().map(|lacks| &lacks.waits_for);
     let (reason, next) = match missing.filter(|missing| !missing.is_empty()) {

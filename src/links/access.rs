@@ -77,7 +77,16 @@ pub(super) async fn follow(
     let image = node.metadata();
     let follows = !image.links().has_promoted(&link.name);
     if follows && let Some(sync) = access::changes(&image, &link.name, &found.grants) {
+        let (added, removed) = (sync.new.len(), sync.gone.len());
         let refused = submit(node, LinkCommand::Bring(sync)).await.err();
+        if refused.is_none() {
+            dohle_base::info!(
+                link = link.name,
+                added,
+                removed,
+                "cluster link copied ACLs and quotas"
+            );
+        }
         notes.extend(
             refused.map(|reason| Note::Fails(format!("cannot copy ACLs and quotas: {reason}"))),
         );

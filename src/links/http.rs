@@ -26,6 +26,7 @@ use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote, Returns, 
 use dohle_net::http::{HttpState, changed};
 use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, Denied, DescribesAll};
 use dohle_net::http_routes::{Authorization, Routes};
+use dohle_runtime::clients::audit_trail::Watch;
 
 /// The timeout for requests to the source cluster.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -70,7 +71,9 @@ async fn submit(state: &HttpState, command: LinkCommand) -> Response {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };
     let change = async {
-        match metadata.submit(Command::Link(command)).await? {
+        let command = Command::Link(command);
+        let _watch = Watch::command(metadata, &command);
+        match metadata.submit(command).await? {
             Reply::Done(done) => done,
             _ => Err(ApiError::from(ErrorCode::UnknownServerError)),
         }

@@ -8,6 +8,7 @@
 //! requests, such as a promotion.
 
 pub mod access;
+mod audit;
 mod client;
 mod commits;
 mod copying;
@@ -387,7 +388,7 @@ async fn publish_notes(state: Arc<LinkState>, node: Arc<Node>, link: String) {
 
 /// Submits a command to the controller.
 async fn submit(node: &Node, command: LinkCommand) -> Result<(), String> {
-    match node.submit(Command::Link(command)).await {
+    match audit::submit(node, Command::Link(command)).await {
         Ok(Reply::Done(Err(error))) => Err(error.to_string()),
         Ok(_) => Ok(()),
         Err(error) => Err(error.to_string()),

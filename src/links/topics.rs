@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep};
 
 use super::source::Source;
-use super::{LinkState, Part, submit};
+use super::{LinkState, Part, audit, submit};
 use dohle_base::config::ConfigOverrides;
 use dohle_client::configs::TOPIC;
 use dohle_client::{Client, ClientError, Refusal, To};
@@ -223,7 +223,7 @@ pub(super) async fn follow_options(
         resources,
         validate_only: false,
     });
-    let refused = match node.submit(alter).await {
+    let refused = match audit::submit(node, alter).await {
         Ok(Reply::AlterConfigs(results)) => {
             let refused = results.into_iter().find_map(Result::err);
             refused.map(|error| error.to_string())

@@ -33,6 +33,7 @@ use super::failed_login;
 use super::{http_audit, http_bodies, http_logs, http_metrics};
 use crate::http_access::{Access, Refused, Visitor};
 use crate::http_caller::{Caller, HIDDEN_DETAILS};
+use crate::http_credentials::Presented;
 use crate::http_limit::Limited;
 use crate::http_routes::{Authorization, Routes, Rules};
 use crate::https::HttpsListener;
@@ -46,12 +47,13 @@ use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers;
 use dohle_controller::command::ApiError;
 use dohle_runtime::Node;
+use dohle_runtime::clients::audit_trail::change_log_level;
 use dohle_runtime::ensemble::balancer;
 use dohle_runtime::ensemble::zab_peer::{MetadataHandle, balance_status, view};
 use dohle_runtime::monitoring::readiness::Readiness;
 use dohle_runtime::storage::repairs::status::repairable_replicas;
-use dohle_security::Operation;
 use dohle_security::http_login::Shown;
+use dohle_security::{Operation, Principal};
 
 /// Longer than an election takes, and shorter than the timeout of `dohle drain`.
 const CHANGED_WITHIN: Duration = Duration::from_secs(4);
@@ -130,6 +132,10 @@ pub async fn serve_routes(
     let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
     let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
     let hooks = state.access.hooks.clone();
+    let proxied = middleware::map_request_with_state(
+        Arc::clone(&state.access),
+        crate::external_url::normalize,
+    );
     let pages = router
         .layer(middleware::from_fn_with_state(
             budget().clone(),
@@ -141,7 +147,11 @@ pub async fn serve_routes(
             hooks.clone(),
             http_audit::record,
         ))
-        .with_state(state)
+        .with_state::<()>(state);
+    // A router's own layers run after routing, which is too late to change the path.
+    let pages = Router::new()
+        .fallback_service(pages)
+        .layer(proxied)
         .into_make_service_with_connect_info::<Peer>();
     let stopping = async move {
         // A dropped sender also means shutdown.
@@ -163,11 +173,18 @@ pub async fn serve_routes(
 }
 
 /// The origin of a request.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Peer {
     pub from: SocketAddr,
     /// The HTTP listener requires a client certificate, and the client presented none.
     pub(crate) lacks_certificate: bool,
+    pub(crate) certificate_user: Option<Principal>,
+}
+
+impl Peer {
+    pub fn credentials(&self, headers: &axum::http::HeaderMap) -> Presented {
+        Presented::new(headers, self.certificate_user.as_ref())
+    }
 }
 
 impl Connected<IncomingStream<'_, Limited<TcpListener>>> for Peer {
@@ -175,13 +192,14 @@ impl Connected<IncomingStream<'_, Limited<TcpListener>>> for Peer {
         Self {
             from: *stream.remote_addr(),
             lacks_certificate: false,
+            certificate_user: None,
         }
     }
 }
 
 impl Connected<IncomingStream<'_, Limited<HttpsListener>>> for Peer {
     fn connect_info(stream: IncomingStream<'_, Limited<HttpsListener>>) -> Self {
-        *stream.remote_addr()
+        stream.remote_addr().clone()
     }
 }
 
@@ -192,10 +210,9 @@ async fn check_access(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let shown = request.headers().get(header::AUTHORIZATION);
-    let shown = Shown::parse(shown.map(|value| value.as_bytes()));
-    let guesses = shown != Shown::Nothing;
-    if peer.lacks_certificate && !state.access.is_token(&shown) {
+    let shown = peer.credentials(request.headers());
+    let guesses = shown.has_secret();
+    if peer.lacks_certificate && !state.access.is_token(&shown.header) {
         http_audit::note_login(
             crate::login_audit::CERTIFICATE,
             Err(Refused::NeedsCertificate.why()),
@@ -211,15 +228,23 @@ async fn check_access(
     }
     let from = peer.from;
     let image = state.ensemble.get().map(MetadataHandle::image);
-    if state.access.is_open()
-        && super::same_site::is_cross_site(request.headers(), image.as_deref())
+    // A browser also presents its certificate in requests that another site triggers.
+    if (state.access.is_open() || shown.certificate_user.is_some())
+        && super::same_site::is_cross_site(
+            request.headers(),
+            image.as_deref(),
+            &state.access.external_urls,
+        )
     {
         let message = "cross-site request rejected\n";
         return (StatusCode::FORBIDDEN, message).into_response();
     }
-    let user = match &shown {
+    let user = match &shown.header {
         Shown::Basic { user, .. } => Some(failed_login::shown(user)),
-        Shown::Nothing | Shown::Bearer(_) => None,
+        Shown::Nothing | Shown::Bearer(_) => shown
+            .certificate_user
+            .as_ref()
+            .map(|user| failed_login::shown(user.name())),
     };
     let access = &state.access;
     let checked = match authorization {
@@ -444,7 +469,8 @@ async fn set_level(
     if !state.log_levels.exists(&logger) {
         return no_logger(&logger);
     }
-    if state.log_levels.set(&logger, &level.to_ascii_uppercase()) {
+    let set = || state.log_levels.set(&logger, &level.to_ascii_uppercase());
+    if change_log_level(&state.log_levels, &logger, set) {
         "set\n".into_response()
     } else {
         let message = "expected ?level=LEVEL, where LEVEL is trace, debug, info, warn or error\n";
@@ -456,7 +482,8 @@ async fn unset_level(State(state): State<HttpState>, Path(logger): Path<String>)
     if !state.log_levels.exists(&logger) {
         return no_logger(&logger);
     }
-    state.log_levels.unset(&logger);
+    let unset = || state.log_levels.unset(&logger);
+    change_log_level(&state.log_levels, &logger, unset);
     "unset\n".into_response()
 }
 
@@ -475,7 +502,6 @@ mod tests {
     use dohle_runtime::hooks::{EventHook, Hooks};
     use dohle_runtime::monitoring::readiness::Phase;
     use dohle_runtime::wall_clock;
-    use dohle_security::Principal;
     use dohle_security::authorizer::Requester;
     use dohle_security::http_login::basic;
 

@@ -5,7 +5,7 @@
 //!
 //! * `http.token`;
 //! * the PLAIN or SCRAM password of a user who may make the same change over the Kafka protocol;
-//! * a signed OAuth token or a console session (`single_sign_on`) of such a user;
+//! * a client certificate (`http_credentials`), a signed OAuth token or a console session (`single_sign_on`) of such a user;
 //! * the token in the data directory, which proves that the command runs as the owner of the data.
 //!
 //! Passwords are accepted, and prompted for, only over TLS or from this machine. If every listener requires a certificate along
@@ -27,7 +27,9 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use tokio::sync::Semaphore;
 
+use crate::external_url::ExternalUrls;
 use crate::http_audit;
+use crate::http_credentials::{self, Presented};
 use crate::listener_security::{Sasl, Secured};
 use crate::single_sign_on::{self, Registration};
 use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
@@ -43,7 +45,7 @@ use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::sasl::{Mechanism, check_bearer};
 use dohle_security::scram::ScramMechanism;
-use dohle_security::{Authorizer, Operation, Principal, ResourceType, is_same};
+use dohle_security::{Authorizer, Credential, Operation, Principal, ResourceType, is_same};
 
 /// The file with the token that commands present when the owner of the data directory runs them. The token is regenerated at each start.
 const OWNERS_TOKEN: &str = "http.token";
@@ -121,6 +123,7 @@ pub struct Access {
     pub refusals: Repeated,
     /// The same as `Node::hooks`. HTTP needs them before the `Node` exists.
     pub hooks: Arc<Hooks>,
+    pub external_urls: ExternalUrls,
     /// `http.metrics.login.required`
     pub(crate) metrics_require_login: bool,
     /// The options by which a command recognizes this node.
@@ -135,6 +138,8 @@ pub struct Access {
     /// Whether the node has no client listeners. Such a node requires authentication if the brokers do, but has no passwords to check against.
     has_no_clients: bool,
     is_tls: bool,
+    /// Whether a certificate is a login even if Kafka clients must use SASL.
+    enables_certificate_login: bool,
     /// Whether other machines can reach a listener.
     is_reached: bool,
     /// Set once the node has its metadata.
@@ -165,6 +170,7 @@ impl Access {
         Self {
             refusals: Repeated::default(),
             hooks: Arc::default(),
+            external_urls: ExternalUrls::parse(&config.http_external_url).unwrap_or_default(),
             metrics_require_login: config.http_metrics_login_required,
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
@@ -175,6 +181,7 @@ impl Access {
             is_guarded: authorizer(config).is_on() || is_weaker_than_listeners(config),
             has_no_clients: config.listeners.is_empty(),
             is_tls: config.http_tls,
+            enables_certificate_login: http_credentials::enables_certificate_login(config),
             is_reached: !config.listeners.iter().all(is_local_only),
             known: OnceLock::new(),
             password_checks: Arc::new(Semaphore::new(1)),
@@ -204,13 +211,15 @@ impl Access {
         from: IpAddr,
         operation: Operation,
     ) -> Result<(), Refused> {
-        self.authorize(shown, from, operation).await.map(drop)
+        self.authorize(shown.into(), from, operation)
+            .await
+            .map(drop)
     }
 
     /// Like `check`, but returns the caller.
     pub(crate) async fn authorize(
         &self,
-        shown: Shown,
+        shown: Presented,
         from: IpAddr,
         operation: Operation,
     ) -> Result<Visitor, Refused> {
@@ -220,7 +229,9 @@ impl Access {
                 .is_some_and(|known| known.users.are_asked())
         };
         if self.is_open() && !(self.has_no_clients && brokers_authenticate()) {
-            return Ok(Visitor::Unrestricted);
+            // No login is required, but the audit log should name the user.
+            let user = self.log_in_by_certificate(&shown).ok().flatten();
+            return Ok(user.unwrap_or(Visitor::Unrestricted));
         }
         let knows_users = self.is_guarded && !self.has_no_clients;
         let visitor = self.log_in(shown, from, knows_users).await?;
@@ -237,7 +248,7 @@ impl Access {
 
     /// Authenticates a request for data that a Kafka client could read. No credentials are needed if Kafka clients need none. The exception is a
     /// request from another machine when all listeners are on loopback.
-    pub async fn visitor(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
+    pub async fn visitor(&self, shown: Presented, from: IpAddr) -> Result<Visitor, Refused> {
         let known = self.known.get().ok_or(Refused::TooSoon)?;
         let is_local = from.to_canonical().is_loopback();
         let brokers_authenticate = self.has_no_clients && known.users.are_asked();
@@ -251,7 +262,7 @@ impl Access {
     }
 
     /// Like `visitor`, for writes that a Kafka client could make. If `http.token` is set, anonymous users cannot change anything.
-    pub async fn writer(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
+    pub async fn writer(&self, shown: Presented, from: IpAddr) -> Result<Visitor, Refused> {
         match self.visitor(shown.clone(), from).await? {
             Visitor::Unrestricted if self.token.is_some() => self.log_in(shown, from, false).await,
             visitor => Ok(visitor),
@@ -259,8 +270,12 @@ impl Access {
     }
 
     /// Like `visitor`, but always requires credentials. `http.token` also works before the node has joined its cluster.
-    pub(crate) async fn identify(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
-        if self.is_token(&shown) {
+    pub(crate) async fn identify(
+        &self,
+        shown: Presented,
+        from: IpAddr,
+    ) -> Result<Visitor, Refused> {
+        if self.is_token(&shown.header) {
             return Ok(Visitor::Owner);
         }
         match self.visitor(shown, from).await? {
@@ -270,7 +285,11 @@ impl Access {
     }
 
     /// Checks `Authorization::ClusterData`.
-    pub(crate) async fn check_data(&self, shown: Shown, from: IpAddr) -> Result<Visitor, Refused> {
+    pub(crate) async fn check_data(
+        &self,
+        shown: Presented,
+        from: IpAddr,
+    ) -> Result<Visitor, Refused> {
         match self.is_open() {
             // Without an authorizer, every user is allowed.
             true => self.visitor(shown, from).await,
@@ -316,10 +335,23 @@ impl Access {
         Some(identity.principal)
     }
 
+    /// `None` if the request has no certificate that is sufficient for a login.
+    fn log_in_by_certificate(&self, shown: &Presented) -> Result<Option<Visitor>, Refused> {
+        let Some(user) = &shown.certificate_user else {
+            return Ok(None);
+        };
+        let listeners = self.listeners().ok_or(Refused::TooSoon)?;
+        if !self.enables_certificate_login && http_credentials::is_sasl_only(&listeners) {
+            return Ok(None);
+        }
+        http_audit::note_login(crate::login_audit::CERTIFICATE, Ok(user));
+        Ok(Some(Visitor::User(user.clone())))
+    }
+
     /// With `knows_users`, a user login is accepted in place of a token.
     async fn log_in(
         &self,
-        shown: Shown,
+        shown: Presented,
         from: IpAddr,
         knows_users: bool,
     ) -> Result<Visitor, Refused> {
@@ -333,10 +365,14 @@ impl Access {
 
     async fn check_credentials(
         &self,
-        shown: Shown,
+        shown: Presented,
         from: IpAddr,
         knows_users: bool,
     ) -> Result<Visitor, Refused> {
+        if knows_users && let Some(user) = self.log_in_by_certificate(&shown)? {
+            return Ok(user);
+        }
+        let shown = shown.header;
         let takes_logins = knows_users && (self.is_tls || from.to_canonical().is_loopback());
         // A single sign-on session is accepted without TLS, because a proxy may have terminated TLS.
         if let Shown::Bearer(token) = &shown
@@ -371,7 +407,8 @@ impl Access {
             knows
         });
         knows.await.unwrap_or(Err(Refused::WrongPassword))?;
-        Ok(Visitor::User(Principal::user(&user)))
+        let used = Credential::of_kind("password");
+        Ok(Visitor::User(Principal::user(&user).with_credential(used)))
     }
 
     /// Builds the response to a rejected request. `guesses` means that the request had credentials, in which case the response is delayed.
@@ -406,8 +443,10 @@ impl Access {
         };
         let owners = self.known.get().map(|known| known.owners_token.as_str());
         let set = self.token.as_ref().map(Password::text);
-        let mut tokens = owners.into_iter().chain(set);
-        tokens.any(|known| is_same(known.as_bytes(), shown.as_bytes()))
+        let is_shown = |known: &str| is_same(known.as_bytes(), shown.as_bytes());
+        let mut tokens = [("data_directory_token", owners), ("http_token", set)].into_iter();
+        let kind = tokens.find_map(|(kind, known)| known.is_some_and(is_shown).then_some(kind));
+        kind.inspect(|kind| http_audit::note_token(kind)).is_some()
     }
 }
 
@@ -763,8 +802,8 @@ mod tests {
             let access = Access::new(&dohle_base::config::load(None, &set).unwrap());
             access.begin(dir.path(), Arc::new(users)).unwrap();
             let from = from.parse().unwrap();
-            let shows = access.visitor(Shown::Nothing, from).await.is_ok();
-            let links = access.check_data(Shown::Nothing, from).await.is_ok();
+            let shows = access.visitor(Shown::Nothing.into(), from).await.is_ok();
+            let links = access.check_data(Shown::Nothing.into(), from).await.is_ok();
             assert_eq!((shows, links), (is_open, is_open), "{set:?} {from}");
         }
     }

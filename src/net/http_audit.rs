@@ -15,9 +15,10 @@ use crate::http::Peer;
 use crate::http_access::Visitor;
 use dohle_audit_events::http::{Description, Exchange};
 use dohle_audit_events::{Actor, Via};
+use dohle_runtime::clients::audit_trail::Trail;
 use dohle_runtime::hooks::Hooks;
 use dohle_security::http_login::Shown;
-use dohle_security::{Operation, Principal};
+use dohle_security::{Credential, Operation, Principal};
 
 /// The principal of `http.token` and of the token in the data directory. No user can have this type.
 const TOKEN_PRINCIPAL: &str = "Token:admin";
@@ -30,11 +31,21 @@ tokio::task_local! {
 struct PendingRequest {
     hooks: Arc<Hooks>,
     exchange: Mutex<Exchange>,
+    trail: Trail,
+}
+
+impl PendingRequest {
+    /// Runs a part of the request.
+    fn run<F: Future>(self: &Arc<Self>, part: F) -> impl Future<Output = F::Output> + use<F> {
+        CURRENT.scope(Arc::clone(self), self.trail.follow(part))
+    }
 }
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        for event in self.exchange.get_mut().events() {
+        let exchange = self.exchange.get_mut();
+        exchange.changes = self.trail.take();
+        for event in exchange.events() {
             self.hooks.emit(|| event);
         }
     }
@@ -49,12 +60,16 @@ pub(crate) async fn record(
     if !hooks.wants_events() {
         return next.run(request).await;
     }
-    let exchange = exchange_of(&request, peer);
+    let exchange = exchange_of(&request, &peer);
     let is_change = exchange.is_change;
     let exchange = Mutex::new(exchange);
-    let pending = Arc::new(PendingRequest { hooks, exchange });
+    let pending = Arc::new(PendingRequest {
+        hooks,
+        exchange,
+        trail: Trail::default(),
+    });
     let served = async move {
-        let response = CURRENT.scope(Arc::clone(&pending), next.run(request)).await;
+        let response = pending.run(next.run(request)).await;
         pending.exchange.lock().status = Some(response.status().as_u16());
         response
     };
@@ -66,7 +81,7 @@ pub(crate) async fn record(
     response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 
-fn exchange_of(request: &Request, peer: Peer) -> Exchange {
+fn exchange_of(request: &Request, peer: &Peer) -> Exchange {
     let (method, uri) = (request.method(), request.uri());
     let via = match uri.path().starts_with("/console") {
         true => Via::Console,
@@ -96,7 +111,7 @@ pub fn in_current_request<F: Future>(future: F) -> impl Future<Output = F::Outpu
     let future = Box::pin(future);
     async move {
         match pending {
-            Some(pending) => CURRENT.scope(pending, future).await,
+            Some(pending) => pending.run(future).await,
             None => future.await,
         }
     }
@@ -110,14 +125,19 @@ fn note(update: impl FnOnce(&mut Exchange)) {
 pub(crate) fn note_visitor(visitor: &Visitor) {
     note(|exchange| {
         match visitor {
-            Visitor::Unrestricted => exchange.set_principal(&Principal::anonymous()),
+            Visitor::Unrestricted => exchange.set_user(&Principal::anonymous()),
             Visitor::Owner => exchange.set_principal(&TOKEN_PRINCIPAL),
-            Visitor::User(principal) => exchange.set_principal(principal),
+            Visitor::User(principal) => exchange.set_user(principal),
         }
         if *visitor != Visitor::Unrestricted {
             exchange.login = Some(Ok(()));
         }
     });
+}
+
+/// Notes which of the tokens of `TOKEN_PRINCIPAL` the request has.
+pub(crate) fn note_token(kind: &'static str) {
+    note(|exchange| exchange.set_credential(Credential::of_kind(kind)));
 }
 
 /// Yields an event only if the request has credentials.
@@ -132,7 +152,7 @@ pub fn note_login(mechanism: &'static str, outcome: Result<&Principal, &str>) {
         exchange.user = None;
         exchange.login = Some(outcome.map(drop).map_err(str::to_owned));
         if let Ok(principal) = outcome {
-            exchange.set_principal(principal);
+            exchange.set_user(principal);
         }
     });
 }

@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use crate::http::{HttpState, Peer};
 use crate::http_access::{Access, Refused, Visitor};
 use crate::http_audit;
+use crate::http_credentials::Presented;
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::{Operation, ResourceType};
@@ -58,7 +59,7 @@ impl IntoResponse for Denied {
 
 /// The credentials of a request, and its source address.
 pub(crate) struct Credentials<'a> {
-    pub(crate) shown: Shown,
+    pub(crate) shown: Presented,
     pub(crate) from: SocketAddr,
     path: &'a str,
 }
@@ -67,9 +68,8 @@ impl<'a> Credentials<'a> {
     pub(crate) fn of(parts: &'a Parts) -> Result<Self, Denied> {
         let peer = parts.extensions.get::<ConnectInfo<Peer>>();
         let peer = peer.ok_or(Denied::Unauthenticated(Refused::NeedsToken))?;
-        let header = parts.headers.get(header::AUTHORIZATION);
         Ok(Self {
-            shown: Shown::parse(header.map(|value| value.as_bytes())),
+            shown: peer.credentials(&parts.headers),
             from: peer.from,
             path: parts.uri.path(),
         })
@@ -85,7 +85,7 @@ impl<'a> Credentials<'a> {
             Ok(visitor) => return Ok(Caller::new(visitor, self.from.ip(), Arc::clone(access))),
             Err(refused) => refused,
         };
-        if self.shown != Shown::Nothing {
+        if self.shown.has_secret() {
             let client = self.from.ip().to_string();
             if let Some(unlogged) = access.refusals.admit(&client, Instant::now()) {
                 let (path, reason) = (self.path, refused.why());
@@ -174,7 +174,7 @@ impl Caller {
 
     /// Whether names would be hidden from this caller's host if it sent no credentials.
     pub async fn needs_credentials_for_names(&self) -> bool {
-        let visitor = self.access.visitor(Shown::Nothing, self.host).await;
+        let visitor = self.access.visitor(Shown::Nothing.into(), self.host).await;
         let anonymous = Self {
             visitor: visitor.ok(),
             ..self.clone()

@@ -67,11 +67,11 @@ async fn tls_handshake(
                 // If the receiver is gone, the HTTP server has stopped.
                 Ok((stream, _)) => {
                     let (_, session) = stream.get_ref();
-                    let has_certificate = session.peer_certificates().is_some();
-                    let lacks_certificate = security.needs_certificate() && !has_certificate;
+                    let chain = session.peer_certificates();
                     let peer = Peer {
                         from,
-                        lacks_certificate,
+                        lacks_certificate: security.needs_certificate() && chain.is_none(),
+                        certificate_user: chain.and_then(|chain| security.http_user(chain)),
                     };
                     drop(shaken.send((stream, peer)).await);
                 }
@@ -100,6 +100,7 @@ impl axum::serve::Listener for HttpsListener {
         Ok(Peer {
             from: self.address,
             lacks_certificate: false,
+            certificate_user: None,
         })
     }
 }

@@ -2,10 +2,8 @@
 //! `dohle_security::kerberos`.
 
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Read as _};
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -14,8 +12,8 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::listener_security::ListenerSecurityError;
 use dohle_base::config::{BrokerConfig, LoginModule};
+use dohle_client::kerberos::files::{Krb5Conf, SYSTEM_KRB5_CONF, read_file};
 use dohle_runtime::wall_clock;
-use dohle_security::kerberos::krb5_conf::{self, Directive};
 use dohle_security::kerberos::{
     Acceptor, Failure, Inputs, MECHANISM, Random, ReplayCache, Service, ServiceSettings,
     ShortNameRules,
@@ -27,10 +25,6 @@ const SHARED_JAAS: &str = "sasl.kerberos.jaas.config";
 const RULES: &str = "sasl.kerberos.principal.to.local.rules";
 const SERVICE_NAME: &str = "sasl.kerberos.service.name";
 const KRB5_CONF: &str = "sasl.kerberos.krb5.conf";
-
-const SYSTEM_KRB5_CONF: &str = "/etc/krb5.conf";
-const MAX_KRB5_CONF_FILES: usize = 100;
-const MAX_FILE_BYTES: u64 = 16 << 20;
 
 /// How often failed logins may cause the keytab to be read.
 const MIN_RELOAD_INTERVAL: Duration = Duration::from_millis(250);
@@ -191,18 +185,16 @@ impl Options {
             }
             (in_jaas, name) => name.or_else(|| in_jaas.cloned()),
         };
-        let mut settings = ServiceSettings {
+        let system_file = || Some(PathBuf::from(SYSTEM_KRB5_CONF)).filter(|path| path.exists());
+        let path = options.sasl_kerberos_krb5_conf.or_else(system_file);
+        let conf = Krb5Conf::read(path.as_slice())
+            .map_err(|reason| fault(&full_name(KRB5_CONF), reason))?;
+        let settings = ServiceSettings {
             principal,
             service_name,
-            default_realm: options.sasl_kerberos_default_realm,
-            clock_skew_seconds: None,
+            default_realm: options.sasl_kerberos_default_realm.or(conf.default_realm),
+            clock_skew_seconds: conf.clock_skew_seconds,
         };
-        let system_file = || Some(PathBuf::from(SYSTEM_KRB5_CONF)).filter(|path| path.exists());
-        if let Some(path) = options.sasl_kerberos_krb5_conf.or_else(system_file) {
-            let mut remaining_files = MAX_KRB5_CONF_FILES;
-            apply_krb5_conf(&path, &mut settings, &mut remaining_files)
-                .map_err(|reason| fault(&full_name(KRB5_CONF), reason))?;
-        }
         Ok(Self {
             keytab,
             settings,
@@ -251,7 +243,7 @@ impl Options {
             {
                 return Some(format!(
                     "{option}: the principal {principal} is not for the service {wanted} ({SERVICE_NAME}), so clients of that \
-                     service cannot log in: use a principal {wanted}/HOST, or change the service name"
+                     service cannot log in unless both names share a key: use a principal {wanted}/HOST, or change the service name"
                 ));
             }
             instance.eq_ignore_ascii_case(host)
@@ -259,7 +251,7 @@ impl Options {
         (!has_host && !is_address).then(|| {
             format!(
                 "{option}: principal=\"{principal}\" selects no key in {} for the advertised host {host}, so Kerberos logins at that \
-                 host will fail: use a principal {}/{host}, or advertise the principal's host",
+                 host will fail unless it is an alias with the same key: use a principal {}/{host}, or advertise the principal's host",
                 self.keytab.display(),
                 service_name.unwrap_or("SERVICE")
             )
@@ -381,73 +373,10 @@ fn login_module(
     ))
 }
 
-/// Fills in the settings that have no value yet, so the first occurrence of a setting applies.
-fn apply_krb5_conf(
-    path: &Path,
-    settings: &mut ServiceSettings,
-    remaining_files: &mut usize,
-) -> Result<(), String> {
-    let too_many = || {
-        format!(
-            "{}: more than {MAX_KRB5_CONF_FILES} files are included; check for a cycle",
-            path.display()
-        )
-    };
-    *remaining_files = remaining_files.checked_sub(1).ok_or_else(too_many)?;
-    let bytes = read_file(path).map_err(|error| format!("{}: {error}", path.display()))?;
-    for directive in krb5_conf::parse(&String::from_utf8_lossy(&bytes)) {
-        match directive {
-            Directive::DefaultRealm(realm) => {
-                settings
-                    .default_realm
-                    .get_or_insert_with(|| realm.to_owned());
-            }
-            Directive::ClockSkewSeconds(seconds) => {
-                settings.clock_skew_seconds.get_or_insert(seconds);
-            }
-            Directive::Include(file) => {
-                apply_krb5_conf(Path::new(file), settings, remaining_files)?
-            }
-            Directive::IncludeDirectory(directory) => {
-                for file in included_files(directory) {
-                    apply_krb5_conf(&file, settings, remaining_files)?;
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// A missing directory counts as empty: a container often mounts only the host's main file.
-fn included_files(directory: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let entries = entries.filter(|entry| {
-        entry
-            .file_name()
-            .to_str()
-            .is_some_and(krb5_conf::is_included)
-    });
-    let mut files: Vec<PathBuf> = entries
-        .map(|entry| entry.path())
-        .filter(|path| path.is_file())
-        .collect();
-    files.sort();
-    files
-}
-
-fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)?
-        .take(MAX_FILE_BYTES)
-        .read_to_end(&mut bytes)?;
-    if bytes.len() as u64 == MAX_FILE_BYTES {
-        return Err(io::ErrorKind::FileTooLarge.into());
-    }
-    Ok(bytes)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
     use dohle_base::config::Origin;
 

@@ -3,6 +3,7 @@
 mod broker_slots;
 mod closed;
 mod connection;
+pub mod external_url;
 mod failed_login;
 mod frame_pool;
 pub mod http;
@@ -10,6 +11,7 @@ pub mod http_access;
 pub mod http_audit;
 mod http_bodies;
 pub mod http_caller;
+pub mod http_credentials;
 mod http_limit;
 mod http_logs;
 mod http_metrics;

@@ -326,6 +326,18 @@ impl ListenerSecurity {
         self.principal_of_certificate(certificates.and_then(|chain| chain.first()))
     }
 
+    pub(crate) fn has_certificate_login(&self) -> bool {
+        let tls = self.tls.as_ref();
+        self.sasl.is_none() && tls.is_some_and(|(tls, _)| tls.requests_certificate())
+    }
+
+    /// The user of an HTTP client's certificate. A client whose certificate maps to no user can still send a password or a token.
+    pub(crate) fn http_user(&self, chain: &[CertificateDer<'_>]) -> Option<Principal> {
+        let (tls, _) = self.tls.as_ref()?;
+        let user = self.principal_of_certificate(chain.first()).ok()?;
+        tls.is_trusted(chain).then_some(user)
+    }
+
     fn principal_of_certificate(
         &self,
         certificate: Option<&CertificateDer<'_>>,
@@ -347,7 +359,8 @@ impl ListenerSecurity {
         let user = self.mapping.apply(&name);
         let reason = "no rule in ssl.principal.mapping.rules matches the client certificate";
         let user = user.ok_or_else(|| kept_out(Some(&name), reason))?;
-        Ok(Principal::user(&user))
+        let used = dohle_security::Credential::with_fingerprint("certificate", certificate);
+        Ok(Principal::user(&user).with_credential(used))
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn succeeded(
 ) {
     if !principal.is_server() {
         hooks.emit(|| {
-            Event::login(actor().with_principal(principal), mechanism).with_user(kerberos_principal)
+            Event::login(actor().logged_in_as(principal), mechanism).with_user(kerberos_principal)
         });
     }
 }

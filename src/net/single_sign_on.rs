@@ -14,6 +14,7 @@ use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::external_url::ExternalUrls;
 use crate::http_access::Access;
 use crate::listener_security::ListenerSecurityError;
 use crate::oauth_keys::Authority;
@@ -42,6 +43,7 @@ pub(crate) struct Registration {
     client_secret: Option<Password>,
     scopes: String,
     external_url: Option<String>,
+    base_path: String,
     is_tls: bool,
     discovered: Mutex<Option<(Instant, Arc<Provider>)>>,
     logged_out: Mutex<LoggedOut>,
@@ -49,7 +51,11 @@ pub(crate) struct Registration {
 }
 
 fn external_url(config: &BrokerConfig) -> Option<String> {
-    let url = config.http_oidc_external_url.as_deref()?;
+    let urls = ExternalUrls::parse(&config.http_external_url).unwrap_or_default();
+    let url = config
+        .http_oidc_external_url
+        .as_deref()
+        .or(urls.first_origin())?;
     let url = url.trim_end_matches('/');
     Some(
         url.strip_suffix("/console")
@@ -60,11 +66,13 @@ fn external_url(config: &BrokerConfig) -> Option<String> {
 
 impl Registration {
     pub(crate) fn new(config: &BrokerConfig) -> Option<Arc<Self>> {
+        let urls = ExternalUrls::parse(&config.http_external_url).unwrap_or_default();
         Some(Arc::new(Self {
             client_id: config.http_oidc_client_id.clone()?,
             client_secret: config.http_oidc_client_secret.clone(),
             scopes: config.http_oidc_scopes.clone(),
             external_url: external_url(config),
+            base_path: urls.base_path().to_owned(),
             is_tls: config.http_tls,
             discovered: Mutex::default(),
             logged_out: Mutex::default(),
@@ -73,7 +81,7 @@ impl Registration {
     }
 }
 
-/// Checks the `http.oidc` options. A node without listeners has no users, and ignores them.
+/// Checks `http.external.url` and the `http.oidc` options. A node without listeners has no users, and ignores the latter.
 pub fn check_options(config: &BrokerConfig) -> Result<(), ListenerSecurityError> {
     let invalid = |option: &str, reason: &str| {
         let (option, reason) = (option.to_owned(), reason.to_owned());
@@ -82,10 +90,19 @@ pub fn check_options(config: &BrokerConfig) -> Result<(), ListenerSecurityError>
             why: reason,
         })
     };
+    if let Err(reason) = ExternalUrls::parse(&config.http_external_url) {
+        return invalid("http.external.url", reason);
+    }
     if config.http_oidc_client_id.is_none() || config.listeners.is_empty() {
         return Ok(());
     }
     if external_url(config).is_some_and(|url| !is_safe_origin(&url)) {
+        if config.http_oidc_external_url.is_none() {
+            return invalid(
+                "http.external.url",
+                "single sign-on requires an https:// URL, except on localhost",
+            );
+        }
         let reason =
             "expected https://HOST[:PORT] without a path; http:// is allowed only for localhost";
         return invalid("http.oidc.external.url", reason);
@@ -187,7 +204,10 @@ impl SingleSignOn {
             format!("{scheme}://{}", text(headers, "host").unwrap_or_default())
         });
         match is_safe_origin(&origin) {
-            true => Ok(format!("{origin}{CALLBACK_PATH}")),
+            true => Ok(format!(
+                "{origin}{}{CALLBACK_PATH}",
+                self.registration.base_path
+            )),
             false => Err(LoginError::Insecure),
         }
     }

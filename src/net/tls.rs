@@ -46,6 +46,8 @@ struct Served {
     keys: Arc<ServerKeys>,
     as_client: Arc<SingleCertAndKey>,
     needs_certificate: bool,
+    /// Verifies clients against the trust store alone. `None` if the listener requests no certificate.
+    trust_store: Option<ClientCertificates>,
 }
 
 pub struct Tls {
@@ -79,6 +81,19 @@ impl Tls {
     /// Whether a client certificate is required.
     pub(crate) fn needs_certificate(&self) -> bool {
         self.served.load().needs_certificate
+    }
+
+    pub(crate) fn requests_certificate(&self) -> bool {
+        self.served.load().trust_store.is_some()
+    }
+
+    /// Whether a client's chain leads to the trust store. The handshake of the HTTP listener also accepts that listener's own certificate.
+    pub(crate) fn is_trusted(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let served = self.served.load();
+        let both = served.trust_store.as_ref().zip(chain.split_first());
+        both.is_some_and(|(store, (leaf, issuers))| {
+            store.check(leaf, issuers, UnixTime::now()).is_ok()
+        })
     }
 
     /// The listener's key and chain, for use as a client certificate toward other brokers.
@@ -280,8 +295,11 @@ fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, Tl
         }
     };
     keys.notes.extend(note);
+    let trust_store = (options.ssl_client_auth != ClientAuth::None)
+        .then(|| client_certificates(options, visitors, Vec::new()));
     let keys = Arc::new(keys);
     Ok(Served {
+        trust_store: trust_store.transpose()?,
         config: Arc::new(builder.with_cert_resolver(Arc::clone(&keys) as _)),
         as_client: keys.as_client(),
         keys,

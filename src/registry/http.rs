@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::access::Rights;
 use crate::memory::{BodyLease, BodySlots};
-use crate::peer::{self, RETRY_TIMEOUT};
+use crate::peer::RETRY_TIMEOUT;
 use crate::replica::Snapshot;
 use crate::{Registry, blocking, memory, owner, starting};
 use dohle_audit_events::Via;
@@ -254,6 +254,7 @@ async fn execute(
         )
         .await
     {
+        http_audit::declare_no_change();
         return Ok(response);
     }
     let snapshot = match current {
@@ -262,12 +263,15 @@ async fn execute(
     };
     let exists = snapshot.topic_id.is_some();
     match serve_locally(registry, snapshot, rights, request).await? {
-        Local::Served(response) => Ok(response),
+        Local::Served(response) => {
+            http_audit::declare_no_change();
+            Ok(response)
+        }
         Local::Forward(change) => {
             if !exists {
                 owner::create_topic(node).await?;
             }
-            peer::write(registry, node, &change).await
+            crate::audit::write(registry, node, &change).await
         }
     }
 }

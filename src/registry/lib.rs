@@ -3,6 +3,7 @@
 //! The registry's logic is in `dohle-subjects`. This crate reads and writes `_schemas`, and runs no task or thread between requests. See `README.md`.
 
 mod access;
+mod audit;
 mod http;
 mod leader;
 mod memory;

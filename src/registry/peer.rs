@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Registry, TOPIC, leader, unavailable};
 use dohle_base::types::{NodeId, PartitionId};
+use dohle_controller::releases::SCHEMA_RULES;
 use dohle_runtime::Node;
 use dohle_runtime::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
 use dohle_subjects::{Change, Error};
@@ -131,6 +132,7 @@ async fn write_once(
     change: &Change,
 ) -> Result<String, Failure> {
     let leader = current_leader(node)?;
+    require_support(registry, node, change).map_err(Failure::Final)?;
     if leader == node.id {
         return leader::write(registry, node, change.clone()).await;
     }
@@ -138,6 +140,20 @@ async fn write_once(
         (Response::Written(response), _) => Ok(response),
         _ => Err(unreadable(leader)),
     }
+}
+
+/// Every node must support the change, because any broker can become the leader, and an older one would drop the rules of the next version.
+fn require_support(registry: &Registry, node: &Node, change: &Change) -> Result<(), Error> {
+    let image = node.metadata();
+    if let Some(older) = image.brokers().find(|broker| broker.reads < SCHEMA_RULES)
+        && let Some(feature) = change.feature_of_format_8(&registry.replica.snapshot().state)
+    {
+        return Err(Error::not_permitted(format!(
+            "This change needs support for {feature}, but node {} runs an older release. Upgrade or unregister that node first.",
+            older.id
+        )));
+    }
+    Ok(())
 }
 
 fn unreadable(broker: NodeId) -> Failure {
@@ -202,6 +218,14 @@ mod tests {
         assert_unchanged::<Request>(
             r#"{"Write":{"DeleteSubject":{"subject":"s","permanent":true}}}"#,
         );
+        for request in [
+            r#"{"Write":{"DeleteMode":{"scope":"s"}}}"#,
+            r#"{"Write":{"SetConfig":{"scope":"s","config":{"normalize":true}}}}"#,
+            r#"{"Write":{"SetConfig":{"scope":"s","config":{"defaultRuleSet":{}},"unset":["alias"]}}}"#,
+            r#"{"Write":{"Register":{"subject":"s","body":{"schema":"x","schemaType":null,"references":[],"metadata":null,"id":null,"version":null},"normalize":false}}}"#,
+        ] {
+            assert_unchanged::<Request>(request);
+        }
         for response in [
             r#"{"Ok":{"Read":{"high_watermark":4}}}"#,
             r#"{"Ok":{"Written":"[1]"}}"#,

@@ -119,6 +119,12 @@ impl View {
         summaries.collect()
     }
 
+    /// The checks that a new version must pass. For a subject that the caller may not read, returns those of the registry.
+    pub fn strictness(&self, subject: &str) -> dohle_schema::Strictness {
+        let scope = Some(subject).filter(|subject| self.rights.may_read(subject));
+        self.snapshot.state.strictness(scope.unwrap_or_default())
+    }
+
     /// The effective compatibility level. For a subject that the caller may not read, returns the registry's level.
     pub fn compatibility(&self, subject: &str) -> &'static str {
         self.snapshot
@@ -128,6 +134,11 @@ impl View {
             } else {
                 ""
             })
+    }
+
+    pub fn has_encryption_rule(&self, id: SchemaId) -> bool {
+        let mut versions = self.snapshot.state.with_schema_id(id);
+        versions.any(|version| version.content.has_encryption_rule())
     }
 
     /// May parse the schema, so call it from a blocking thread.

@@ -73,7 +73,7 @@ pub struct StoredSchema {
     pub references: Option<Vec<Reference>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub metadata: Option<Value>,
-    #[serde(skip_serializing)]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub rule_set: Option<Value>,
     pub schema: String,
 }

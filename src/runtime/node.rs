@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use crate::clients::audit_watch::Watch;
 use crate::clients::client_activity::ClientActivities;
 use crate::clients::client_metrics::ClientMetrics;
 use crate::clients::client_quotas::ClientQuotas;
@@ -286,6 +287,7 @@ impl Node {
 
     /// Submits a command to the controller. Resolves once this node has applied the commit.
     pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
+        let _watch = Watch::command(&self.metadata, &command);
         self.replicas.submit(command).await
     }
 
@@ -296,6 +298,7 @@ impl Node {
 
     /// Like `submit`, for a request without a timeout. Waits as long as there is an active controller.
     pub async fn submit_while_led(&self, command: Command) -> Result<Reply, SubmitError> {
+        let _watch = Watch::command(&self.metadata, &command);
         self.replicas.submit_while_led(command).await
     }
 

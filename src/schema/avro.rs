@@ -180,6 +180,15 @@ impl Schema {
         Some(named.name.0.clone())
     }
 
+    pub(crate) fn top_level_fields(&self) -> Vec<&str> {
+        match &self.get(self.root).shape {
+            Shape::Record { fields, .. } => {
+                fields.iter().map(|field| field.name.as_str()).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
     pub(crate) fn incompatibilities(
         &self,
         writer: &Self,

@@ -47,7 +47,7 @@ impl Schema {
             validator: OnceLock::new(),
         };
         // The validator is not kept, because most registered schemas never validate a value.
-        if strictness == Strictness::New
+        if strictness != Strictness::Stored
             && let Err(Invalid { cause, pointer }) = schema
                 .documents()
                 .map_err(Invalid::from)
@@ -91,6 +91,28 @@ impl Schema {
 
     pub(crate) fn record_name(&self) -> Option<String> {
         self.tree.get("title")?.as_str().map(str::to_owned)
+    }
+
+    pub(crate) fn top_level_fields(&self) -> Vec<&str> {
+        let properties = self.tree.get("properties").and_then(Json::as_object);
+        properties
+            .into_iter()
+            .flatten()
+            .map(|(name, _)| name.as_str())
+            .collect()
+    }
+
+    pub(crate) fn check_fields(&self) -> Result<(), SchemaError> {
+        match self
+            .top_level_fields()
+            .into_iter()
+            .find(|name| name.starts_with("$$"))
+        {
+            Some(name) => Err(SchemaError(format!(
+                "the property '{name:.60}' has the reserved prefix $$; rename the property"
+            ))),
+            None => Ok(()),
+        }
     }
 
     pub(crate) fn incompatibilities(

@@ -50,6 +50,8 @@ pub struct Dependency {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Strictness {
     New,
+    /// Like `New`, but Avro names and defaults are not checked.
+    Relaxed,
     Stored,
 }
 
@@ -165,6 +167,20 @@ impl Schema {
     pub fn has_record_name(&self, name: &str) -> bool {
         self.record_name().as_deref() == Some(name)
             || matches!(&self.0, Parsed::Protobuf(schema) if schema.has_message(name))
+    }
+
+    /// The field names of the top-level record or object, or of all top-level Protobuf messages.
+    pub fn top_level_fields(&self) -> Vec<&str> {
+        dispatch!(self, schema => schema.top_level_fields())
+    }
+
+    /// The additional checks of the registry's setting `validateFields`.
+    pub fn check_fields(&self) -> Result<(), SchemaError> {
+        match &self.0 {
+            Parsed::Avro(_) => Ok(()),
+            Parsed::Protobuf(schema) => schema.check_fields(),
+            Parsed::Json(schema) => schema.check_fields(),
+        }
     }
 
     /// The reasons why this schema cannot read data that was written with `writer`. Empty if it can.

@@ -64,7 +64,7 @@ impl Schema {
             types,
             codec: OnceLock::new(),
         };
-        if strictness == Strictness::New {
+        if strictness != Strictness::Stored {
             schema.check_new().map_err(SchemaError)?;
         }
         Ok(schema)
@@ -112,6 +112,23 @@ impl Schema {
     pub(crate) fn has_message(&self, full_name: &str) -> bool {
         self.indexes_of(full_name)
             .is_some_and(|indexes| self.name_at(&indexes).is_ok_and(|name| name == full_name))
+    }
+
+    pub(crate) fn top_level_fields(&self) -> Vec<&str> {
+        let fields = self
+            .file
+            .body
+            .messages
+            .iter()
+            .flat_map(|message| &message.fields);
+        fields.map(|field| field.name.as_str()).collect()
+    }
+
+    /// Rejects a file that a compiler would reject, such as one with duplicate field numbers.
+    pub(crate) fn check_fields(&self) -> Result<(), SchemaError> {
+        Codec::new(&self.types)
+            .map(drop)
+            .map_err(|error| SchemaError(error.0))
     }
 
     pub(crate) fn incompatibilities(

@@ -1,5 +1,5 @@
 //! The server side of SASL GSSAPI (RFC 4752) with Kerberos 5 (RFC 4120 and RFC 4121). A broker needs only its keytab, and never
-//! contacts the KDC.
+//! contacts the KDC. The module `client` is the other side.
 //!
 //! 1. The client sends its ticket and an authenticator (AP-REQ).
 //! 2. If the client requests mutual authentication, the broker responds with an AP-REP, and the client sends an empty token.
@@ -9,6 +9,7 @@
 //! As in Kafka, the user name comes from the ticket alone, and the session may outlast the ticket. The authorization id in step 4
 //! and the ticket's authorization data, such as Active Directory's PAC, are ignored.
 
+pub mod client;
 mod crypto;
 mod failure;
 mod keytab;
@@ -26,8 +27,8 @@ pub use self::replay_cache::ReplayCache;
 pub use self::service::{Service, ServiceSettings};
 pub use self::short_names::ShortNameRules;
 use self::wrap::Context;
-use crate::Principal;
 use crate::sasl::Step;
+use crate::{Credential, Principal};
 
 pub const MECHANISM: &str = "GSSAPI";
 
@@ -120,6 +121,7 @@ impl Acceptor {
         let skew = inputs.service.clock_skew();
         check_times(&ticket, &authenticator, inputs.now, skew)?;
         let user = Principal::user(&inputs.service.user_name(&ticket.client)?);
+        let user = user.with_credential(Credential::with_id("kerberos", &client));
         let key = match &authenticator.subkey {
             Some(subkey) => subkey.supported("subkey")?,
             None => session_key.clone(),

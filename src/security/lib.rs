@@ -5,6 +5,7 @@ pub mod audit_topic;
 pub mod authorizer;
 pub mod certificate;
 pub mod certification_path;
+mod credential;
 pub mod delegation_token;
 pub mod der;
 pub mod first_users;
@@ -34,6 +35,7 @@ pub mod token_bucket;
 pub mod user_groups;
 
 pub use authorizer::{Authorizer, Operation, ResourceType};
+pub use credential::Credential;
 pub use principal::{Principal, USER};
 
 /// Compares two secrets in a time that does not reveal where they differ.

@@ -27,7 +27,7 @@ const MAX_QUOTED_CHARS: usize = 300;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoginError {
     #[error(
-        "single sign-on requires HTTPS, except on localhost: set http.tls=true, or set http.oidc.external.url to the https:// URL of a proxy"
+        "single sign-on requires HTTPS, except on localhost: set http.tls=true, or set http.external.url to the https:// URL of a proxy"
     )]
     Insecure,
     #[error("the identity provider is unavailable: {0}")]

@@ -3,18 +3,36 @@
 //! A principal's name may come from a request, a certificate or a file, but its type never does. A principal that is built from text is always a
 //! user. Only the proof in `peer_login` yields a node principal, which has full access.
 
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
+use crate::Credential;
 use crate::peer_login::ProvenServer;
 use crate::user_groups::UserGroups;
 
 /// A client's identity. It is `User:ANONYMOUS` until the client authenticates.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone)]
 pub struct Principal {
     kind: Kind,
     name: Arc<str>,
     /// Part of equality, so that a cache keyed by principal cannot mix up two logins with different groups.
     groups: UserGroups,
+    /// Not part of equality, because permissions do not depend on it.
+    credential: Option<Arc<Credential>>,
+}
+
+impl PartialEq for Principal {
+    fn eq(&self, other: &Self) -> bool {
+        self.is_same_user(other) && self.groups == other.groups
+    }
+}
+
+impl Eq for Principal {}
+
+impl Hash for Principal {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.kind, &self.name, &self.groups).hash(state);
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -35,6 +53,7 @@ impl Principal {
         Self {
             kind: Kind::User,
             name: name.into(),
+            credential: None,
             groups: UserGroups::default(),
         }
     }
@@ -42,6 +61,17 @@ impl Principal {
     #[must_use]
     pub fn with_groups(self, groups: UserGroups) -> Self {
         Self { groups, ..self }
+    }
+
+    #[must_use]
+    pub fn with_credential(self, credential: Credential) -> Self {
+        let credential = Some(Arc::new(credential));
+        Self { credential, ..self }
+    }
+
+    /// The credential with which the client has logged in.
+    pub fn credential(&self) -> Option<&Credential> {
+        self.credential.as_deref()
     }
 
     pub fn groups(&self) -> &UserGroups {
@@ -75,6 +105,7 @@ impl From<ProvenServer> for Principal {
         Self {
             kind: Kind::Server,
             name: server.node().to_string().into(),
+            credential: None,
             groups: UserGroups::default(),
         }
     }

@@ -66,7 +66,7 @@ macro_rules! quotas {
         }
 
         impl QuotaKey {
-            const ALL: &[Self] = &[$(Self::$variant,)*];
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
 
             pub fn name(self) -> &'static str {
                 match self { $(Self::$variant => $name,)* }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Principal, peer_login};
+use super::{Credential, Principal, peer_login};
 use crate::delegation_token::DelegationToken;
 use crate::jaas::PlainUsers;
 use crate::jwt::Refused;
@@ -318,13 +318,21 @@ fn plain(token: &[u8], users: &PlainUsers, claimed: &mut Option<String>) -> Resu
         return Err(Refusal::disclosed("Invalid username or password"));
     }
     check_acts_for(acts_for, user)?;
-    Ok(Step::done(Vec::new(), Principal::user(user)))
+    let credential = Credential::of_kind(Mechanism::Plain.name());
+    Ok(Step::done(
+        Vec::new(),
+        Principal::user(user).with_credential(credential),
+    ))
 }
 
 /// Verifies an OAuth token, and returns its user with the user's groups.
 pub fn check_bearer(bearers: &dyn Bearers, token: &str) -> Result<Identity, Refused> {
     let bearer = bearers.check(token)?;
     let principal = Principal::user(&bearer.name).with_groups(bearers.groups(token)?);
+    let principal = principal.with_credential(Credential::with_fingerprint(
+        "oauth_token",
+        token.as_bytes(),
+    ));
     Ok(Identity {
         ends_ms: Some(bearer.ends_ms),
         ..principal.into()
@@ -354,7 +362,8 @@ fn scram(
                 "the delegation token has expired according to this broker's clock",
             ));
         }
-        let owner = token.owner.user();
+        let used = Credential::with_id("delegation_token", &token.id);
+        let owner = token.owner.user().map(|owner| owner.with_credential(used));
         let identity = Identity {
             principal: owner.ok_or(Refusal::quiet(
                 "the delegation token's owner is not a User principal",
@@ -364,7 +373,8 @@ fn scram(
         };
         (identity, token.credential(mechanism))
     } else {
-        let identity = Principal::user(&first.user).into();
+        let used = Credential::of_kind(mechanism.name());
+        let identity = Principal::user(&first.user).with_credential(used).into();
         (identity, accounts.scram(mechanism, &first.user))
     };
     let credential = credential.ok_or(Refusal::quiet("unknown user"))?;

@@ -44,9 +44,11 @@ impl World {
             .iter()
             .for_each(|batch| state.replay_batch(batch.epoch, &batch.records));
         let (subject, schema) = (self.chance.below(3), self.chance.below(50));
+        // Pairs of schemas differ only in their rules.
         let body = format!(
-            r#"{{"schema":"{{\"type\":\"fixed\",\"name\":\"F\",\"size\":{}}}"}}"#,
-            schema + 1
+            r#"{{"schema":"{{\"type\":\"fixed\",\"name\":\"F\",\"size\":{}}}","ruleSet":{{"domainRules":[{{"name":"r{}","type":"CEL"}}]}}}}"#,
+            schema / 2 + 1,
+            schema % 2
         );
         let request = match self.chance.below(3) {
             0 => route(

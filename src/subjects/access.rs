@@ -19,7 +19,7 @@ impl Request {
     pub fn resolve_alias(&mut self, state: &State) {
         let subject = match self {
             Self::Read(query) => match &mut query.target {
-                Target::Versions { subject }
+                Target::Versions { subject, .. }
                 | Target::Version { subject, .. }
                 | Target::WithMetadata { subject, .. }
                 | Target::ById { scope: subject, .. } => subject,
@@ -46,7 +46,7 @@ impl Request {
                 {
                     Vec::new()
                 }
-                Target::Versions { subject }
+                Target::Versions { subject, .. }
                 | Target::Version { subject, .. }
                 | Target::WithMetadata { subject, .. }
                 | Target::Config { scope: subject, .. }
@@ -79,7 +79,7 @@ fn for_change(change: &Change) -> Vec<Permission> {
         Change::SetConfig { scope, .. }
         | Change::DeleteConfig { scope }
         | Change::SetMode { scope, .. }
-        | Change::DeleteMode { scope } => match names::is_context(scope) {
+        | Change::DeleteMode { scope, .. } => match names::is_context(scope) {
             true => Permission::ConfigureRegistry,
             false => Permission::Configure(scope.clone()),
         },

@@ -1,17 +1,29 @@
 //! Applies a subject's compatibility level to a new schema.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dohle_schema::{Direction, Incompatibility};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::candidate::Candidate;
 use crate::config::{Config, Level};
-use crate::register::Candidate;
-use crate::{Error, SchemaCache, State, Version};
+use crate::{Content, Error, SchemaCache, State, Version};
 
 /// The check stops after this many problems.
 const MAX_PROBLEMS: usize = 100;
+/// The metadata property with the comma-separated names that no top-level field may have.
+const RESERVED_PROPERTY: &str = "confluent:reserved";
+
+fn reserved_fields(content: &Content) -> BTreeSet<&str> {
+    let names = content.property(RESERVED_PROPERTY).unwrap_or_default();
+    names
+        .split(',')
+        .map(str::trim)
+        .filter(|name| !name.is_empty())
+        .collect()
+}
 
 #[derive(Serialize)]
 struct Problem {
@@ -87,6 +99,41 @@ impl Verdict {
             }
         }
         Self { level, problems }
+    }
+
+    /// Applies `validateFields`, which does not depend on the compatibility level.
+    pub fn with_reserved_fields(
+        mut self,
+        config: &Config,
+        candidate: &Candidate,
+        previous: Option<&Arc<Version>>,
+    ) -> Self {
+        if config.validate_fields != Some(true) {
+            return self;
+        }
+        let reserved = reserved_fields(&candidate.content);
+        let before = previous
+            .map(|version| reserved_fields(&version.content))
+            .unwrap_or_default();
+        let removed = before.difference(&reserved).map(|name| {
+            ("RESERVED_FIELD_REMOVED", format!("The reserved field '{name}' is missing from the new metadata (validateFields). Keep it in {RESERVED_PROPERTY}."))
+        });
+        let fields = candidate.schema.top_level_fields();
+        let used = fields.iter().filter(|name| reserved.contains(*name)).map(|name| {
+            ("FIELD_CONFLICTS_WITH_RESERVED_FIELD", format!("The field '{name}' is listed in {RESERVED_PROPERTY} (validateFields). Use another name."))
+        });
+        self.problems.extend(
+            removed
+                .chain(used)
+                .take(MAX_PROBLEMS)
+                .map(|(kind, explanation)| Problem {
+                    version: previous.map_or(0, |version| version.version),
+                    kind,
+                    path: "/".to_owned(),
+                    explanation,
+                }),
+        );
+        self
     }
 
     fn messages(&self) -> Vec<String> {

@@ -1,8 +1,54 @@
 //! Compatibility levels, modes, and the other settings of a scope.
 
-use serde::{Deserialize, Serialize};
+use dohle_schema::Strictness;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value};
 
+use crate::Error;
 use crate::content::Metadata;
+use crate::rules::RuleSet;
+
+/// The fields of `Config` in JSON. A request with any other setting is rejected.
+const SETTINGS: [&str; 12] = [
+    "alias",
+    "normalize",
+    "validateFields",
+    "validateNewSchemas",
+    "validateRules",
+    "compatibilityLevel",
+    "compatibilityPolicy",
+    "compatibilityGroup",
+    "defaultMetadata",
+    "overrideMetadata",
+    "defaultRuleSet",
+    "overrideRuleSet",
+];
+const STRICT: &str = "STRICT";
+
+/// Fails if a field of a request to `/config` would have no effect.
+pub fn check_setting(scope: &str, name: &str, value: &Value) -> Result<(), Error> {
+    let cause = match name {
+        _ if value.is_null() => return Ok(()),
+        "compatibilityPolicy" if !is_strict(value) => "supports only the value STRICT",
+        "alias" if crate::names::is_context(scope) && value != "" => "applies only to a subject",
+        _ if name == "compatibility" || SETTINGS.contains(&name) => return Ok(()),
+        _ => return Err(Error::unsupported("setting", name)),
+    };
+    Err(Error::not_permitted(format!(
+        "The setting '{name}' {cause}. Remove it from the request."
+    )))
+}
+
+fn is_strict(policy: &Value) -> bool {
+    policy
+        .as_str()
+        .is_some_and(|name| name.eq_ignore_ascii_case(STRICT))
+}
+
+/// Drops any other policy that another registry has stored, so that the API reports only settings that are in effect.
+fn strict_policy<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
+    Value::deserialize(input).map(|policy| is_strict(&policy).then(|| STRICT.to_owned()))
+}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -67,15 +113,27 @@ pub struct Config {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) validate_fields: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) validate_new_schemas: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) validate_rules: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) compatibility_level: Option<Level>,
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "strict_policy"
+    )]
+    pub(crate) compatibility_policy: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) compatibility_group: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) default_metadata: Option<Metadata>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) override_metadata: Option<Metadata>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) default_rule_set: Option<RuleSet>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) override_rule_set: Option<RuleSet>,
 }
 
 impl Config {
@@ -90,6 +148,36 @@ impl Config {
             compatibility_group: self.compatibility_group.or(base.compatibility_group),
             default_metadata: self.default_metadata.or(base.default_metadata),
             override_metadata: self.override_metadata.or(base.override_metadata),
+            default_rule_set: self.default_rule_set.or(base.default_rule_set),
+            override_rule_set: self.override_rule_set.or(base.override_rule_set),
+            validate_new_schemas: self.validate_new_schemas.or(base.validate_new_schemas),
+            compatibility_policy: self.compatibility_policy.or(base.compatibility_policy),
+        }
+    }
+
+    /// Unsets settings by their names in JSON.
+    pub(crate) fn without(&self, names: &[String]) -> Result<Self, Error> {
+        let unset = || {
+            let mut fields: Map<String, Value> =
+                serde_json::from_str(&crate::response::json(self))?;
+            fields.retain(|name, _| !names.contains(name));
+            serde_json::from_value(Value::Object(fields))
+        };
+        unset().map_err(|cause| {
+            Error::not_permitted(format!(
+                "The stored config cannot be changed ({cause}). Delete it first."
+            ))
+        })
+    }
+
+    pub(crate) fn has_rules(&self) -> bool {
+        self.default_rule_set.is_some() || self.override_rule_set.is_some()
+    }
+
+    pub(crate) fn strictness(&self) -> Strictness {
+        match self.validate_new_schemas {
+            Some(false) => Strictness::Relaxed,
+            _ => Strictness::New,
         }
     }
 

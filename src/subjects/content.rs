@@ -10,6 +10,10 @@ use serde_json::Value;
 
 use crate::names;
 use crate::parsed::Memo;
+use crate::rules::RuleSet;
+
+/// The metadata property that holds a version's own number.
+pub(crate) const VERSION_PROPERTY: &str = "confluent:version";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reference {
@@ -75,6 +79,18 @@ impl Metadata {
             })
     }
 
+    /// Sets or removes `VERSION_PROPERTY`. Returns `None` instead of empty metadata.
+    pub(crate) fn with_version(metadata: Option<&Self>, version: Option<i32>) -> Option<Self> {
+        let mut metadata = metadata.cloned().unwrap_or_default();
+        match version {
+            Some(version) => metadata
+                .properties
+                .insert(VERSION_PROPERTY.to_owned(), version.to_string()),
+            None => metadata.properties.remove(VERSION_PROPERTY),
+        };
+        Some(metadata).filter(|metadata| *metadata != Self::default())
+    }
+
     fn texts(&self) -> impl Iterator<Item = &String> {
         let tags = self
             .tags
@@ -98,8 +114,7 @@ pub struct Content {
     pub text: Arc<str>,
     pub references: Vec<Reference>,
     pub(crate) metadata: Option<Box<Metadata>>,
-    /// Rules exist only in schemas that another registry stored. They are served unchanged, because clients use them to encrypt fields.
-    pub(crate) rule_set: Option<Box<Value>>,
+    pub(crate) rule_set: Option<RuleSet>,
     pub guid: [u8; 16],
     pub(crate) memo: Memo,
 }
@@ -110,37 +125,64 @@ impl Content {
         text: &str,
         references: Vec<Reference>,
         metadata: Option<Metadata>,
+        rule_set: Option<RuleSet>,
     ) -> Self {
+        let mut content = Self {
+            format,
+            text: text.into(),
+            references,
+            metadata: metadata.map(Box::new),
+            rule_set,
+            memo: Memo::default(),
+            guid: [0; 16],
+        };
+        let mut hash = content.hash_without_rules(text);
+        if let Some(rules) = &content.rule_set {
+            rules.add_to_guid(&mut hash);
+        }
+        content.guid = hash.finalize().into();
+        content
+    }
+
+    /// The same schema with other metadata and rules.
+    pub(crate) fn with(&self, metadata: Option<Metadata>, rule_set: Option<RuleSet>) -> Self {
+        Self::new(
+            self.format,
+            &self.text,
+            self.references.clone(),
+            metadata,
+            rule_set,
+        )
+    }
+
+    fn hash_without_rules(&self, text: &str) -> Md5 {
         let mut hash = Md5::new();
         hash.update(text.as_bytes());
-        for reference in &references {
+        for reference in &self.references {
             hash.update(reference.name.as_bytes());
             hash.update(reference.subject.as_bytes());
             hash.update(reference.version.to_be_bytes());
         }
-        if let Some(metadata) = &metadata {
+        if let Some(metadata) = &self.metadata {
             hash.update([1_u8]);
             metadata
                 .texts()
                 .for_each(|text| hash.update(text.as_bytes()));
         }
-        Self {
-            format,
-            text: text.into(),
-            references,
-            metadata: metadata.map(Box::new),
-            rule_set: None,
-            memo: Memo::default(),
-            guid: hash.finalize().into(),
-        }
+        hash
+    }
+
+    /// The GUID that releases before metadata format 8 compute for this content with `text`.
+    pub(crate) fn guid_without_rules(&self, text: &str) -> [u8; 16] {
+        self.hash_without_rules(text).finalize().into()
+    }
+
+    pub fn has_encryption_rule(&self) -> bool {
+        self.rule_set.as_ref().is_some_and(RuleSet::encrypts)
     }
 
     pub fn guid_text(&self) -> String {
-        let mut text = format!("{:032x}", u128::from_be_bytes(self.guid));
-        for at in [20, 16, 12, 8] {
-            text.insert(at, '-');
-        }
-        text
+        format_guid(self.guid)
     }
 
     pub(crate) fn property(&self, key: &str) -> Option<&str> {
@@ -162,7 +204,16 @@ impl Content {
             + self.text.len()
             + references
             + self.metadata.as_deref().map_or(0, Metadata::size_bytes)
+            + self.rule_set.as_ref().map_or(0, RuleSet::size_bytes)
     }
+}
+
+pub(crate) fn format_guid(guid: [u8; 16]) -> String {
+    let mut text = format!("{:032x}", u128::from_be_bytes(guid));
+    for at in [20, 16, 12, 8] {
+        text.insert(at, '-');
+    }
+    text
 }
 
 pub(crate) fn parse_guid(text: &str) -> Option<[u8; 16]> {
@@ -180,9 +231,15 @@ pub struct Version {
     /// Soft-deleted. The schema is still served by id.
     pub deleted: bool,
     pub content: Arc<Content>,
+    /// Set if the stored record has rules but no GUID. Earlier releases served such a version under this GUID, so records may carry it.
+    pub(crate) former_guid: Option<[u8; 16]>,
 }
 
 impl Version {
+    pub(crate) fn guids(&self) -> impl Iterator<Item = [u8; 16]> {
+        std::iter::once(self.content.guid).chain(self.former_guid)
+    }
+
     pub fn context(&self) -> &str {
         names::context_of(&self.subject)
     }

@@ -11,7 +11,7 @@ use crate::register::register;
 use crate::response::json;
 use crate::{Change, Error, Origin, SchemaCache, State, Version, names};
 
-/// The size of a schema's metadata, or of a config.
+/// The size of a schema's metadata, of its rule set, or of a config.
 pub(crate) const MAX_SETTINGS_BYTES: usize = 64 << 10;
 
 pub struct Environment {
@@ -72,7 +72,11 @@ fn decide_change(state: &State, cache: &SchemaCache, change: &Change) -> Result<
         Change::DeleteSubject { subject, permanent } => {
             delete_subject(state, cache, subject, *permanent)
         }
-        Change::SetConfig { scope, config } => set_config(state, scope, config),
+        Change::SetConfig {
+            scope,
+            config,
+            unset,
+        } => set_config(state, scope, config, unset),
         Change::DeleteConfig { scope } => {
             require_writable(state, scope)?;
             let previous = json(
@@ -86,15 +90,7 @@ fn decide_change(state: &State, cache: &SchemaCache, change: &Change) -> Result<
             ))
         }
         Change::SetMode { scope, mode, force } => set_mode(state, cache, scope, *mode, *force),
-        Change::DeleteMode { scope } => {
-            let previous = state
-                .own_mode(scope)
-                .ok_or_else(|| Error::subject_not_found(scope))?;
-            Ok(Decision::new(
-                state.tombstones(&Key::scoped("MODE", scope)),
-                json!({ "mode": previous }).to_string(),
-            ))
-        }
+        Change::DeleteMode { scope, recursive } => delete_mode(state, scope, *recursive),
         Change::DeleteContext { context } => {
             if state
                 .in_scope(&names::qualify(context, ""))
@@ -260,11 +256,29 @@ fn delete_subject(
     Ok(Decision::new(records, json(&numbers)))
 }
 
-fn set_config(state: &State, scope: &str, update: &Config) -> Result<Decision, Error> {
+fn set_config(
+    state: &State,
+    scope: &str,
+    update: &Config,
+    unset: &[String],
+) -> Result<Decision, Error> {
     names::check_scope(scope)?;
     require_writable(state, scope)?;
-    let old = state.configs.get(scope).map(|old| (**old).clone());
+    let old = state
+        .configs
+        .get(scope)
+        .map(|old| old.without(unset))
+        .transpose()?;
     let config = update.clone().or(old.unwrap_or_default());
+    let is_strict = update.validate_rules.or(state.config(scope).validate_rules) != Some(false);
+    for (name, rules) in [
+        ("defaultRuleSet", &update.default_rule_set),
+        ("overrideRuleSet", &update.override_rule_set),
+    ] {
+        rules
+            .iter()
+            .try_for_each(|rules| rules.check(name, is_strict))?;
+    }
     if json(&config).len() > MAX_SETTINGS_BYTES {
         return Err(Error::not_permitted(format!(
             "The config exceeds the limit of {MAX_SETTINGS_BYTES} bytes."
@@ -281,6 +295,24 @@ fn set_config(state: &State, scope: &str, update: &Config) -> Result<Decision, E
         vec![Record::config(scope, &config)],
         response.to_string(),
     ))
+}
+
+fn delete_mode(state: &State, scope: &str, recursive: bool) -> Result<Decision, Error> {
+    let response = match state.own_mode(scope) {
+        Some(previous) => json!({ "mode": previous }),
+        None if recursive => json!({}),
+        None => return Err(Error::subject_not_found(scope)),
+    };
+    let is_covered = |other: &&String| match recursive && names::is_context(scope) {
+        true => names::context_of(other) == names::context_of(scope),
+        false => *other == scope,
+    };
+    let records = state
+        .modes
+        .keys()
+        .filter(is_covered)
+        .flat_map(|scope| state.tombstones(&Key::scoped("MODE", scope)));
+    Ok(Decision::new(records.collect(), response.to_string()))
 }
 
 fn set_mode(

@@ -43,6 +43,13 @@ impl Error {
         Self::new(Self::NOT_PERMITTED, message)
     }
 
+    /// `kind` is a word such as "setting" or "parameter".
+    pub(crate) fn unsupported(kind: &str, name: &str) -> Self {
+        Self::not_permitted(format!(
+            "The {kind} '{name:.60}' is not supported. Remove it from the request."
+        ))
+    }
+
     pub fn schema_not_found() -> Self {
         Self::new(Self::SCHEMA_NOT_FOUND, "Schema not found")
     }

@@ -16,7 +16,7 @@ use imbl::OrdMap;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::content::Content;
+use crate::content::{Content, format_guid};
 use crate::record::{Key, Record};
 use crate::{Error, SchemaCache, State, Version, names};
 
@@ -212,13 +212,9 @@ fn retired_subject(context: &str, id: i32) -> String {
     names::qualify(context, &format!("{RETIRED_PREFIX}{id}"))
 }
 
-/// The format, and the GUID that `content` would have with this text.
+/// The format, and the GUID that `content` would have with this text. Rules are left out, so that every release computes the same fingerprint.
 fn fingerprint(content: &Content, text: &str) -> String {
-    let (references, metadata) = (
-        content.references.clone(),
-        content.metadata.as_deref().cloned(),
-    );
-    let guid = Content::new(content.format, text, references, metadata).guid_text();
+    let guid = format_guid(content.guid_without_rules(text));
     format!("{}:{guid}", content.format.name())
 }
 

@@ -4,6 +4,8 @@
 //! a response. Only `State::replay` changes the state. `registry/README.md` has the walkthrough.
 
 mod access;
+mod audit;
+mod candidate;
 mod compatibility;
 mod config;
 mod content;
@@ -15,13 +17,16 @@ mod parsed;
 mod query;
 mod record;
 mod register;
+mod releases;
 mod request;
 mod response;
 mod route;
+mod rules;
 mod state;
 mod working_memory;
 
 pub use access::Permission;
+pub use config::check_setting;
 pub use content::{Content, Reference, Version};
 pub use decide::{Decision, Environment, decide};
 pub use error::Error;
@@ -32,6 +37,7 @@ pub use record::Record;
 pub use register::existing_registration;
 pub use request::{Change, Query, Request};
 pub use route::{ROOTS, route};
+pub use rules::has_encryption_rule;
 pub use state::State;
 
 #[cfg(test)]

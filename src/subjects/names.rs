@@ -7,7 +7,7 @@ use crate::Error;
 pub const DEFAULT_CONTEXT: &str = ".";
 /// The scope whose config and mode apply in every context that has none of its own.
 pub(crate) const GLOBAL_SCOPE: &str = ":.__GLOBAL:";
-const ALL_CONTEXTS: &str = ":*:";
+pub(crate) const ALL_CONTEXTS: &str = ":*:";
 const MAX_SUBJECT_BYTES: usize = 1024;
 
 /// The context and the unqualified name.

@@ -293,7 +293,7 @@ impl SchemaCache {
         .map_err(Error::invalid_schema)
     }
 
-    /// Returns a test of whether a stored content in `context` differs from `wanted` only in its formatting.
+    /// Returns a test of whether a stored content in `context` has the schema and references of `wanted`, in any formatting.
     ///
     /// The test parses each content once and keeps a hash of the printed text. After that, it parses only the contents whose hash matches.
     pub(crate) fn equivalence(
@@ -317,8 +317,7 @@ impl SchemaCache {
                 known.references_hash == references_hash && known.text_hash != wanted_hash
             };
             if memo.get().is_some_and(differs)
-                || (stored.format, &stored.references, &stored.metadata)
-                    != (wanted.format, &wanted.references, &wanted.metadata)
+                || (stored.format, &stored.references) != (wanted.format, &wanted.references)
             {
                 return false;
             }

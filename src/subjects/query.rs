@@ -1,15 +1,15 @@
 //! Serves the requests that change nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::json;
 
+use crate::candidate::Candidate;
 use crate::compatibility::{Verdict, predecessors};
 use crate::names::{self, DEFAULT_CONTEXT};
-use crate::register::Candidate;
-use crate::request::{IdPart, Options, Submission, Target, VersionPart};
+use crate::request::{IdPart, Options, SchemaFilter, Submission, Target, VersionPart};
 use crate::response::{SchemaResponse, json};
 use crate::{Error, Query, SchemaCache, State, Version};
 
@@ -43,12 +43,20 @@ pub fn answer(
     };
     match &query.target {
         Target::Subjects { prefix } => Ok(reader.subjects(prefix)),
-        Target::Versions { subject } => {
+        Target::Versions {
+            subject,
+            deleted_as_negative,
+        } => {
             state.version(subject, None, options.deleted)?;
             let listed = state
                 .versions_of(subject)
-                .filter(|schema_version| reader.lists(schema_version));
-            Ok(reader.page(listed.map(|schema_version| schema_version.version)))
+                .filter(|version| *deleted_as_negative || reader.lists(version));
+            Ok(reader.page(
+                listed.map(|version| match *deleted_as_negative && version.deleted {
+                    true => version.version.saturating_neg(),
+                    false => version.version,
+                }),
+            ))
         }
         Target::Version {
             subject,
@@ -89,23 +97,7 @@ pub fn answer(
         } => Ok(reader
             .verdict(submission, *against)?
             .to_json(*verbose, *explain)),
-        Target::Schemas {
-            prefix,
-            latest_only,
-        } => {
-            let is_latest = |schema_version: &Version| {
-                state
-                    .version(&schema_version.subject, None, options.deleted)
-                    .is_ok_and(|latest| latest.version == schema_version.version)
-            };
-            let listed = state.all().filter(|schema_version| {
-                names::has_prefix(&schema_version.subject, prefix) && reader.lists(schema_version)
-            });
-            let listed = listed.filter(|schema_version| {
-                (!latest_only || is_latest(schema_version)) && is_visible(&schema_version.subject)
-            });
-            Ok(reader.page(listed.map(|schema_version| SchemaResponse::of(schema_version))))
-        }
+        Target::Schemas(filter) => Ok(reader.schemas(filter)),
         Target::ById { id, scope, part } => reader.by_id(*id, scope, *part),
         Target::ByGuid { guid, lists_ids } => reader.by_guid(*guid, *lists_ids),
         Target::Config { scope, inherits } => {
@@ -138,7 +130,7 @@ pub fn answer(
             })?;
             Ok(json!({ "mode": mode }).to_string())
         }
-        Target::Contexts => {
+        Target::Contexts { prefix } => {
             let used = state.all().filter(|schema_version| {
                 schema_version.context() != DEFAULT_CONTEXT && is_visible(&schema_version.subject)
             });
@@ -150,7 +142,11 @@ pub fn answer(
                 .iter()
                 .filter(|context| is_visible(&names::qualify(context, "")));
             contexts.extend(named.map(String::as_str).chain([DEFAULT_CONTEXT]));
-            Ok(reader.page(contexts.into_iter()))
+            Ok(reader.page(
+                contexts
+                    .into_iter()
+                    .filter(|context| context.starts_with(prefix)),
+            ))
         }
     }
 }
@@ -181,7 +177,53 @@ impl<'a> Reader<'a> {
                 .formatted(format)
                 .into();
         }
+        if self.options.qualifies_references
+            && let Some(references) = &mut response.references
+        {
+            for reference in references
+                .to_mut()
+                .iter_mut()
+                .filter(|reference| !reference.subject.starts_with(":."))
+            {
+                reference.subject = names::qualify(version.context(), &reference.subject);
+            }
+        }
         Ok(response)
+    }
+
+    fn schemas(&self, filter: &SchemaFilter) -> String {
+        let state = self.state;
+        let mut aliases: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        for name in state
+            .configs
+            .keys()
+            .filter(|name| filter.with_aliases && names::has_prefix(name, &filter.prefix))
+        {
+            let subject = state.resolve_alias(name);
+            if subject != *name && (self.is_visible)(name) {
+                aliases.entry(subject).or_default().push(name);
+            }
+        }
+        let is_latest = |version: &Version| {
+            let latest = state.version(&version.subject, None, self.options.deleted);
+            latest.is_ok_and(|latest| latest.version == version.version)
+        };
+        let listed = state.all().filter(|version| {
+            let rules = version.content.rule_set.as_ref();
+            (names::has_prefix(&version.subject, &filter.prefix)
+                || aliases.contains_key(&*version.subject))
+                && self.lists(version)
+                && (!filter.latest_only || is_latest(version))
+                && (self.is_visible)(&version.subject)
+                && filter
+                    .rule_type
+                    .as_ref()
+                    .is_none_or(|wanted| rules.is_some_and(|rules| rules.has_type(wanted)))
+        });
+        self.page(listed.map(|version| SchemaResponse {
+            aliases: aliases.get(&*version.subject).map(Vec::as_slice),
+            ..SchemaResponse::of(version)
+        }))
     }
 
     fn subjects(&self, prefix: &str) -> String {
@@ -255,14 +297,19 @@ impl<'a> Reader<'a> {
         let (state, subject, with_deleted) =
             (self.state, &submission.subject, self.options.deleted);
         state.version(subject, None, with_deleted)?;
-        let candidate = Candidate::parse(state, submission, &state.config(subject))?;
-        let mut found = candidate
+        let config = state.config(subject);
+        let mut candidate = Candidate::parse(state, submission, &config)?;
+        let found = candidate
             .find(state, self.cache, subject, with_deleted)
-            .ok_or_else(Error::schema_not_found)?;
-        if let Some(format) = &self.options.format {
-            found.schema = candidate.schema.formatted(format).into();
-        }
-        Ok(json(&found))
+            .or_else(|| {
+                // A registration with the same body would have inherited metadata and rules.
+                candidate.inherit(state, subject, &config);
+                candidate.find(state, self.cache, subject, with_deleted)
+            });
+        Ok(json(&candidate.formatted(
+            submission,
+            found.ok_or_else(Error::schema_not_found)?,
+        )))
     }
 
     fn verdict(
@@ -279,16 +326,14 @@ impl<'a> Reader<'a> {
         };
         let config = state.config(subject);
         let mut candidate = Candidate::parse(state, submission, &config)?;
-        candidate.require_valid()?;
-        candidate.inherit_metadata(state, subject, &config);
+        candidate.inherit(state, subject, &config);
+        candidate.require_valid(&config)?;
+        let previous = state.version(subject, against.flatten(), false).ok();
         let against = named.unwrap_or_else(|| predecessors(state, subject, &config, &candidate));
-        Ok(Verdict::of(
-            state,
-            self.cache,
-            config.level(),
-            &candidate,
-            &against,
-        ))
+        Ok(
+            Verdict::of(state, self.cache, config.level(), &candidate, &against)
+                .with_reserved_fields(&config, &candidate, previous),
+        )
     }
 
     /// Keeps the versions that the caller may read. A schema is readable through any of its subjects.
@@ -369,7 +414,9 @@ impl<'a> Reader<'a> {
                     .map(|(context, id)| json!({ "context": context, "id": id })),
             ));
         }
-        let preferred = versions.into_iter().min_by_key(|version| version.deleted);
+        let preferred = versions
+            .into_iter()
+            .min_by_key(|version| (version.content.guid != guid, version.deleted));
         let response = self.formatted(preferred.ok_or_else(Error::schema_not_found)?)?;
         Ok(json(&SchemaResponse {
             subject: None,

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use dohle_schema::Format;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::config::{Config, Mode};
 use crate::content::{Content, Metadata, Reference, Version, null_as_default, parse_guid};
 use crate::response::json;
+use crate::rules::RuleSet;
 
 /// A record to append. No value means a tombstone.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,7 +88,7 @@ pub(crate) struct SchemaValue {
     #[serde(skip_serializing_if = "Option::is_none")]
     metadata: Option<Metadata>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    rule_set: Option<Box<Value>>,
+    rule_set: Option<RuleSet>,
     schema: String,
     #[serde(default, deserialize_with = "null_as_default")]
     deleted: bool,
@@ -104,8 +105,15 @@ impl SchemaValue {
             .schema_type
             .as_deref()
             .map_or(Some(Format::Avro), Format::from_name)?;
-        let mut content = Content::new(format, &self.schema, self.references, self.metadata);
-        content.rule_set = self.rule_set;
+        let mut content = Content::new(
+            format,
+            &self.schema,
+            self.references,
+            self.metadata,
+            self.rule_set,
+        );
+        let former_guid = (content.rule_set.is_some() && self.guid.is_none())
+            .then(|| content.guid_without_rules(&content.text));
         content.guid = self
             .guid
             .as_deref()
@@ -117,6 +125,7 @@ impl SchemaValue {
             id: self.id,
             deleted: self.deleted,
             content: Arc::new(content),
+            former_guid,
         })
     }
 }
@@ -142,21 +151,17 @@ struct ConfigValue<'a> {
 impl Record {
     pub(crate) fn schema(version: &Version) -> Self {
         let content = &version.content;
-        let metadata = content.metadata.as_deref().cloned();
-        let computed = Content::new(
-            content.format,
-            &content.text,
-            content.references.clone(),
-            metadata.clone(),
-        );
+        // Store the GUID unless every release computes it. A version with a former GUID is recognized by the missing field.
+        let is_computed =
+            content.rule_set.is_none() && content.guid == content.guid_without_rules(&content.text);
         Key::schema(&version.subject, version.version).with(&SchemaValue {
             subject: version.subject.to_string(),
             version: version.version,
             id: version.id,
-            guid: (computed.guid != content.guid).then(|| content.guid_text()),
+            guid: (!is_computed && version.former_guid.is_none()).then(|| content.guid_text()),
             schema_type: Some(content.format.name().to_owned()),
-            references: computed.references,
-            metadata,
+            references: content.references.clone(),
+            metadata: content.metadata.as_deref().cloned(),
             rule_set: content.rule_set.clone(),
             schema: content.text.to_string(),
             deleted: version.deleted,

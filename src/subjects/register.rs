@@ -1,168 +1,17 @@
-//! Parses a submitted schema, finds it among a subject's versions, and decides its registration.
+//! Decides a registration: whether the schema exists, and which id and version a new one gets.
 
 use std::sync::Arc;
 
-use dohle_schema::{Format, Schema, Strictness};
-
+use crate::candidate::{Candidate, known_id};
 use crate::compatibility::{Verdict, predecessors};
-use crate::config::{Config, Mode};
-use crate::content::{Content, Metadata, Version};
-use crate::decide::{Decision, MAX_SETTINGS_BYTES, require_writable};
+use crate::config::Mode;
+use crate::content::{Content, Version};
+use crate::decide::{Decision, require_writable};
 use crate::ids::retire;
-use crate::parsed::{Resolved, missing, print};
 use crate::record::{Key, Record};
 use crate::request::Submission;
 use crate::response::{SchemaResponse, json};
 use crate::{Change, Error, SchemaCache, State, names};
-
-/// A submitted schema in its stored form.
-pub(crate) struct Candidate {
-    pub schema: Schema,
-    pub content: Content,
-    normalize: bool,
-    /// If set, the error that prevents registering this schema as a new one. The schema can still be looked up or imported.
-    objection: Option<Error>,
-}
-
-impl Candidate {
-    pub fn parse(state: &State, submission: &Submission, config: &Config) -> Result<Self, Error> {
-        let (body, context) = (&submission.body, names::context_of(&submission.subject));
-        let format = match body.schema_type.as_deref().unwrap_or_default() {
-            "" => Format::Avro,
-            name => Format::from_name(name).ok_or_else(|| {
-                Error::invalid_schema(format!(
-                    "unknown schemaType '{name}'; use AVRO, PROTOBUF or JSON"
-                ))
-            })?,
-        };
-        let text = body
-            .schema
-            .as_deref()
-            .filter(|text| !text.trim().is_empty());
-        let text =
-            text.ok_or_else(|| Error::invalid_schema("the field 'schema' is missing or empty"))?;
-        if body
-            .metadata
-            .as_ref()
-            .is_some_and(|metadata| metadata.size_bytes() > MAX_SETTINGS_BYTES)
-        {
-            return Err(Error::invalid_schema(format!(
-                "the metadata exceeds the limit of {MAX_SETTINGS_BYTES} bytes"
-            )));
-        }
-        let (mut references, mut objection) = (body.references.clone(), None);
-        for reference in &mut references {
-            let number = Some(reference.version).filter(|number| *number != -1);
-            let target = state.version(
-                &names::qualify(context, &reference.subject),
-                number,
-                number.is_some(),
-            );
-            let target = target.map_err(|_| missing(reference))?;
-            reference.version = target.version;
-            objection = objection.or_else(|| target.deleted.then(|| missing(reference)));
-        }
-        let dependencies = Resolved::of(state, context, &references)?.dependencies;
-        let parse = |strictness| Schema::parse(format, text, &dependencies, strictness);
-        let schema = match parse(Strictness::New) {
-            Ok(schema) => schema,
-            Err(cause) => {
-                let error = Error::invalid_schema(cause);
-                objection = Some(error.clone());
-                parse(Strictness::Stored).map_err(|_| error)?
-            }
-        };
-        let normalize = submission.normalize || config.normalize == Some(true);
-        if normalize {
-            references.sort_by(|a, b| {
-                (&a.name, &a.subject, a.version).cmp(&(&b.name, &b.subject, b.version))
-            });
-            references.dedup();
-        }
-        let content = Content::new(
-            format,
-            &print(&schema, normalize),
-            references,
-            body.metadata.clone(),
-        );
-        Ok(Self {
-            schema,
-            content,
-            normalize,
-            objection,
-        })
-    }
-
-    pub fn require_valid(&self) -> Result<(), Error> {
-        self.objection.clone().map_or(Ok(()), Err)
-    }
-
-    /// A schema without metadata inherits that of the latest version. The config adds defaults and overrides.
-    pub fn inherit_metadata(&mut self, state: &State, subject: &str, config: &Config) {
-        let latest = state.version(subject, None, false).ok();
-        let own = self
-            .content
-            .metadata
-            .as_deref()
-            .or_else(|| latest?.content.metadata.as_deref());
-        let metadata = Metadata::merge([
-            config.default_metadata.as_ref(),
-            own,
-            config.override_metadata.as_ref(),
-        ]);
-        if metadata.as_ref() != self.content.metadata.as_deref() {
-            let Content {
-                format,
-                text,
-                references,
-                ..
-            } = self.content.clone();
-            self.content = Content::new(format, &text, references, metadata);
-        }
-    }
-
-    /// The version of `subject` that has this schema, as the response to a look-up.
-    pub fn find<'a>(
-        &self,
-        state: &'a State,
-        cache: &SchemaCache,
-        subject: &str,
-        with_deleted: bool,
-    ) -> Option<SchemaResponse<'a>> {
-        let wanted = &self.content;
-        let versions = || {
-            state
-                .versions_of(subject)
-                .rev()
-                .filter(move |schema_version| with_deleted || !schema_version.deleted)
-        };
-        if let Some(exact) = versions()
-            .filter(|version| *version.content == *wanted)
-            .min_by_key(|version| version.deleted)
-        {
-            // Confluent's registry includes `deleted` only if its index of schema texts maps this schema to a different id.
-            let is_indexed = known_id(state, exact.context(), wanted) == Some(exact.id);
-            let deleted = (!is_indexed).then_some(exact.deleted);
-            return Some(SchemaResponse {
-                deleted,
-                ..SchemaResponse::of(exact)
-            });
-        }
-        // Another registry may have stored the same schema with different formatting.
-        let is_equivalent =
-            cache.equivalence(state, names::context_of(subject), wanted, self.normalize);
-        let equivalent = versions().find(|version| is_equivalent(&version.content))?;
-        Some(SchemaResponse::of(equivalent))
-    }
-}
-
-/// Compares whole contents, because different schemas can have the same MD5 hash.
-fn known_id(state: &State, context: &str, content: &Content) -> Option<i32> {
-    let same = state
-        .with_guid(content.guid)
-        .filter(|version| version.context() == context && *version.content == *content);
-    same.map(|version| version.id).max()
-}
 
 /// The id and version that the caller asks for. Clients send 0 or -1 for "any".
 fn requested(submission: &Submission) -> (Option<i32>, Option<i32>) {
@@ -189,15 +38,19 @@ fn prepare(state: &State, cache: &SchemaCache, submission: &Submission) -> Resul
         is_requested.then(|| {
             json(&SchemaResponse {
                 subject: None,
-                ..found
+                ..candidate.formatted(submission, found)
             })
         })
     };
-    let mut response = existing(&candidate);
-    if response.is_none() && state.mode(subject) != Mode::Import {
+    let is_import = state.mode(subject) == Mode::Import;
+    // A version that predates the configured rules must not satisfy the request, because its producers would not run them.
+    let mut response = (is_import || !config.has_rules())
+        .then(|| existing(&candidate))
+        .flatten();
+    if response.is_none() && !is_import {
         let submitted = candidate.content.guid;
-        candidate.inherit_metadata(state, subject, &config);
-        if candidate.content.guid != submitted {
+        candidate.inherit(state, subject, &config);
+        if candidate.content.guid != submitted || config.has_rules() {
             response = existing(&candidate);
         }
     }
@@ -226,7 +79,7 @@ pub(crate) fn register(
     cache: &SchemaCache,
     submission: &Submission,
 ) -> Result<Decision, Error> {
-    let candidate = match prepare(state, cache, submission)? {
+    let mut candidate = match prepare(state, cache, submission)? {
         Prepared::Existing(response) => return Ok(Decision::new(Vec::new(), response)),
         Prepared::New(candidate) => *candidate,
     };
@@ -238,8 +91,14 @@ pub(crate) fn register(
     if names::is_context(subject) {
         return Err(Error::new(42208, "Invalid subject: the name is empty"));
     }
+    if context == names::context_of(names::GLOBAL_SCOPE) {
+        return Err(Error::new(
+            42208,
+            "Invalid subject: the context .__GLOBAL holds only a config and a mode",
+        ));
+    }
     require_writable(state, subject)?;
-    let (id, number) = choose_id_and_version(state, cache, submission, &candidate)?;
+    let (id, number) = choose_id_and_version(state, cache, submission, &mut candidate)?;
     let mut records = Vec::new();
     if context != names::DEFAULT_CONTEXT && !state.contexts.contains(context) {
         records.push(Record::context(context));
@@ -260,13 +119,14 @@ pub(crate) fn register(
         version: number,
         id,
         deleted: false,
-        content: Arc::new(candidate.content),
+        content: Arc::new(candidate.content.clone()),
+        former_guid: None,
     };
     records.push(Record::schema(&version));
     let response = SchemaResponse {
         subject: None,
         deleted: None,
-        ..SchemaResponse::of(&version)
+        ..candidate.formatted(submission, SchemaResponse::of(&version))
     };
     Ok(Decision::new(records, json(&response)))
 }
@@ -280,8 +140,13 @@ fn require_importable(
     content: &Content,
 ) -> Result<(), Error> {
     let is_equivalent = cache.equivalence(state, context, content, false);
-    let is_same =
-        |version: &Version| *version.content == *content || is_equivalent(&version.content);
+    let is_same = |version: &Version| {
+        let stored = &*version.content;
+        stored == content
+            || (stored.metadata == content.metadata
+                && stored.rule_set == content.rule_set
+                && is_equivalent(stored))
+    };
     let cause = if state
         .with_id(id)
         .any(|schema_version| schema_version.context() == context && !is_same(schema_version))
@@ -301,7 +166,7 @@ fn choose_id_and_version(
     state: &State,
     cache: &SchemaCache,
     submission: &Submission,
-    candidate: &Candidate,
+    candidate: &mut Candidate,
 ) -> Result<(i32, i32), Error> {
     let (subject, context) = (
         submission.subject.as_str(),
@@ -328,15 +193,20 @@ fn choose_id_and_version(
             "Subject {subject} is not in import mode. Omit the id, or set the mode to IMPORT."
         ))),
         (false, (None, version)) => {
-            candidate.require_valid()?;
             let (next, config) = (next?, state.config(subject));
+            candidate.require_valid(&config)?;
             if version.is_some_and(|version| version != next) {
                 return Err(Error::invalid_schema(format!(
                     "the next version of subject '{subject}' is {next}"
                 )));
             }
+            if candidate.is_numbered {
+                candidate.set_version(Some(next));
+            }
             let against = predecessors(state, subject, &config, candidate);
-            Verdict::of(state, cache, config.level(), candidate, &against).require(subject)?;
+            Verdict::of(state, cache, config.level(), candidate, &against)
+                .with_reserved_fields(&config, candidate, state.version(subject, None, false).ok())
+                .require(subject)?;
             let known = known_id(state, context, &candidate.content);
             Ok((known.map_or_else(|| state.ids.next(context), Ok)?, next))
         }

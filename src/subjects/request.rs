@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Config, Mode};
 use crate::content::{Metadata, Reference, null_as_default};
+use crate::rules::RuleSet;
 
 #[derive(Debug, Clone)]
 pub enum Request {
@@ -16,7 +17,7 @@ pub enum Request {
     Constant(&'static str),
 }
 
-/// The body of a registration, look-up or compatibility test. Unknown fields, including `ruleSet`, are ignored.
+/// The body of a registration, look-up or compatibility test.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct SchemaBody {
@@ -25,6 +26,8 @@ pub struct SchemaBody {
     #[serde(deserialize_with = "null_as_default")]
     pub(crate) references: Vec<Reference>,
     pub(crate) metadata: Option<Metadata>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) rule_set: Option<RuleSet>,
     pub(crate) id: Option<i32>,
     pub(crate) version: Option<i32>,
 }
@@ -34,9 +37,13 @@ pub struct Submission {
     pub(crate) subject: String,
     pub(crate) body: SchemaBody,
     pub(crate) normalize: bool,
+    /// The format of the schema in the response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) format: Option<String>,
 }
 
-/// Brokers forward changes to the leader as JSON, so a later release may only add variants and optional fields.
+/// Brokers forward changes to the leader as JSON, so a later release may only add variants and optional fields. An older leader ignores
+/// those fields, so `releases.rs` must cover them.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Change {
     Register(Submission),
@@ -51,7 +58,10 @@ pub enum Change {
     },
     SetConfig {
         scope: String,
-        config: Config,
+        config: Box<Config>,
+        /// The settings that the request sets to null.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        unset: Vec<String>,
     },
     DeleteConfig {
         scope: String,
@@ -63,6 +73,9 @@ pub enum Change {
     },
     DeleteMode {
         scope: String,
+        /// Also deletes the modes of a context's subjects.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        recursive: bool,
     },
     DeleteContext {
         context: String,
@@ -97,6 +110,7 @@ pub(crate) struct Options {
     pub offset: usize,
     pub limit: Option<usize>,
     pub format: Option<String>,
+    pub qualifies_references: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -106,6 +120,7 @@ pub(crate) enum Target {
     },
     Versions {
         subject: String,
+        deleted_as_negative: bool,
     },
     Version {
         subject: String,
@@ -124,10 +139,7 @@ pub(crate) enum Target {
         verbose: bool,
         explain: bool,
     },
-    Schemas {
-        prefix: String,
-        latest_only: bool,
-    },
+    Schemas(SchemaFilter),
     /// `scope` selects the context and the preferred subject.
     ById {
         id: i32,
@@ -146,7 +158,18 @@ pub(crate) enum Target {
         scope: String,
         inherits: bool,
     },
-    Contexts,
+    Contexts {
+        prefix: String,
+    },
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct SchemaFilter {
+    pub prefix: String,
+    pub latest_only: bool,
+    pub rule_type: Option<String>,
+    /// Also lists the subjects that have an alias with the prefix.
+    pub with_aliases: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,8 +210,8 @@ impl Query {
         let is_costly = matches!(
             self.target,
             Target::Subjects { .. }
-                | Target::Schemas { .. }
-                | Target::Contexts
+                | Target::Schemas(_)
+                | Target::Contexts { .. }
                 | Target::Lookup(_)
                 | Target::Compatibility { .. }
         );

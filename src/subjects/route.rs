@@ -1,12 +1,15 @@
 //! Turns the method, path, query string and body of an HTTP request into a `Request`.
 
-use serde::de::DeserializeOwned;
-use serde_json::Value;
+use std::collections::BTreeMap;
 
-use crate::config::Config;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use serde_json::{Map, Value};
+
+use crate::config::{Config, check_setting};
 use crate::content::parse_guid;
-use crate::names::{self, DEFAULT_CONTEXT};
-use crate::request::{IdPart, Options, Submission, Target, VersionPart};
+use crate::names::{self, ALL_CONTEXTS, DEFAULT_CONTEXT};
+use crate::request::{IdPart, Options, SchemaFilter, Submission, Target, VersionPart};
 use crate::{Change, Error, Query, Request};
 
 /// The root paths of the API. All paths below them belong to it too.
@@ -22,9 +25,27 @@ pub const ROOTS: [&str; 9] = [
     "/registry",
 ];
 
+/// Query parameters of Confluent's API for features that dohle lacks.
+const UNSUPPORTED_PARAMETERS: [&str; 4] =
+    ["findTags", "resourceType", "associationType", "lifecycle"];
+/// Fields beside a schema that must not be ignored: requests for tags, and misplaced rules. Other unknown fields are harmless, and clients
+/// send them, for example by posting an earlier response.
+const UNSUPPORTED_FIELDS: [&str; 9] = [
+    "schemaTagsToAdd",
+    "schemaTagsToRemove",
+    "propagateSchemaTags",
+    "ruleset",
+    "rule_set",
+    "rules",
+    "migrationRules",
+    "domainRules",
+    "encodingRules",
+];
+
 struct Http<'a> {
     method: &'a str,
-    context: String,
+    /// The context in the path.
+    context: Option<String>,
     parameters: Vec<(String, String)>,
     body: &'a [u8],
 }
@@ -35,8 +56,8 @@ pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Reque
     let segments: Vec<String> = segments.map(percent_decode).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     let (context, segments) = match segments.as_slice() {
-        ["contexts", context, rest @ ..] if !rest.is_empty() => (context_name(context), rest),
-        all => (DEFAULT_CONTEXT.to_owned(), all),
+        ["contexts", context, rest @ ..] if !rest.is_empty() => (Some(context_name(context)), rest),
+        all => (None, all),
     };
     let pairs = query
         .split('&')
@@ -55,7 +76,7 @@ pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Reque
     };
     match segments {
         ["subjects"] => http.get(Target::Subjects {
-            prefix: http.prefix(":*:"),
+            prefix: http.prefix(ALL_CONTEXTS),
         }),
         ["subjects", subject, rest @ ..] => http.subject(http.qualify(subject), rest),
         ["schemas", rest @ ..] => http.schemas(rest),
@@ -67,7 +88,9 @@ pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Reque
         ["config", scope] => http.config(http.qualify(scope)),
         ["mode"] => http.mode(http.qualify("")),
         ["mode", scope] => http.mode(http.qualify(scope)),
-        ["contexts"] => http.get(Target::Contexts),
+        ["contexts"] => http.get(Target::Contexts {
+            prefix: http.value("contextPrefix").unwrap_or_default().to_owned(),
+        }),
         ["contexts", context] => http.require_method(
             "DELETE",
             Request::Write(Change::DeleteContext {
@@ -107,7 +130,10 @@ impl Http<'_> {
             ("POST", ["versions"]) => {
                 Ok(Request::Write(Change::Register(self.submission(subject)?)))
             }
-            (_, ["versions"]) => self.get(Target::Versions { subject }),
+            (_, ["versions"]) => self.get(Target::Versions {
+                subject,
+                deleted_as_negative: self.flag("deletedAsNegative"),
+            }),
             (_, ["metadata"]) => {
                 let pairs = self.values("key").zip(self.values("value"));
                 let properties = pairs
@@ -146,10 +172,12 @@ impl Http<'_> {
 
     fn schemas(&self, rest: &[&str]) -> Result<Request, Error> {
         self.get(match rest {
-            [] => Target::Schemas {
+            [] => Target::Schemas(SchemaFilter {
                 prefix: self.prefix(""),
                 latest_only: self.flag("latestOnly"),
-            },
+                rule_type: self.value("ruleType").map(str::to_owned),
+                with_aliases: self.flag("aliases"),
+            }),
             ["types"] => {
                 return self
                     .require_method("GET", Request::Constant(r#"["JSON","PROTOBUF","AVRO"]"#));
@@ -187,23 +215,7 @@ impl Http<'_> {
 
     fn config(&self, scope: String) -> Result<Request, Error> {
         match self.method {
-            "PUT" => {
-                let mut body: Value = self.json()?;
-                let invalid = Error::new(
-                    42203,
-                    "Invalid compatibility level. Use NONE, BACKWARD, FORWARD, FULL, BACKWARD_TRANSITIVE, FORWARD_TRANSITIVE or FULL_TRANSITIVE.",
-                );
-                let compatibility_level = choice(&body, "compatibility", invalid)?;
-                // Ignore `compatibilityLevel`, which is the field's name only in responses.
-                body.as_object_mut()
-                    .and_then(|fields| fields.remove("compatibilityLevel"));
-                let config: Config = serde_json::from_value(body).map_err(bad_body)?;
-                let config = Config {
-                    compatibility_level,
-                    ..config
-                };
-                Ok(Request::Write(Change::SetConfig { scope, config }))
-            }
+            "PUT" => config_change(scope, self.json()?).map(Request::Write),
             "DELETE" => Ok(Request::Write(Change::DeleteConfig { scope })),
             _ => self.get(Target::Config {
                 scope,
@@ -219,14 +231,21 @@ impl Http<'_> {
                     42204,
                     "Invalid mode. Use READWRITE, READONLY, READONLY_OVERRIDE or IMPORT.",
                 );
-                let mode = choice(&self.json()?, "mode", invalid.clone())?.ok_or(invalid)?;
+                let mut body: Map<String, Value> = self.json()?;
+                let mode = choice(body.remove("mode"), invalid.clone())?.ok_or(invalid)?;
+                if let Some((name, _)) = body.iter().find(|(_, value)| !value.is_null()) {
+                    return Err(Error::unsupported("field", name));
+                }
                 Ok(Request::Write(Change::SetMode {
                     scope,
                     mode,
                     force: self.flag("force"),
                 }))
             }
-            "DELETE" => Ok(Request::Write(Change::DeleteMode { scope })),
+            "DELETE" => Ok(Request::Write(Change::DeleteMode {
+                scope,
+                recursive: self.flag("recursive"),
+            })),
             _ => self.get(Target::Mode {
                 scope,
                 inherits: self.flag("defaultToGlobal"),
@@ -246,27 +265,47 @@ impl Http<'_> {
     }
 
     fn get(&self, target: Target) -> Result<Request, Error> {
+        if let Some(name) = UNSUPPORTED_PARAMETERS
+            .iter()
+            .find(|name| self.value(name).is_some())
+        {
+            return Err(Error::unsupported("parameter", name));
+        }
         self.require_method("GET", self.read(target))
     }
 
     fn read(&self, target: Target) -> Request {
-        // A negative limit means unlimited.
+        // A limit of zero or less means unlimited.
         let number = |name: &str| self.value(name).and_then(|text| text.parse::<usize>().ok());
         let options = Options {
             deleted: self.flag("deleted") || self.flag("deletedOnly"),
             deleted_only: self.flag("deletedOnly"),
             offset: number("offset").unwrap_or(0),
-            limit: number("limit"),
+            limit: number("limit").filter(|limit| *limit > 0),
+            qualifies_references: self.value("referenceFormat") == Some("qualified"),
             format: self.value("format").map(str::to_owned),
         };
         Request::Read(Query { target, options })
     }
 
     fn submission(&self, subject: String) -> Result<Submission, Error> {
+        let fields: BTreeMap<String, Box<RawValue>> = self.json()?;
+        let is_set = |value: &RawValue| {
+            !["null", "false", "[]", "{}"]
+                .contains(&value.get().replace(char::is_whitespace, "").as_str())
+        };
+        if let Some(name) = UNSUPPORTED_FIELDS
+            .iter()
+            .find(|name| fields.get(**name).is_some_and(|value| is_set(value)))
+        {
+            return Err(Error::unsupported("field", name));
+        }
+        drop(fields);
         Ok(Submission {
             subject,
             body: self.json()?,
             normalize: self.flag("normalize"),
+            format: self.value("format").map(str::to_owned),
         })
     }
 
@@ -278,16 +317,15 @@ impl Http<'_> {
     }
 
     fn qualify(&self, subject: &str) -> String {
-        names::qualify(&self.context, subject)
+        names::qualify(self.context.as_deref().unwrap_or(DEFAULT_CONTEXT), subject)
     }
 
     fn prefix(&self, default: &str) -> String {
-        let default = if self.context == DEFAULT_CONTEXT {
-            default
-        } else {
-            ""
-        };
-        self.qualify(self.value("subjectPrefix").unwrap_or(default))
+        match self.values("subjectPrefix").next() {
+            Some(prefix) if prefix.starts_with(ALL_CONTEXTS) => prefix.to_owned(),
+            None if self.context.is_none() => default.to_owned(),
+            prefix => self.qualify(prefix.unwrap_or_default()),
+        }
     }
 
     fn values<'s>(&'s self, name: &'s str) -> impl Iterator<Item = &'s str> {
@@ -305,13 +343,41 @@ impl Http<'_> {
     }
 }
 
+fn config_change(scope: String, mut body: Map<String, Value>) -> Result<Change, Error> {
+    const LEVEL: &str = "compatibilityLevel";
+    for (name, value) in &body {
+        check_setting(&scope, name, value)?;
+    }
+    // The level is named `compatibility` in requests, but a client may also send back the name that responses use.
+    let returned = body.remove(LEVEL).filter(|level| !level.is_null());
+    let level = match body.remove("compatibility") {
+        Some(level) if !level.is_null() => Some(level),
+        unset => returned.or(unset),
+    };
+    body.extend(level.map(|level| (LEVEL.to_owned(), level)));
+    let unset = body
+        .iter()
+        .filter(|(_, value)| value.is_null())
+        .map(|(name, _)| name.clone())
+        .collect();
+    let invalid = Error::new(
+        42203,
+        "Invalid compatibility level. Use NONE, BACKWARD, FORWARD, FULL, BACKWARD_TRANSITIVE, FORWARD_TRANSITIVE or FULL_TRANSITIVE.",
+    );
+    let config = Box::new(Config {
+        compatibility_level: choice(body.remove(LEVEL), invalid)?,
+        ..serde_json::from_value(Value::Object(body)).map_err(bad_body)?
+    });
+    Ok(Change::SetConfig {
+        scope,
+        config,
+        unset,
+    })
+}
+
 /// Reads the name of an enum variant, in any case.
-fn choice<T: DeserializeOwned>(
-    body: &Value,
-    field: &str,
-    invalid: Error,
-) -> Result<Option<T>, Error> {
-    match body.get(field) {
+fn choice<T: DeserializeOwned>(value: Option<Value>, invalid: Error) -> Result<Option<T>, Error> {
+    match value {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(name)) => {
             serde_json::from_value(Value::String(name.to_ascii_uppercase())).map_err(|_| invalid)

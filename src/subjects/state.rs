@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use dohle_schema::Strictness;
 use dohle_schema::wire::SchemaId;
 use imbl::{OrdMap, OrdSet};
 
@@ -201,8 +202,10 @@ impl State {
         let version = Arc::new(version);
         self.by_id
             .insert((version.id, slot.clone()), Arc::clone(&version));
-        self.by_guid
-            .insert((version.content.guid, slot.clone()), Arc::clone(&version));
+        for guid in version.guids() {
+            self.by_guid
+                .insert((guid, slot.clone()), Arc::clone(&version));
+        }
         self.versions.insert(slot, version);
     }
 
@@ -216,7 +219,9 @@ impl State {
         }
         self.size_bytes -= old.subject.len() + old.content.size_bytes();
         self.by_id.remove(&(old.id, slot.clone()));
-        self.by_guid.remove(&(old.content.guid, slot));
+        for guid in old.guids() {
+            self.by_guid.remove(&(guid, slot.clone()));
+        }
     }
 
     /// All versions, including soft-deleted ones, ordered by subject and version.
@@ -256,12 +261,13 @@ impl State {
             .take_while(move |schema_version| schema_version.id == id)
     }
 
+    /// Includes the versions whose former GUID this is.
     pub(crate) fn with_guid(&self, guid: [u8; 16]) -> impl Iterator<Item = &Arc<Version>> {
         let from = self
             .by_guid
             .range::<_, ([u8; 16], Slot)>((guid, first_slot())..);
-        from.map(|(_, version)| version)
-            .take_while(move |schema_version| schema_version.content.guid == guid)
+        from.take_while(move |((found, _), _)| *found == guid)
+            .map(|(_, version)| version)
     }
 
     /// The versions that a record's schema id can mean. A numeric id belongs to the default context.
@@ -343,6 +349,11 @@ impl State {
     /// The name of the compatibility level in effect.
     pub fn compatibility(&self, subject: &str) -> &'static str {
         self.config(subject).level().name()
+    }
+
+    /// The checks that a new version of `subject` must pass.
+    pub fn strictness(&self, subject: &str) -> Strictness {
+        self.config(subject).strictness()
     }
 
     pub(crate) fn mode(&self, scope: &str) -> Mode {

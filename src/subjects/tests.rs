@@ -1,5 +1,8 @@
 //! Transcripts of HTTP requests, and logs of other registries.
 
+mod rules;
+mod settings;
+
 use serde_json::{Value, json};
 
 use crate::*;

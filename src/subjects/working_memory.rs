@@ -81,7 +81,7 @@ impl Query {
             Target::ByGuid {
                 guid: Some(guid), ..
             } => memory::peak_bytes(largest(state, state.with_guid(*guid))),
-            Target::Schemas { .. } => state.size_bytes(),
+            Target::Schemas(_) => state.size_bytes(),
             _ => state.schema_count() * size_of::<Version>(),
         }
     }

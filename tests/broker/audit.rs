@@ -1,5 +1,7 @@
 //! Tests the audit log: each kind of event, secrets, floods and the protection of its topic.
 
+mod changes;
+
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -449,6 +451,14 @@ async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
     let events = site.stop();
     let login = json!({"outcome": "success", "mechanism": "mTLS", "principal": "User:CN=alice"});
     let logins = count(&events, &json!({"event": "login"}));
+    let id = dohle_security::Credential::with_fingerprint("", alice.der()).id;
+    assert_eq!(
+        count(
+            &events,
+            &json!({"event": "login", "credential": {"type": "certificate", "id": id}})
+        ),
+        logins
+    );
     assert!(
         logins >= 1 && count(&events, &login) == logins,
         "{events:#?}"

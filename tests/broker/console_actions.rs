@@ -23,6 +23,7 @@ const PASSWORD: &str = "correct-horse";
 type Right = (Operation, ResourceType);
 const ALTER_CLUSTER: &[Right] = &[(Operation::Alter, ResourceType::Cluster)];
 const CONFIGURE_CLUSTER: &[Right] = &[(Operation::AlterConfigs, ResourceType::Cluster)];
+const READ_TOPIC: Right = (Operation::Read, ResourceType::Topic);
 const DELETE_TOPIC: &[Right] = &[(Operation::Delete, ResourceType::Topic)];
 
 /// One test step: the action with its query, the fields that the user types, the required ACLs, a JSON route, and a text that the route must return
@@ -41,6 +42,16 @@ const STEPS: &[Step] = &[
     ("configure-topic?name=new&preview=true&option.retention.bytes=10GiB", "", &[(Operation::AlterConfigs, ResourceType::Topic)], "/topics/new/options", "10737418240"),
     ("add-partitions?name=new&preview=true&partitions=3", "", &[(Operation::Alter, ResourceType::Topic)], "/topics/new", "\"partition\":2"),
     ("reset-offsets?name={x}&preview=true&to=shift&value=-2", "", &[(Operation::Read, ResourceType::Group), (Operation::Read, ResourceType::Topic)], "/groups/{x}", "\"committed\":1"),
+    ("copy-records?name=t&preview=true&target=new&from=1", "", &[READ_TOPIC, (Operation::Write, ResourceType::Topic)], "/topics/new", "\"end\":2"),
+    ("change-replicas?name=new&preview=true&replicas=2", "", ALTER_CLUSTER, "/topics?find=new", "\"replicas\":2"),
+    ("configure-topics?select.new=on&select.t=on&preview=true&option.retention.bytes=10GiB", "", &[(Operation::AlterConfigs, ResourceType::Topic)], "/topics/t/options", "10737418240"),
+    ("reset-groups?select.{x}=on&select.g1=on&preview=true&to=earliest", "", &[(Operation::Read, ResourceType::Group), READ_TOPIC], "/groups/g1", "\"committed\":0"),
+    ("delete-offsets?name=g1&preview=true&topic=t", "", &[(Operation::Delete, ResourceType::Group), READ_TOPIC], "/groups?find=g1", "!\"lag\":3"),
+    ("delete-groups?select.old1=on&select.old2=on", "confirm=2+groups", &[(Operation::Delete, ResourceType::Group)], "/groups", "!\"old"),
+    ("empty-topics?select.new=on&select.old1=on", "confirm=2+topics", DELETE_TOPIC, "/topics/new", "\"start\":2"),
+    ("delete-topics?select.old1=on&select.old2=on", "confirm=2+topics", DELETE_TOPIC, "/topics", "!\"old"),
+    ("pause-balancing", "", ALTER_CLUSTER, "/console/balance", "Resume balancing"),
+    ("resume-balancing", "", ALTER_CLUSTER, "/console/balance", "Pause balancing"),
     ("delete-group?name={x}", "", &[(Operation::Delete, ResourceType::Group)], "/groups", "!src=x"),
     ("empty-topic?name=t", "confirm=t", DELETE_TOPIC, "/topics/t", "\"start\":3"),
     ("delete-topic?name=new", "confirm=new", DELETE_TOPIC, "/topics", "!\"new\""),
@@ -70,14 +81,16 @@ fn hidden_fields(page: &str) -> String {
     let mut body = String::new();
     for input in form.split("<input type=\"hidden\" name=\"").skip(1) {
         let parts: Vec<&str> = input.split('"').collect();
-        let value = parts[2].replace("&lt;", "<").replace("&gt;", ">");
-        let value = value.replace("&quot;", "\"").replace("&amp;", "&");
-        body.push_str(&format!("{}={}&", parts[0], encode(&value)));
+        let [name, value] = [parts[0], parts[2]].map(|text| {
+            let text = text.replace("&lt;", "<").replace("&gt;", ">");
+            encode(&text.replace("&quot;", "\"").replace("&amp;", "&"))
+        });
+        body.push_str(&format!("{name}={value}&"));
     }
     body
 }
 
-async fn request(broker: &Broker, line: &str, head: &str, body: &str) -> (u16, String) {
+pub(crate) async fn request(broker: &Broker, line: &str, head: &str, body: &str) -> (u16, String) {
     let (status, response) = ask(broker, line, head, body).await;
     assert!(!response.contains("<img src=x"), "{line}: {response}");
     assert!(!response.contains(PASSWORD), "{line}: {response}");
@@ -85,7 +98,12 @@ async fn request(broker: &Broker, line: &str, head: &str, body: &str) -> (u16, S
 }
 
 /// Opens an action's page, and returns the request line and body that submit it.
-async fn open(broker: &Broker, action: &str, head: &str, typed: &str) -> (String, String) {
+pub(crate) async fn open(
+    broker: &Broker,
+    action: &str,
+    head: &str,
+    typed: &str,
+) -> (String, String) {
     let (status, page) = request(broker, &format!("GET /console/actions/{action}"), head, "").await;
     assert_eq!(status, 200, "{action}: {page}");
     let slug = action.split('?').next().unwrap();
@@ -95,7 +113,7 @@ async fn open(broker: &Broker, action: &str, head: &str, typed: &str) -> (String
     )
 }
 
-async fn await_state(broker: &Broker, path: &str, expected: &str) {
+pub(crate) async fn await_state(broker: &Broker, path: &str, expected: &str) {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let (status, response) = ask(broker, &format!("GET {path}"), TOKEN, "").await;
@@ -167,13 +185,13 @@ async fn write_records(broker: &Broker, count: usize) {
     assert_eq!(status, 200, "{response}");
 }
 
-async fn commit(broker: &Broker, group: &str, offset: i64) {
+pub(crate) async fn commit(broker: &Broker, group: &str, offset: i64) {
     let offsets = [(TopicPartition::new("t", 0), offset)].into();
     let client = broker.node.client().unwrap();
     client.commit(group, &offsets).await.unwrap();
 }
 
-fn start_node(more: &[(&str, &str)]) -> TestNode {
+pub(crate) fn start_node(more: &[(&str, &str)]) -> TestNode {
     let common = [
         ("http.listen", "127.0.0.1:0"),
         ("offsets.topic.num.partitions", "1"),
@@ -206,9 +224,11 @@ async fn every_action_works_and_is_refused_without_its_permissions() {
     let read_only = start_node(&[("console.read.only", "true")]);
     let source = Embedded::builder().start().unwrap();
     create(source.broker(1).unwrap(), &["mirror"]).await;
-    create(broker, &["t"]).await;
+    create(broker, &["t", "old1", "old2"]).await;
     write_records(broker, 3).await;
-    commit(broker, HOSTILE, 3).await;
+    for group in [HOSTILE, "g1", "old1", "old2"] {
+        commit(broker, group, 3).await;
+    }
 
     let fill = |text: &str| {
         text.replace("{x}", HOSTILE_ENCODED)
@@ -249,8 +269,16 @@ async fn every_action_works_and_is_refused_without_its_permissions() {
         );
     }
 
+    one_denied_topic_blocks_the_whole_action(broker).await;
     set_rights(broker, &[]).await;
-    for path in ["topics", "topics/t/partitions", "access", "links"] {
+    for path in [
+        "topics",
+        "topics/t/partitions",
+        "access",
+        "links",
+        "balance",
+        "topics/t",
+    ] {
         let line = format!("GET /console/{path}");
         for (head, has_buttons) in [(TOKEN, true), (bob().as_str(), false)] {
             let (_, page) = request(broker, &line, head, "").await;
@@ -261,6 +289,45 @@ async fn every_action_works_and_is_refused_without_its_permissions() {
             );
         }
     }
+}
+
+async fn one_denied_topic_blocks_the_whole_action(broker: &Broker) {
+    create(broker, &["vault"]).await;
+    write_records(broker, 1).await;
+    for (action, operation) in [
+        (
+            "delete-topics?select.t=on&select.vault=on",
+            Operation::Delete,
+        ),
+        (
+            "copy-records?name=t&preview=true&target=vault",
+            Operation::Write,
+        ),
+    ] {
+        set_rights(broker, &[(Operation::All, ResourceType::Topic)]).await;
+        let (line, body) = open(broker, action, &bob(), "confirm=2+topics").await;
+        let deny = Acl {
+            resource: ResourceType::Topic,
+            pattern: PatternType::Literal,
+            name: "vault".to_owned(),
+            principal: "User:bob".to_owned(),
+            host: "*".to_owned(),
+            operation,
+            permission: Permission::Deny,
+        };
+        broker
+            .node
+            .submit(Command::Security(SecurityCommand::CreateAcls(vec![deny])))
+            .await
+            .unwrap();
+        assert_eq!(
+            request(broker, &line, &bob(), &body).await.0,
+            403,
+            "{action}"
+        );
+    }
+    assert!(broker.node.metadata().topic("t").is_some());
+    await_state(broker, "/topics/vault", "\"end\":0").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

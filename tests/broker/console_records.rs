@@ -16,7 +16,7 @@ use crate::http_names::await_text;
 use crate::http_rights::ask;
 
 /// Starts a broker with the topic `t`, which has three partitions.
-async fn start() -> TestNode {
+pub(crate) async fn start() -> TestNode {
     let broker = TestNode::start(&[
         ("http.listen", "127.0.0.1:0"),
         ("transaction.state.log.num.partitions", "1"),
@@ -46,13 +46,13 @@ async fn create_topic(broker: &Broker, configs: &[(&str, &str)]) {
     }
 }
 
-async fn get(broker: &Broker, path: &str) -> String {
+pub(crate) async fn get(broker: &Broker, path: &str) -> String {
     let (status, response) = ask(broker, &format!("GET {path}"), "", "").await;
     assert_eq!(status, 200, "{path}: {response}");
     response.replace("&quot;", "\"")
 }
 
-async fn list(broker: &Broker, query: &str) -> Vec<Value> {
+pub(crate) async fn list(broker: &Broker, query: &str) -> Vec<Value> {
     let response = get(broker, &format!("/topics/t/messages?{query}")).await;
     let objects = response.lines().filter(|line| line.starts_with('{'));
     objects
@@ -60,7 +60,7 @@ async fn list(broker: &Broker, query: &str) -> Vec<Value> {
         .collect()
 }
 
-async fn write(broker: &Broker, lines: &str) {
+pub(crate) async fn write(broker: &Broker, lines: &str) {
     let (status, response) = ask(broker, "POST /topics/t/messages", "", lines).await;
     assert_eq!(status, 200, "{response}");
 }
@@ -270,29 +270,21 @@ fn link(page: &str, attribute: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_export_has_the_order_of_its_page() {
+async fn an_export_has_all_matches() {
     let broker = start().await;
-    fill(&broker, 40).await;
-    for query in [
-        "from=start",
-        "after=0.2",
-        "from=start&before=0.9-1.9-2.9",
-        "",
-    ] {
-        let page = get(&broker, &format!("/console/topics/t?count=20&{query}")).await;
-        let csv = get(&broker, &link(&page, "data-csv")).await;
-        let rows = csv.lines().filter(|line| line.contains(r#"""n"""#));
-        let exported: Vec<String> = rows
-            .map(|row| row.split(',').skip(1).take(2).collect::<Vec<_>>().join("-"))
-            .collect();
-        let listed: Vec<String> = list(&broker, &format!("count=20&{query}"))
-            .await
-            .iter()
-            .map(|record| format!("{}-{}", record["partition"], record["offset"]))
-            .collect();
-        assert_eq!(listed.len(), 20, "{query}");
-        assert_eq!(exported, listed, "{query}");
-    }
+    fill(&broker, 2500).await;
+    let page = get(
+        &broker,
+        "/console/topics/t?filter=value.n%3E%3D100&columns=value.n",
+    )
+    .await;
+    let csv = get(&broker, &link(&page, "data-csv")).await;
+    let rows = csv.lines().filter(|line| line.contains(r#"""n"""#));
+    let mut exported: Vec<i64> = rows
+        .map(|row| row.rsplit('"').nth(1).unwrap().parse().unwrap())
+        .collect();
+    exported.sort_unstable();
+    assert_eq!(exported, Vec::from_iter(100..2500));
 }
 
 #[tokio::test(flavor = "multi_thread")]

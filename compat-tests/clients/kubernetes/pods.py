@@ -3,10 +3,10 @@
     pods.py MANIFEST DIR IMAGE
 
 For each pod, DIR/NAME.pod gets one argument per line. DIR/probes gets the ports and paths of the probes.
-DIR/secrets/NAME/KEY holds the Secrets. A key that already exists keeps its value, as it does when Helm can look it up.
+DIR/secrets/NAME/KEY holds the Secrets. A key that already exists keeps its value.
 """
 
-import base64
+import os
 import re
 import sys
 from pathlib import Path
@@ -29,8 +29,9 @@ def of_kind(objects, kind):
 def validate(objects, versions):
     for version in versions:
         for one in objects:
-            # The schemas of the Prometheus Operator are not part of Kubernetes.
-            if not one["apiVersion"].startswith("monitoring.coreos.com/"):
+            # The schemas of operators are not part of Kubernetes, and the chart omits admission policies before 1.30.
+            is_omitted = version == "1.28" and "AdmissionPolicy" in one["kind"]
+            if not is_omitted and not one["apiVersion"].startswith(("monitoring.coreos.com/", "cert-manager.io/")):
                 kubernetes_validate.validate(one, version, strict=True)
 
 
@@ -74,16 +75,24 @@ def environment(container, fields, secrets):
     return found
 
 
-def write_files(objects, out):
-    for name, secret in of_kind(objects, "Secret").items():
+def generate_secrets(objects, out):
+    """Stands in for the Job that runs `dohle kubernetes-secret`."""
+    for job in of_kind(objects, "Job").values():
+        name, *keys = job["spec"]["template"]["spec"]["containers"][0]["args"]
         (out / "secrets" / name).mkdir(parents=True, exist_ok=True)
-        for key, value in secret["data"].items():
+        for key in keys:
             if not (out / "secrets" / name / key).exists():
-                (out / "secrets" / name / key).write_bytes(base64.b64decode(value))
-    for name, config in of_kind(objects, "ConfigMap").items():
-        (out / "configs" / name).mkdir(parents=True, exist_ok=True)
-        for key, value in config["data"].items():
-            (out / "configs" / name / key).write_text(value)
+                (out / "secrets" / name / key).write_text(os.urandom(16).hex())
+
+
+def volume_source(volume, annotations, out):
+    if "secret" in volume:
+        return out / "secrets" / volume["secret"]["secretName"]
+    directory = out / "configs" / annotations["dohle/config-checksum"]
+    directory.mkdir(parents=True, exist_ok=True)
+    for item in volume["downwardAPI"]["items"]:
+        (directory / item["path"]).write_text(annotations[item["fieldRef"]["fieldPath"].split("'")[1]])
+    return directory
 
 
 def arguments(objects, stateful, index, out):
@@ -94,15 +103,14 @@ def arguments(objects, stateful, index, out):
     fields |= {f"metadata.labels['{name}']": value for name, value in labels(stateful, index).items()}
     volumes = {claim["metadata"]["name"]: out / f"{pod}.disk" for claim in stateful["spec"]["volumeClaimTemplates"]}
     for volume in template["spec"].get("volumes", []):
-        source = f"configs/{volume['configMap']['name']}" if "configMap" in volume else f"secrets/{volume['secret']['secretName']}"
-        volumes[volume["name"]] = out / source
+        volumes[volume["name"]] = volume_source(volume, template["metadata"]["annotations"], out)
 
     user, limits = template["spec"]["securityContext"], container["securityContext"]
     found = [f"--hostname={pod}", f"--user={user['runAsUser']}:{user['runAsGroup']}"]
     found += [f"--network-alias={pod}.{stateful['spec']['serviceName']}{domain}" for domain in ["", f".{NAMESPACE}.svc"]]
     found += [f"--env={name}={value}" for name, value in environment(container, fields, out / "secrets").items()]
     # A changed annotation restarts the pod.
-    found += [f"--label={name}={value}" for name, value in template["metadata"]["annotations"].items()]
+    found += [f"--label={name}={value}" for name, value in template["metadata"]["annotations"].items() if "\n" not in value]
     found += [f"--cap-drop={name}" for name in limits["capabilities"]["drop"]]
     found += [f"--read-only={limits['readOnlyRootFilesystem']}".lower(), "--read-only-tmpfs=false"]
     for mount in container["volumeMounts"]:
@@ -118,7 +126,7 @@ def main(manifest, out, image):
     validate(objects, OLDEST_AND_NEWEST)
     stateful = check_references(objects)
     (container,) = stateful["spec"]["template"]["spec"]["containers"]
-    write_files(objects, out)
+    generate_secrets(objects, out)
     for old in out.glob("*.pod"):
         old.unlink()
     for index in range(stateful["spec"]["replicas"]):

@@ -1,4 +1,4 @@
-//! Kerberos logins with tickets from MIT's KDC: the Java client, kcat, key rotation, and the logged cause of each failure.
+//! Kerberos logins with tickets from MIT's KDC: the Java client, kcat, dohle's own client, aliases, key rotation, and the logged cause of each failure.
 
 use std::fs;
 use std::process::Stdio;
@@ -9,7 +9,7 @@ use dohle_security::kerberos::ShortNameRules;
 use super::Test;
 use crate::broker::Broker;
 use crate::kdc::{self, Kdc, REALM};
-use crate::{tools, wait};
+use crate::{binary, tools, wait};
 
 const MODULE: &str =
     "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true";
@@ -27,6 +27,12 @@ pub fn listed() -> Vec<Test> {
             .ours_only(),
         Test::new("security::kerberos_failures", |_| failures())
             .needs(&with_kcat)
+            .ours_only(),
+        Test::new("security::kerberos_own_command", |_| own_command())
+            .needs(kdc::NEEDS)
+            .ours_only(),
+        Test::new("security::kerberos_own_link", |_| own_link())
+            .needs(kdc::NEEDS)
             .ours_only(),
         Test::new("security::kerberos_names", |_| names())
             .needs(super::tools::NEEDS)
@@ -111,6 +117,28 @@ impl Site {
         logged
     }
 
+    /// Runs a `dohle` command with these client properties and `KAFKA_OPTS`.
+    fn dohle(&self, args: &str, properties: &str, java_options: &str) -> Result<()> {
+        let text = format!(
+            "bootstrap.servers={}\nsecurity.protocol=SASL_PLAINTEXT\n{properties}\n",
+            self.address
+        );
+        fs::write(self.kdc.path("own.properties"), text)?;
+        let output = self
+            .kdc
+            .command(&binary::dohle()?.to_string_lossy())
+            .args(args.split(' '))
+            .args(["--command-config", "own.properties"])
+            .env("KAFKA_OPTS", java_options)
+            .output()?;
+        ensure!(
+            output.status.success(),
+            "{properties}: {}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+        Ok(())
+    }
+
     fn edit_tickets(&self, edit: impl FnOnce(&mut [u8]) -> Option<()>) -> Result<()> {
         let mut cache = fs::read(self.kdc.path("tickets"))?;
         edit(&mut cache).context("unexpected format of the ticket cache")?;
@@ -174,6 +202,92 @@ fn java_client() -> Result<()> {
     wait::until("the Kerberos login in the audit log", wait::SOON, || {
         Ok(fs::read_to_string(&audit_log)?
             .contains(login)
+            .then_some(()))
+    })
+}
+
+fn own_command() -> Result<()> {
+    const KEYTAB: &str = "sasl.kerberos.keytab=users.keytab";
+    const CACHE: &str = "sasl.mechanism=GSSAPI";
+    let site = Site::start(&[], "")?;
+    let kdc = &site.kdc;
+    let log_in = |properties: &str| site.dohle("topics list", properties, "");
+    let expect_error = |properties: &str, expected: &str| {
+        let error = log_in(properties)
+            .err()
+            .with_context(|| format!("no error: {expected}"))?;
+        ensure!(error.to_string().contains(expected), "{error}");
+        Ok(())
+    };
+    expect_error(CACHE, "run kinit")?;
+    kdc.run("kinit", KINIT)?;
+    log_in(CACHE)?;
+    expect_error("sasl.kerberos.principal=bob", "its principals are: alice@")?;
+    expect_error(
+        "sasl.kerberos.service.name=other",
+        "KDC_ERR_S_PRINCIPAL_UNKNOWN",
+    )?;
+    fs::remove_file(kdc.path("tickets"))?;
+
+    let module = format!("{MODULE} keyTab=\"users.keytab\" principal=\"alice@{REALM}\";");
+    log_in(&format!("sasl.jaas.config={module}"))?;
+    fs::write(
+        kdc.path("jaas.conf"),
+        format!("KafkaClient {{ {module} }};"),
+    )?;
+    site.dohle(
+        "topics list",
+        "",
+        "-Djava.security.auth.login.config=jaas.conf",
+    )?;
+
+    kdc.admin("modprinc +requires_preauth alice")?;
+    for key_type in ["aes128-sha1", "aes256-sha1", "aes128-sha2", "aes256-sha2"] {
+        kdc.admin(&format!("ktadd -k users.keytab -e {key_type}:normal alice"))?;
+        for server in [&format!("krbtgt/{REALM}"), "kafka/localhost"] {
+            kdc.admin(&format!("setstr {server} session_enctypes {key_type}"))?;
+        }
+        log_in(KEYTAB).context(key_type)?;
+    }
+
+    // After the rename, the KDC issues tickets with the broker's key under a name that the keytab lacks.
+    kdc.admin("renprinc -force kafka/localhost alias/localhost")?;
+    log_in(&format!("{KEYTAB}\nsasl.kerberos.service.name=alias"))?;
+
+    kdc.admin("cpw -randkey -e aes256-sha2:normal alice")?;
+    expect_error(KEYTAB, "differs from the KDC's")
+}
+
+/// The first KDC in the link's `krb5.conf` is down.
+fn own_link() -> Result<()> {
+    let site = Site::start(&[], "")?;
+    let path = |file| site.kdc.path(file).display().to_string();
+    let (down, included) = (crate::ports::free_port()?, path("krb5.conf"));
+    fs::write(
+        path("link.conf"),
+        format!("[realms]\n{REALM} = {{\nkdc = 127.0.0.1:{down}\n}}\ninclude {included}\n"),
+    )?;
+    let properties = format!(
+        "sasl.kerberos.keytab={}\nsasl.kerberos.krb5.conf={}",
+        path("users.keytab"),
+        path("link.conf")
+    );
+    site.dohle("topics create orders", &properties, "")?;
+    site.dohle("produce orders first-order", &properties, "")?;
+    let target = Broker::start(&[])?;
+    target.command(&[
+        "link",
+        "create",
+        "old",
+        "--from",
+        &site.address,
+        "--command-config",
+        &path("own.properties"),
+    ])?;
+    wait::until("the mirrored record", wait::SOON, || {
+        let records = target.client_command(&["consume", "orders", "--raw"]);
+        Ok(records
+            .is_ok_and(|records| records.contains("first-order"))
             .then_some(()))
     })
 }

@@ -1,1 +1,138 @@
-../../alerts.yml
+# Prometheus alerting rules. docs/monitoring.md explains how to respond to each alert.
+# Partition alerts ignore nodes that have lost the quorum, because other brokers may have taken over their partitions. Separate alerts cover those nodes.
+groups:
+  - name: dohle
+    rules:
+      - alert: ServerDown
+        # Pods that are discovered through their annotations share a job with other software, but keep their label `app`.
+        expr: up{job="dohle"} == 0 or up{app="dohle"} == 0
+        for: 1m
+        labels: {severity: page}
+        annotations: {summary: "{{ $labels.instance }} is not responding"}
+      - alert: PartitionsWithoutLeader
+        expr: max(dohle_leaderless_partitions unless on (instance) dohle_ready == 0) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations: {summary: "Partitions that have no leader and cannot be read or written: {{ $value }}"}
+      - alert: TooFewReplicasInSync
+        expr: sum(dohle_under_min_isr_partitions unless on (instance) dohle_ready == 0) > 0
+        for: 1m
+        labels: {severity: page}
+        annotations: {summary: "Partitions that have too few in-sync replicas and reject acks=all writes: {{ $value }}"}
+      - alert: NoClusterLeader
+        expr: sum(dohle_zab_role{role="leader"}) != 1
+        for: 1m
+        labels: {severity: page}
+        annotations: {summary: "{{ $value }} nodes report being the ensemble leader (expected 1): topics and options cannot be changed"}
+      - alert: LogDirectoryFailed
+        expr: dohle_log_dir_online == 0
+        labels: {severity: page}
+        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} is offline"}
+      - alert: DiskStalled
+        expr: dohle_log_dir_stalled == 1
+        for: 1m
+        labels: {severity: page}
+        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} is stalled: the disk is hanging or very slow"}
+      - alert: DiskFull
+        expr: dohle_log_dir_full == 1
+        labels: {severity: page}
+        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} is out of disk space and rejects produce requests"}
+      - alert: LogDamageNotRepaired
+        expr: dohle_log_damaged_replicas > 0
+        for: 10m
+        labels: {severity: page}
+        annotations: {summary: "Unrepaired damaged replicas on {{ $labels.instance }} ({{ $labels.status }}): {{ $value }}; run dohle explain"}
+      - alert: DiskFullSoon
+        expr: predict_linear(dohle_log_dir_free_bytes[6h], 2 * 86400) < dohle_log_dir_min_free_bytes
+        for: 30m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.dir }} on {{ $labels.instance }} will be full within two days"}
+      - alert: RetentionOnHold
+        expr: dohle_retention_hold > 0
+        for: 1h
+        labels: {severity: ticket}
+        annotations: {summary: "retention is on hold on {{ $labels.instance }}, so its disks fill up: run dohle retention resume"}
+      - alert: MetadataDamaged
+        expr: dohle_metadata_damage_total > 0
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has found damaged metadata ({{ $labels.kind }}) since startup: read its log and check its disk"}
+      - alert: LogDamageFound
+        # Damage found at startup is counted before the first scrape, so increase() misses it.
+        expr: increase(dohle_log_damage_found_total[1h]) > 0 or (dohle_log_damage_found_total > 0 and time() - process_start_time_seconds < 3600)
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has found damaged log files: read its log and check its disk"}
+      - alert: ScrubOverdue
+        expr: time() - (dohle_log_scrub_last_pass_time_seconds > 0 or (process_start_time_seconds and dohle_log_scrub_last_pass_time_seconds)) > 14 * 86400
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has not completed a scrub of its logs in two weeks"}
+      - alert: ServerNotReady
+        expr: dohle_ready == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} is running but not ready: see its /health/ready for the reason"}
+      - alert: UnderReplicated
+        expr: sum(dohle_under_replicated_partitions unless on (instance) dohle_ready == 0) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations: {summary: "Under-replicated partitions: {{ $value }}"}
+      - alert: RecordsLost
+        expr: increase(dohle_unclean_elections_total[10m]) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} became a partition leader in an unclean election: records were lost"}
+      - alert: CertificateEndsSoon
+        expr: dohle_certificate_end_time_seconds - time() < 14 * 86400
+        labels: {severity: ticket}
+        annotations: {summary: "The certificate of {{ $labels.listener }} on {{ $labels.instance }} expires within two weeks"}
+      - alert: NotCompacted
+        expr: dohle_log_cleaner_uncleanable_partitions > 0 or dohle_log_cleaner_dead_threads > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations: {summary: "Log compaction is failing on {{ $labels.instance }}: compacted topics keep growing"}
+      - alert: TransactionHangs
+        expr: dohle_partitions_with_late_transactions > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "Partitions in which hanging transactions block read_committed consumers: {{ $value }}"}
+      - alert: ConnectionsRefused
+        expr: increase(dohle_connections_refused_total[5m]) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} is refusing connections because of the limit {{ $labels.limit }}"}
+      - alert: MemoryBudgetExhausted
+        expr: sum without (purpose) (dohle_memory_used_bytes) > 0.875 * dohle_memory_budget_bytes
+        for: 10m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has used up its memory budget, and is slowing clients down"}
+      - alert: AuditLogFailing
+        expr: increase(dohle_audit_write_errors_total[2m]) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} cannot write its audit log to the {{ $labels.destination }}: read its log"}
+      - alert: AuditEventsDropped
+        expr: increase(dohle_audit_dropped_events_total[1h]) > 0
+        labels: {severity: page}
+        annotations: {summary: "{{ $labels.instance }} has dropped audit events for the {{ $labels.destination }}: read its log"}
+      - alert: RemoteStorageFailing
+        expr: dohle_remote_failing_partitions > 0 or sum without (operation) (increase(dohle_remote_errors_total[5m])) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations: {summary: "Tiered storage is failing on {{ $labels.instance }}, and its disk may fill up: run dohle explain"}
+      - alert: RemoteUploadsLag
+        expr: max by (instance) (dohle_remote_copy_lag_segments) > 1
+        for: 30m
+        labels: {severity: ticket}
+        annotations: {summary: "Uploads to the object store are lagging on {{ $labels.instance }}: run dohle explain"}
+      - alert: RemoteBucketReadOnly
+        expr: dohle_remote_read_only > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} does not own its bucket, and uploads nothing: run dohle bucket status"}
+      - alert: RemoteBackupStale
+        expr: dohle_remote_backup_age_seconds > ignoring (data) group_left () (2 * dohle_remote_backup_interval_seconds)
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "The backup of the {{ $labels.data }} on {{ $labels.instance }} is older than twice its interval: read the broker's log"}
+      - alert: RemoteObjectDamaged
+        expr: increase(dohle_remote_damaged_objects_total[1h]) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "{{ $labels.instance }} has found a damaged object in the remote tier: read its log"}

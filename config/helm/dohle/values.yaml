@@ -1,4 +1,4 @@
-# docs/kubernetes.md explains these values.
+# docs/kubernetes.md explains these values. "On for new installations" means that an upgrade keeps the installed behavior unless you set true or false.
 image:
   repository: dohle
   # Defaults to the chart's appVersion.
@@ -6,30 +6,44 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
+# Objects are named RELEASE-dohle. nameOverride replaces "dohle", and fullnameOverride the whole name. Fixed at installation.
+nameOverride: ""
+fullnameOverride: ""
+# Labels of all objects and pods, except the volume claims.
+commonLabels: {}
+
 brokers: 3
 # The first brokers are also voters: 1, 3 or 5. Fixed at installation.
 voters: 3
 # The ids of the brokers that you have drained. An upgrade removes no other broker.
 drained: []
 
+rollout:
+  # Pauses a rollout while another broker is not ready. Creates cluster-wide admission policies. On for new installations, from Kubernetes 1.30.
+  guard: null
+  # Validates the image and the options in a Job before an upgrade. By default, only when `helm upgrade` restarts brokers.
+  preflight: null
+  # Restarts no pod. A pod gets the new values when you delete it.
+  manual: false
+
 # The page cache counts toward a memory limit, and a CPU limit adds latency, so neither is set.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
 
-# Fixed at installation.
+# The class is fixed at installation. To change the size, see "Grow the volumes".
 storage:
   size: 20Gi
   # Defaults to the Kubernetes cluster's default class.
   className: ""
 
-# Broker options, such as `log.retention.hours: 72`. They are stored in a ConfigMap, so pass secrets in `env`.
+# Broker options, such as `log.retention.hours: 72`. They are stored in pod annotations, so pass secrets in `env`.
 options: {}
 # Additional environment variables, in the format of a container's `env`.
 env: []
 # The names of Secrets to mount at /etc/dohle-secrets/NAME, such as a Kerberos keytab.
 secretMounts: []
 
-# A Secret with the key `ensemble`, and a key `password-NAME` for each user. If unset, the chart generates one.
+# A Secret with the key `ensemble`, and a key `password-NAME` for each user or else `console-password`. If unset, the chart generates one.
 existingSecret: ""
 
 tls:
@@ -37,6 +51,12 @@ tls:
   secretName: ""
   # A key in that Secret that holds both the private key and the certificates. Brokers reload it without a restart.
   combinedKey: ""
+  # Generates a CA and a certificate instead.
+  generate: false
+  # Requests the certificate from cert-manager instead, for example {kind: ClusterIssuer, name: internal-ca}.
+  issuerRef: {}
+  # Additional DNS names and IP addresses for `generate` and `issuerRef`.
+  extraHosts: []
 
 auth:
   # Enables SASL and ACLs.
@@ -45,6 +65,27 @@ auth:
   superUsers: []
   # PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER or GSSAPI. The last two need broker options.
   mechanisms: [PLAIN]
+  # Creates, updates and deletes SCRAM users to match `users`. PLAIN users always match. On for new installations.
+  manageUsers: null
+  # Entries such as "allow User:alice read,write topic/orders".
+  acls: []
+
+# Entries such as "user=alice produce=10MiB".
+quotas: []
+
+console:
+  # Requires a password if there are no auth.users. On for new installations.
+  login: null
+
+# The lists have the format of a NetworkPolicy's `from`.
+networkPolicy:
+  enabled: false
+  # Port 9092. Defaults to all pods in the release's namespace.
+  clients: []
+  # Port 9404: metrics, the schema registry and the console. Defaults to `clients`.
+  httpClients: []
+  # Port 9094. Defaults to all addresses.
+  externalClients: []
 
 external:
   # NodePort or LoadBalancer. Creates one Service for each broker.
@@ -57,6 +98,13 @@ external:
   annotations: {}
   # Allows external access without users.
   allowAnonymous: false
+  # One more Service, which leads to all brokers. In `host` and `annotations`, its {id} is "bootstrap".
+  bootstrap:
+    enabled: false
+    # Defaults to firstNodePort minus 1.
+    nodePort: null
+    # Replaces external.annotations.
+    annotations: {}
 
 racks:
   # Sets broker.rack to the zone of the Kubernetes node. Requires Kubernetes 1.35 or later. Set it at installation.
@@ -76,6 +124,12 @@ monitoring:
   labels: {}
   # Additional fields of the ServiceMonitor's endpoint, such as interval, scheme, tlsConfig and basicAuth.
   endpoint: {}
+
+# Added to each broker's pod, in the formats of Kubernetes. The mounts belong to the broker's container.
+extraVolumes: []
+extraVolumeMounts: []
+extraContainers: []
+initContainers: []
 
 serviceAccountAnnotations: {}
 podAnnotations: {}

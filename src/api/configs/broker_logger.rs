@@ -8,6 +8,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::logging::{LogLevels, ROOT};
 use dohle_base::types::NodeId;
 use dohle_controller::command::{AlterConfigOp, ApiError, OpType};
+use dohle_runtime::clients::audit_trail::change_log_level;
 
 /// In Kafka's order.
 const LEVELS: [&str; 6] = ["DEBUG", "ERROR", "FATAL", "INFO", "TRACE", "WARN"];
@@ -91,11 +92,11 @@ fn apply(levels: &LogLevels, op: &AlterConfigOp) {
     let logger = &module(&op.name);
     match (op.op, op.value.as_deref()) {
         (OpType::Set, Some(level)) => {
-            levels.set(logger, level);
+            change_log_level(levels, logger, || levels.set(logger, level));
             dohle_base::warn!(logger, level, "log level changed");
         }
         (OpType::Delete, _) => {
-            levels.unset(logger);
+            change_log_level(levels, logger, || levels.unset(logger));
             dohle_base::warn!(logger, "log level reset");
         }
         _ => {}

@@ -58,7 +58,9 @@ pub(crate) async fn handle(
         topics,
         supports_group_id_not_found: ctx.version >= 9,
     });
-    if let Reply::OffsetCommit(replies) = ctx.node.groups.request(&group_id, commit).await {
+    if let Reply::OffsetCommit(replies) =
+        crate::audit::change_offsets(&ctx, &group_id, commit).await
+    {
         answers.merge(replies);
     }
     answers.into_response()

@@ -38,7 +38,7 @@ pub(crate) async fn handle(
         group_id: group_id.clone(),
         topics,
     });
-    match ctx.node.groups.request(&group_id, delete).await {
+    match crate::audit::change_offsets(&ctx, &group_id, delete).await {
         Reply::OffsetDelete(reply) => answer(refused, reply),
         _ => OffsetDeleteResponse::default().with_error_code(ErrorCode::UnknownServerError.code()),
     }

@@ -161,10 +161,10 @@ fn may_delete(ctx: &RequestContext, topic: &str) -> Result<(), ErrorCode> {
 fn delete(
     ctx: &RequestContext,
     topic: &str,
-    partition: PartitionId,
+    index: PartitionId,
     before: i64,
 ) -> Result<Deleted, ErrorCode> {
-    let partition = ctx.node.partition_by_name(topic, partition)?;
+    let partition = ctx.node.partition_by_name(topic, index)?;
     if is_internal(topic) {
         return Err(ErrorCode::InvalidTopicException);
     }
@@ -174,6 +174,7 @@ fn delete(
         return Err(ErrorCode::PolicyViolation);
     }
     let is_tiered = partition.tier_head().is_some();
+    let old_start = partition.offsets().log_start;
     let start = partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| {
         let before = match before {
             HIGH_WATERMARK => view.high_watermark,
@@ -190,5 +191,6 @@ fn delete(
             .map_err(|_| ErrorCode::KafkaStorageError)?;
         Ok(view.log.log_start_offset())
     })??;
+    crate::audit::log_start(topic, index, old_start, start.max(old_start));
     Ok((partition, start))
 }

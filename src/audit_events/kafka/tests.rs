@@ -28,6 +28,7 @@ fn events((key, version): (i16, i16), request: &[u8], response: Option<&[u8]>) -
         version,
         request,
         response,
+        changes: &Changes::default(),
     };
     let mut lines = Vec::new();
     change.record(messages, &Actor::default(), &mut |event| {

@@ -1,7 +1,8 @@
 //! Converts a JAAS file into settings. The file is named in `KAFKA_OPTS`: `-Djava.security.auth.login.config=/etc/kafka/kafka_server_jaas.conf`.
 //!
 //! The section `KafkaServer` applies to every listener, and a section such as `sasl_ssl.KafkaServer` to one. Only the PLAIN users and the
-//! Kerberos module are read: brokers authenticate to each other automatically, and the other sections are for clients.
+//! Kerberos module are read: brokers authenticate to each other automatically, and the other sections are for clients. dohle's own client reads
+//! the Kerberos module of `KafkaClient`.
 
 use super::login_module::LoginModule;
 use super::stream_tokenizer::{StreamTokenizer, Token};
@@ -20,7 +21,7 @@ const KERBEROS_PROPERTIES: [(&str, &str); 2] = [
 ];
 
 /// The JAAS file that the Java options name, if any.
-pub(super) fn named_by(java_options: &str) -> Option<&str> {
+pub fn named_by(java_options: &str) -> Option<&str> {
     let mut words = java_options.split_whitespace();
     let file = words.find_map(|word| word.trim_matches(['"', '\'']).strip_prefix(PROPERTY))?;
     // Two equals signs mean that no other file applies. The file may be given as a URL.
@@ -29,7 +30,7 @@ pub(super) fn named_by(java_options: &str) -> Option<&str> {
 }
 
 /// The settings that correspond to the Kerberos system properties among Java's options.
-pub(super) fn kerberos_settings(java_options: &str) -> Vec<(String, String)> {
+pub fn kerberos_settings(java_options: &str) -> Vec<(String, String)> {
     let settings = KERBEROS_PROPERTIES.iter().filter_map(|(property, option)| {
         let mut words = java_options.split_whitespace();
         let value =
@@ -44,19 +45,35 @@ pub(super) fn kerberos_settings(java_options: &str) -> Vec<(String, String)> {
 
 /// Converts a JAAS file to options and their values. Errors never contain a password.
 pub(super) fn settings(text: &str) -> Result<Vec<(String, String)>, &'static str> {
-    let mut tokens = StreamTokenizer::new(text);
     let mut found = Vec::new();
-    while let Some(name) = tokens.next() {
-        let (Token::Text(name), Some(Token::Symbol('{'))) = (name, tokens.next()) else {
-            return Err("expected a JAAS section of the form Name { … };");
-        };
-        let modules = modules(&mut tokens)?;
+    for (name, modules) in sections(text)? {
         for (class, mechanism, shared_option) in MODULES {
             let module = modules.iter().find(|module| module.class.ends_with(class));
             found.extend(
                 option(&name, mechanism, shared_option).zip(module.map(LoginModule::written)),
             );
         }
+    }
+    Ok(found)
+}
+
+/// The Kerberos module of the section `KafkaClient`.
+pub fn kerberos_client(text: &str) -> Result<Option<LoginModule>, &'static str> {
+    let sections = sections(text)?.into_iter();
+    let mut modules = sections
+        .filter(|(name, _)| name == "KafkaClient")
+        .flat_map(|(_, modules)| modules);
+    Ok(modules.find(|module| module.class.ends_with(".Krb5LoginModule")))
+}
+
+fn sections(text: &str) -> Result<Vec<(String, Vec<LoginModule>)>, &'static str> {
+    let mut tokens = StreamTokenizer::new(text);
+    let mut found = Vec::new();
+    while let Some(name) = tokens.next() {
+        let (Token::Text(name), Some(Token::Symbol('{'))) = (name, tokens.next()) else {
+            return Err("expected a JAAS section of the form Name { … };");
+        };
+        found.push((name, modules(&mut tokens)?));
     }
     Ok(found)
 }

@@ -12,7 +12,7 @@ mod environment;
 pub mod group;
 mod group_options;
 mod image_users;
-mod jaas_file;
+pub mod jaas_file;
 pub mod kafka_only;
 mod kafka_roles;
 mod listener;

@@ -198,7 +198,12 @@ impl EffectiveConfigs {
 
     /// The value that takes effect, where one config overrides or refers to another. `None` if the config has no effect.
     fn effective_value(&self, name: &str) -> Option<String> {
+        let policy = &self.core.cleanup_policy;
         match name.strip_prefix("local.") {
+            // An empty cleanup policy keeps every record, whatever the retention is set to.
+            None if name.starts_with("retention.") && !policy.delete && !policy.compact => {
+                Some("-1".to_owned())
+            }
             Some(_) if !self.core.remote_storage_enable => None,
             Some(total) => self
                 .get(name)
@@ -262,8 +267,12 @@ impl TopicRules<'_> {
             };
             let previous = before.and_then(|before| before.effective_value(rule.name));
             if previous.as_ref() != Some(&value) && !rule.allows(&value) {
+                let mut setting = format!("{}={value}", rule.name);
+                if rule.name.starts_with("retention.") && after.get(rule.name) != Some(value) {
+                    setting = format!("an empty cleanup.policy, which implies {setting},");
+                }
                 return Err(Violation {
-                    setting: format!("{}={value}", rule.name),
+                    setting,
                     option: "topic.policy.configs",
                     rule: rule.text.clone(),
                 });
@@ -335,6 +344,10 @@ mod tests {
             ("retention.ms=..30d", "retention.ms=-1", false),
             ("retention.ms=1h..", "retention.ms=-1", true),
             ("retention.ms=..30d|-1", "retention.ms=-1", true),
+            ("retention.ms=..30d", "cleanup.policy=", false),
+            ("retention.ms=..30d", "cleanup.policy= ", false),
+            ("retention.ms=..30d", "cleanup.policy=compact", true),
+            ("retention.ms=1h..", "cleanup.policy=", true),
             ("retention.bytes=..1GiB", "retention.bytes=-7", false),
             (
                 "cleanup.policy=delete",

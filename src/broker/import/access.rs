@@ -26,7 +26,7 @@ pub(super) struct Access {
     pub(super) skipped: Vec<String>,
 }
 
-pub(super) fn first_error(reply: SecurityReply) -> Option<ApiError> {
+pub(crate) fn first_error(reply: SecurityReply) -> Option<ApiError> {
     match reply {
         SecurityReply::CreateAcls(results) | SecurityReply::AlterQuotas(results) => {
             results.into_iter().find_map(|result| result.err())
@@ -39,7 +39,7 @@ pub(super) fn first_error(reply: SecurityReply) -> Option<ApiError> {
 }
 
 /// The error with which an empty cluster would reject the command.
-fn rejection(command: &SecurityCommand) -> Option<ApiError> {
+pub(crate) fn rejection(command: &SecurityCommand) -> Option<ApiError> {
     first_error(security_changes::decide(&SecurityImage::default(), command).1)
 }
 

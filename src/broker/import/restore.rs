@@ -296,6 +296,9 @@ the restore is incomplete; run the same command again to resume it. To abandon i
         let records = remaining_records(plan, &image, &file.progress);
         let appended = open_stopped(&temporary)?.stand_alone_with(records);
         appended.map_err(|error| error.to_string())?;
+        let (cluster, time) = (&plan.metadata.saved.cluster_id, plan.metadata.time.0);
+        let source = format!("backup of cluster {cluster} with timestamp {time}");
+        crate::offline_audit::leave_note(&dirs, "restore", &source)?;
         file.complete(config)?;
         Ok(restored)
     }

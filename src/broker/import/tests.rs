@@ -429,10 +429,17 @@ async fn the_import_follows_the_configuration_of_the_new_node() {
     let imported = import(config.clone(), found, true, Arc::clone(&levels));
     imported.await.unwrap();
 
+    let note = new.path().join(dohle_log::ZAB_DIR).join("offline-change.1");
+    assert!(
+        fs::read_to_string(&note)
+            .unwrap()
+            .contains("command=import")
+    );
     let config = temporary_node_config(&config, &paths(&[&new]), id).unwrap();
     let broker = crate::start(config, levels).await.unwrap();
     let image = Arc::clone(&broker.node.metadata());
     broker.stop().await;
+    assert!(!note.exists());
     let value = |kind, name, key| image.configs(kind, name).get(key).map(|its| its.as_str());
     assert!(image.is_retention_held());
     assert_eq!(value(Group, "jobs", lock), Some("300000"));

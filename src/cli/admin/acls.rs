@@ -1,10 +1,8 @@
 //! `dohle acls`: lists, adds and removes ACLs.
 
-use std::str::FromStr;
-
 use clap::{Args, Subcommand};
+use dohle_broker::access_syntax::{Operations, Pattern, Principal};
 use dohle_client::Client;
-use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use serde_json::json;
 
@@ -64,82 +62,15 @@ enum Action {
     },
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Principal(String);
-
-impl FromStr for Principal {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.split_once(':') {
-            Some((kind, name)) if !kind.is_empty() && !name.is_empty() => Ok(Self(text.to_owned())),
-            _ => Err(format!("expected User:{text}")),
-        }
-    }
-}
-
-/// A comma-separated list of operations in one argument.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Operations(Vec<Operation>);
-
-impl FromStr for Operations {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let operations = text.split(',').map(parse_operation);
-        operations.collect::<Result<_, _>>().map(Self)
-    }
-}
-
-fn parse_operation(text: &str) -> Result<Operation, String> {
-    let wanted = text.trim().replace('-', "_");
-    let mut all = (0..=i8::MAX).filter_map(Operation::from_code);
-    all.find(|operation| operation.name().eq_ignore_ascii_case(&wanted))
-        .ok_or_else(|| {
-            let all = (0..=i8::MAX).filter_map(Operation::from_code);
-            let names: Vec<String> = all.map(|variant| variant.name().to_lowercase()).collect();
-            format!("unknown operation; expected one of: {}", names.join(", "))
-        })
-}
-
-/// The resources that a rule applies to.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Pattern {
-    kind: ResourceType,
-    name: String,
-    is_prefix: bool,
-}
-
-impl FromStr for Pattern {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let (kind, name) = text.split_once('/').unwrap_or((text, CLUSTER));
-        let wanted = kind.replace('-', "_");
-        let mut all = (0..=i8::MAX).filter_map(ResourceType::from_code);
-        let kind = all.find(|kind| kind.name().eq_ignore_ascii_case(&wanted));
-        let has_name = text.contains('/') || kind == Some(ResourceType::Cluster);
-        let kind = kind.filter(|_| has_name && !name.is_empty());
-        let kind = kind.ok_or(
-            "expected topic/NAME, group/NAME, transactional-id/NAME, user/NAME, delegation-token/NAME or cluster",
-        )?;
-        // `*` alone is the literal wildcard name, not an empty prefix.
-        let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
-        Ok(Self {
-            kind,
-            name: prefix.unwrap_or(name).to_owned(),
-            is_prefix: prefix.is_some(),
-        })
-    }
-}
-
-impl Pattern {
-    fn binding(&self, name_alone: i8) -> acl_bindings::Pattern {
-        acl_bindings::Pattern {
-            kind: self.kind.code(),
-            name: self.name.clone(),
-            pattern: if self.is_prefix { PREFIXED } else { name_alone },
-        }
+fn binding(resource: &Pattern, name_alone: i8) -> acl_bindings::Pattern {
+    acl_bindings::Pattern {
+        kind: resource.kind.code(),
+        name: resource.name.clone(),
+        pattern: if resource.is_prefix {
+            PREFIXED
+        } else {
+            name_alone
+        },
     }
 }
 
@@ -153,7 +84,7 @@ impl Rule {
                 operation: operation.code(),
                 permission,
             };
-            (self.resource.binding(LITERAL), entry)
+            (binding(&self.resource, LITERAL), entry)
         });
         bindings.collect()
     }
@@ -179,7 +110,7 @@ async fn list(
     output: OutputArgs,
 ) -> Result<(), Failure> {
     let filter = Filter {
-        resource: resource.map(|resource| resource.binding(MATCH)),
+        resource: resource.map(|resource| binding(&resource, MATCH)),
         principal: principal.map(|principal| principal.0),
         ..Filter::default()
     };
@@ -236,7 +167,7 @@ fn failure(verb: &str, operation: Operation, refusal: dohle_client::Refusal) -> 
 
 fn summary(count: usize, rule: &Rule) -> String {
     let noun = if count == 1 { "ACL" } else { "ACLs" };
-    let resource = rule.resource.binding(LITERAL);
+    let resource = binding(&rule.resource, LITERAL);
     let resource = shown(resource.kind, &resource.name, resource.pattern);
     format!("{count} {noun} for {} on {resource}", rule.principal.0)
 }
@@ -270,6 +201,8 @@ async fn remove(client: &Client, rule: &Rule) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dohle_broker::access_syntax::parse_operation;
+    use dohle_security::authorizer::CLUSTER;
 
     #[test]
     fn resources_are_written_as_they_are_shown() {
@@ -293,7 +226,7 @@ mod tests {
             };
             assert_eq!(pattern, expected, "{text}");
             assert_eq!(
-                shown(kind.code(), name, pattern.binding(LITERAL).pattern),
+                shown(kind.code(), name, binding(&pattern, LITERAL).pattern),
                 text
             );
         }

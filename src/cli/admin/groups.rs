@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use dohle_base::types::TopicPartition;
 use dohle_client::lag::{self, PartitionLags};
-use dohle_client::log_position::Moment;
+use dohle_client::log_position::{Moment, Zone};
+use dohle_client::offset_reset::{self, Offsets, Target};
 use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
-use jiff::Timestamp;
-use jiff::tz::TimeZone;
 use regex::Regex;
 use serde_json::{Value, json};
 
@@ -45,9 +44,9 @@ enum Action {
     Reset {
         /// The group id
         group: String,
-        /// The new position: start, end, an offset, -N (the last N records of each partition), a duration ago (15m), a time of day (9:00), or a timestamp
+        /// The new position: start, end, an offset, -N (the last N records of each partition), +N or current-N (a shift), a duration ago (15m), a time (9:00, 2026-12-23T06:15), or @MILLISECONDS
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
-        to: Moment,
+        to: Target,
         /// Reset only this topic. May be repeated [default: all partitions with committed offsets]
         #[arg(long, short = 't')]
         topic: Vec<String>,
@@ -263,7 +262,32 @@ fn rows(group: &Group, lags: &PartitionLags) -> Rows {
 struct ResetScope {
     topics: Vec<String>,
     partitions: Vec<i32>,
-    to: Moment,
+    to: Target,
+}
+
+impl ResetScope {
+    /// Without `--topic`, only the partitions in which the group has `offsets` are reset.
+    async fn select(
+        &self,
+        client: &Client,
+        offsets: &Offsets,
+    ) -> Result<Vec<TopicPartition>, Failure> {
+        if self.topics.is_empty() {
+            return Ok(offsets.keys().cloned().collect());
+        }
+        let topics: Vec<&str> = self.topics.iter().map(String::as_str).collect();
+        let range = Range {
+            from: Moment::Start,
+            to: None,
+            partitions: self.partitions.clone(),
+            committed: false,
+        };
+        Ok(client
+            .positions(&topics, &range)
+            .await?
+            .into_keys()
+            .collect())
+    }
 }
 
 async fn reset(
@@ -274,7 +298,7 @@ async fn reset(
     output: OutputArgs,
 ) -> Result<(), Failure> {
     // The group need not exist: committing offsets creates it.
-    let (committed, reads) = match client.any_group(name).await {
+    let (group, reads) = match client.any_group(name).await {
         Ok((group, _)) if !group.members.is_empty() => {
             let members = group.members.len();
             return Err(format!(
@@ -282,49 +306,56 @@ async fn reset(
             )
             .into());
         }
-        Ok((group, reads)) => (group.committed, reads),
-        Err(_) if !what.topics.is_empty() => (BTreeMap::new(), Reads::Partitions),
+        Ok(found) => found,
+        Err(_) if !what.topics.is_empty() => (Group::default(), Reads::Partitions),
         Err(error) => return Err(error.into()),
     };
-    let mut topics: Vec<&str> = match what.topics.is_empty() {
-        true => committed.keys().map(|key| &*key.topic).collect(),
-        false => what.topics.iter().map(String::as_str).collect(),
+    let offsets = match reads {
+        Reads::Partitions => group.committed.clone(),
+        Reads::Records => client.share_offsets(name, group.coordinator).await?,
     };
-    topics.dedup();
-    let range = Range {
-        from: what.to,
-        to: Some(Moment::End),
-        partitions: what.partitions.clone(),
-        committed: false,
-    };
-    let positions = client.exact_positions(&topics, &range).await?;
-    let wanted: BTreeMap<TopicPartition, i64> = positions
+    let partitions = what
+        .select(client, &offsets)
+        .await?
         .into_iter()
-        // Without --topic, only partitions with a committed offset are reset.
-        .filter(|(partition, _)| !what.topics.is_empty() || committed.contains_key(partition))
-        .map(|(partition, position)| (partition, position.next))
+        .map(|partition| {
+            let progress = offset_reset::Progress::of(&partition, &offsets, &group.committed);
+            (partition, progress)
+        });
+    let plan = offset_reset::plan(client, &partitions.collect(), what.to).await?;
+    let wanted: Offsets = plan
+        .iter()
+        .map(|row| (row.partition.clone(), row.new))
         .collect();
     match reads {
         _ if !yes => {}
         Reads::Partitions => client.commit(name, &wanted).await?,
         Reads::Records => client.set_share_offsets(name, &wanted).await?,
     }
-    let mut rows = Rows::new(&["group", "topic", "partition", "before", "after"]);
-    for (partition, offset) in &wanted {
+    let mut rows = Rows::new(&[
+        "group",
+        "topic",
+        "partition",
+        "before",
+        "after",
+        "replayed",
+        "skipped",
+    ]);
+    for row in &plan {
+        let (replayed, skipped) = row.counts().unzip();
         rows.push(vec![
             json!(name),
-            json!(&*partition.topic),
-            json!(partition.partition.0),
-            json!(committed.get(partition)),
-            json!(offset),
+            json!(&*row.partition.topic),
+            json!(row.partition.partition.0),
+            json!(row.old.map(|old| old.position)),
+            json!(row.new),
+            json!(replayed),
+            json!(skipped),
         ]);
     }
     rows.print(output);
-    if let Moment::Time(ms) = what.to
-        && let Ok(time) = Timestamp::from_millisecond(ms)
-    {
-        let time = time.to_zoned_datetime(TimeZone::system());
-        let time = time.strftime("%Y-%m-%d %H:%M:%S %:z").to_string();
+    if let Target::At(Moment::Time(ms)) = what.to {
+        let time = Zone::local().show(ms);
         crate::print_error(&format!(
             "the new offsets point to the first records since {time}"
         ));

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use dohle_broker::access_syntax::{QUOTA_NAMES, parse_quota_name};
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
@@ -55,27 +56,9 @@ enum Action {
         #[command(flatten)]
         entity: Entity,
         /// The quotas to remove: produce, consume, requests, mutations or connections
-        #[arg(required = true, value_name = "QUOTA", value_parser = parse_name)]
+        #[arg(required = true, value_name = "QUOTA", value_parser = parse_quota_name)]
         quotas: Vec<&'static str>,
     },
-}
-
-/// dohle's and Kafka's name for each quota.
-const NAMES: [(&str, &str); 5] = [
-    ("produce", "producer_byte_rate"),
-    ("consume", "consumer_byte_rate"),
-    ("requests", "request_percentage"),
-    ("mutations", "controller_mutation_rate"),
-    ("connections", "connection_creation_rate"),
-];
-
-fn parse_name(text: &str) -> Result<&'static str, String> {
-    let mut names = NAMES.iter();
-    let found = names.find(|(ours, kafkas)| [ours, kafkas].contains(&&text));
-    found.map(|(_, kafkas)| *kafkas).ok_or_else(|| {
-        let names: Vec<&str> = NAMES.iter().map(|(ours, _)| *ours).collect();
-        format!("unknown quota; expected one of: {}", names.join(", "))
-    })
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -98,7 +81,7 @@ impl FromStr for Quota {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, value) = text.split_once('=').ok_or("expected QUOTA=VALUE")?;
-        let name = parse_name(name)?;
+        let name = parse_quota_name(name)?;
         if let Some(value) = with_binary_unit(value) {
             return Ok(Self { name, value });
         }
@@ -155,7 +138,7 @@ async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
             })
         };
         for value in &entry.values {
-            let mut names = NAMES.iter();
+            let mut names = QUOTA_NAMES.iter();
             let known = names.find(|(_, kafkas)| *kafkas == value.key.as_str());
             let with_unit = readable(value.key.as_str(), &value.value.to_string());
             let shown = match with_unit {

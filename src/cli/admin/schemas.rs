@@ -317,7 +317,12 @@ fn check(
         ..schema
     };
     // Parse the schema locally, because a registry may report any text as compatible with a subject that has no versions.
-    let parsed = schema.parse(registry, Strictness::New);
+    let config = registry.get::<Value>(&format!("/config/{name}?defaultToGlobal=true"));
+    let strictness = match config.unwrap_or_default().get("validateNewSchemas") {
+        Some(Value::Bool(false)) => Strictness::Relaxed,
+        _ => Strictness::New,
+    };
+    let parsed = schema.parse(registry, strictness);
     parsed.map_err(|error| match &error {
         RegistryError::Invalid(cause) => format!("invalid schema: {}", plain(cause)),
         _ => describe(registry, &error),
@@ -365,7 +370,7 @@ fn reasons(registry: &RegistryClient, subject: &str, mut schema: StoredSchema) -
         let config: Value = registry.get(&path)?;
         let level = config.get("compatibilityLevel").and_then(Value::as_str);
         let versions = snapshot::versions(registry, subject, false)?;
-        let new = schema.parse(registry, Strictness::New)?;
+        let new = schema.parse(registry, Strictness::Relaxed)?;
         let level = level.unwrap_or("BACKWARD");
         problems(registry, subject, versions.as_slice(), level, &new)
     };

@@ -3,4 +3,5 @@
 pub(crate) mod allocator;
 pub(crate) mod as_owner;
 pub(crate) mod cluster;
+pub(crate) mod kubernetes_secret;
 pub(crate) mod signals;

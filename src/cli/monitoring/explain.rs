@@ -107,7 +107,10 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             };
             let (found, reads) = facts::any_group(client, &group, waits).await?;
             let findings = match reads {
-                dohle_client::Reads::Partitions => group::explain(&found),
+                dohle_client::Reads::Partitions => {
+                    let starts = facts::log_starts(client, &found).await;
+                    [group::out_of_range(&found, &starts), group::explain(&found)].concat()
+                }
                 dohle_client::Reads::Records => {
                     let queue = facts::dead_letters(client, &found).await;
                     let queue = queue
@@ -124,6 +127,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let damaged = facts::damage_on_brokers(client, std::slice::from_ref(&found)).await;
             let findings = damage::explain(damaged, broker::explain(&found));
             let found = [found];
+            let findings = broker::offer_drains(&facts::drainable(client, &found).await, findings);
             let findings = facts::with_low_space(client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(client, &found, findings).await;
             let findings = facts::with_memory(client, &found, findings).await;
@@ -213,6 +217,7 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
         let mut findings = cluster::explain(&brokers, &partitions, of_disks);
         findings.extend(facts::missing_replicas(client, None).await);
+        let findings = broker::offer_drains(&facts::drainable(client, &brokers).await, findings);
         let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
         let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
         let findings = facts::with_retention_hold(client, findings).await;

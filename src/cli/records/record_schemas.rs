@@ -90,7 +90,7 @@ impl<'a> Decoding<'a> {
         if let Err(DecodeError::Failed(error)) = &decoded {
             self.warn(&format!("{topic}, offset {}: {error}", record.offset.0));
         }
-        decoded.ok()
+        decoded.ok().map(dohle_client::json_text::unescaped)
     }
 
     fn warn(&mut self, error: &str) {
@@ -203,6 +203,10 @@ impl Encoder {
         let version = version.map_or_else(|| "latest".to_owned(), |number| number.to_string());
         let path = format!("/subjects/{}/versions/{version}", encode(subject));
         let stored: StoredSchema = registry.get(&path).map_err(|error| error.to_string())?;
+        let rules = stored.rule_set.as_ref();
+        if rules.is_some_and(dohle_subjects::has_encryption_rule) {
+            return Err("the schema has an encryption rule, which this command cannot run; produce with a client's serializer".to_owned());
+        }
         let format = stored.format_name();
         if message.is_some() && format != Format::Protobuf.name() {
             return Err(format!(

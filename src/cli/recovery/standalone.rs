@@ -28,7 +28,9 @@ pub(crate) fn run(
     let has_cluster = survivor.has_cluster();
     let appended = survivor.stand_alone_with(bucket.begin()?);
     appended.map_err(|error| error.to_string())?;
-    bucket.finish()?;
+    let noted =
+        dohle_broker::offline_audit::leave_note(&config.log_dirs, "standalone", "local metadata");
+    bucket.finish().and(noted)?;
     println_line(&format!("done; you can now start node {}", config.node_id));
     if has_cluster {
         println_line(crate::storage::retention::NEXT_STEP);

@@ -30,7 +30,7 @@ const COMMANDS: &[(Kind, &str)] = &[
     ),
     (
         Kind::NoCluster,
-        "as-owner-of d|install-tools d|completions bash|man-pages d",
+        "as-owner-of d|kubernetes-secret --server s --account d n|install-tools d|completions bash|man-pages d",
     ),
 ];
 

@@ -1,13 +1,15 @@
 //! `dohle log`: the sizes of logs and the deletion of old records. `verify` and `skip` are in `log_damage`, and `adopt` is in `log_adopt`.
 
 use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, stdin};
 
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
 use dohle_client::delete_records::delete_before;
-use dohle_client::log_position::Moment;
-use dohle_client::{Client, Range, Refusal};
+use dohle_client::log_position::{Moment, Zone};
+use dohle_client::{Client, ClientError, Position, Range, Refusal};
 use serde_json::json;
 
 use crate::connection::connect::{Failure, fail_if_any};
@@ -34,16 +36,24 @@ enum Action {
         #[command(flatten)]
         output: OutputArgs,
     },
-    /// Delete the records of a topic before an offset or a timestamp
+    /// Delete the records of a topic before an offset or a time
+    ///
+    /// In a terminal, the command shows how many records will be deleted, and asks for confirmation.
     Trim {
         /// The topic name
         topic: String,
-        /// Delete records before this position: an offset, -N (keep the last N records), end (delete all), a duration ago (7d), or a timestamp
+        /// Delete records before this position: an offset, -N (keep the last N records), end (delete all), a duration ago (7d), a time (2026-12-23T06:15), or @MILLISECONDS
         #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
         before: Moment,
         /// Trim only this partition. May be repeated
         #[arg(long, short = 'p', value_name = "NUMBER", value_delimiter = ',')]
         partition: Vec<i32>,
+        /// Only show how many records would be deleted
+        #[arg(long, conflicts_with = "yes")]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
         #[command(flatten)]
         output: OutputArgs,
     },
@@ -112,15 +122,26 @@ pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
             topic,
             before,
             partition,
+            dry_run,
+            yes,
             output,
         } => {
             let range = Range {
-                from: before,
+                from: before
+                    .for_change()
+                    .map_err(|error| format!("--before: {error}"))?,
                 to: Some(Moment::End),
                 partitions: partition,
                 committed: false,
             };
-            cluster.run(async |client| trim(client, &topic, &range, output).await)
+            let consent = match before {
+                _ if dry_run => Consent::DryRun,
+                _ if yes => Consent::Given,
+                _ if stdin().is_terminal() => Consent::Prompt,
+                Moment::Time(_) => Consent::UnlessAll,
+                _ => Consent::Given,
+            };
+            cluster.run(async |client| trim(client, &topic, &range, consent, output).await)
         }
     }
 }
@@ -218,7 +239,7 @@ pub async fn truncate(
         committed: false,
     };
     if yes {
-        return trim(client, topic, &range, output).await;
+        return trim(client, topic, &range, Consent::Given, output).await;
     }
     let mut rows = Rows::new(&["topic", "partition", "start", "end"]);
     for (partition, position) in client.positions(&[topic], &range).await? {
@@ -234,13 +255,97 @@ pub async fn truncate(
     Ok(())
 }
 
+/// How a deletion is confirmed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Consent {
+    Given,
+    DryRun,
+    Prompt,
+    /// A script gave a date. If the date would delete every record, it is probably mistyped.
+    UnlessAll,
+}
+
+type Positions = BTreeMap<TopicPartition, Position>;
+
+/// Previews the deletion of the records before `kept` as far as `consent` requires, and returns whether to delete them.
+fn confirm_trim(
+    logs: &Positions,
+    kept: &Positions,
+    before: Moment,
+    consent: Consent,
+    output: OutputArgs,
+) -> Result<bool, Failure> {
+    let mut rows = Rows::new(&[
+        "topic",
+        "partition",
+        "start",
+        "new_start",
+        "deleted",
+        "remaining",
+    ]);
+    let (mut all_deleted, mut all_remaining) = (0, 0);
+    for (partition, kept) in kept {
+        let start = logs.get(partition).map_or(kept.next, |log| log.next);
+        let (deleted, remaining) = ((kept.next - start).max(0), kept.until - kept.next);
+        all_deleted += deleted;
+        all_remaining += remaining;
+        rows.push(vec![
+            json!(&*partition.topic),
+            json!(partition.partition.0),
+            json!(start),
+            json!(kept.next),
+            json!(deleted),
+            json!(remaining),
+        ]);
+    }
+    if consent == Consent::UnlessAll && (all_remaining > 0 || all_deleted == 0) {
+        return Ok(true);
+    }
+    rows.print(output);
+    let records = match before {
+        Moment::Time(ms) => format!(
+            "up to {all_deleted} records from before {}",
+            Zone::local().show(ms)
+        ),
+        _ => format!("up to {all_deleted} records"),
+    };
+    match consent {
+        Consent::Given => Ok(true),
+        Consent::DryRun => {
+            crate::print_error(&format!("dry run; {records} would be deleted"));
+            Ok(false)
+        }
+        Consent::UnlessAll => Err(format!(
+            "no record would remain, so nothing was deleted; add --yes to delete {records}"
+        )
+        .into()),
+        Consent::Prompt => {
+            crate::print_error(&format!("type yes to delete {records} permanently"));
+            let mut line = String::new();
+            match stdin().read_line(&mut line).is_ok() && line.trim() == "yes" {
+                true => Ok(true),
+                false => Err("not confirmed; nothing was deleted".to_owned().into()),
+            }
+        }
+    }
+}
+
 async fn trim(
     client: &Client,
     topic: &str,
     range: &Range,
+    consent: Consent,
     output: OutputArgs,
 ) -> Result<(), Failure> {
-    let positions = client.positions(&[topic], range).await?;
+    let positions = match client.exact_positions(&[topic], range).await {
+        // Counting the last N records requires Read, which a deletion does not. Without it, count offsets.
+        Err(ClientError::Refused { refusal, .. })
+            if refusal.code == ErrorCode::TopicAuthorizationFailed =>
+        {
+            client.positions(&[topic], range).await?
+        }
+        found => found?,
+    };
     // An offset beyond the end is probably a timestamp, and would delete all records.
     if let Moment::Offset(offset) = range.from
         && let Some((partition, at)) = positions.iter().find(|(_, at)| at.until < offset)
@@ -249,6 +354,16 @@ async fn trim(
         return Err(format!(
             "--before {offset} is past the end of partition {partition} (offset {end}), so nothing was deleted. If {offset} is a timestamp in milliseconds, write --before @{offset}. To delete all records, write --before end"
         ).into());
+    }
+    if consent != Consent::Given {
+        let whole = Range {
+            from: Moment::Start,
+            ..range.clone()
+        };
+        let logs = client.positions(&[topic], &whole).await?;
+        if !confirm_trim(&logs, &positions, range.from, consent, output)? {
+            return Ok(());
+        }
     }
     let positions = positions.into_iter();
     let offsets = positions.map(|(partition, position)| (partition, position.next));

@@ -84,3 +84,27 @@ pub async fn broker(client: &Client, id: i32) -> Result<BrokerFacts, ClientError
         .find(|facts| facts.id == id);
     found.ok_or(ClientError::NoBroker(id))
 }
+
+/// The absent brokers for which every partition has a leader to copy from and a live broker to copy to.
+pub async fn drainable(client: &Client, brokers: &[BrokerFacts]) -> Vec<i32> {
+    let absent: Vec<i32> = brokers
+        .iter()
+        .filter(|facts| facts.state != State::Alive)
+        .map(|facts| facts.id)
+        .collect();
+    if absent.is_empty() {
+        return absent;
+    }
+    let Ok(metadata) = super::soon(client.metadata(None, false)).await else {
+        return Vec::new();
+    };
+    let mut drainable = absent.clone();
+    for state in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
+        let has_replica = |id: i32| state.replica_nodes.iter().any(|replica| replica.0 == id);
+        let mut listed = metadata.brokers.iter().map(|broker| broker.node_id.0);
+        if state.leader_id.0 < 0 || listed.all(|id| has_replica(id) || absent.contains(&id)) {
+            drainable.retain(|id| !has_replica(*id));
+        }
+    }
+    drainable
+}

@@ -77,6 +77,27 @@ pub async fn any_group(
     Ok((now, reads))
 }
 
+/// The log start offsets of the group's partitions, as far as they are available.
+pub fn log_starts<'a>(
+    client: &'a Client,
+    group: &'a GroupFacts,
+) -> BoxFuture<'a, BTreeMap<TopicPartition, i64>> {
+    let partitions: Vec<TopicPartition> = group
+        .partitions
+        .iter()
+        .map(|state| state.partition.clone())
+        .collect();
+    Box::pin(async move {
+        let leaders = client
+            .leaders_of(partitions.iter())
+            .await
+            .unwrap_or_default();
+        offsets(client, &leaders, When::Start, false)
+            .await
+            .unwrap_or_default()
+    })
+}
+
 fn sample_offsets<'a>(
     client: &'a Client,
     name: &'a str,

@@ -24,12 +24,12 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 
-pub use broker::{broker, brokers, query_brokers};
+pub use broker::{broker, brokers, drainable, query_brokers};
 pub use damage::{damage_in_partitions, damage_on_brokers};
 pub use dead_letters::dead_letters;
 pub use disk::disk_summary;
 pub use disk::{disks, troubled_disks};
-pub use group::{LOOK_FOR, any_group, group};
+pub use group::{LOOK_FOR, any_group, group, log_starts};
 pub use internal_topics::missing_replicas;
 pub use low_space::with_low_space;
 pub use memory::{memory, with_memory};

@@ -22,6 +22,9 @@ use std::str::FromStr;
 
 use serde_json::value::RawValue;
 
+use crate::json_text::contains_escaped;
+use crate::log_position::Zone;
+
 /// A record as it is displayed. `None` is a null key or value.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ShownRecord<'a> {
@@ -48,11 +51,36 @@ impl FromStr for Filter {
     type Err = FilterError;
 
     fn from_str(text: &str) -> Result<Self, FilterError> {
-        parser::parse(text).map(Self)
+        Self::parse(text, &Zone::local())
+    }
+}
+
+/// A field of a record that a table shows in its own column.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Column {
+    /// The field as the user wrote it.
+    pub title: String,
+    field: Operand,
+}
+
+impl Column {
+    /// Parses fields that are separated by commas, such as `value.id, headers.trace`.
+    pub fn parse_list(text: &str) -> Result<Vec<Self>, FilterError> {
+        parser::columns(text)
+    }
+
+    /// `None` if the field is missing or null. A string has no quotes, and a repeated header has its last value.
+    pub fn text(&self, record: &ShownRecord<'_>) -> Option<String> {
+        let datum = self.field.resolve(record).pop()?;
+        (datum.kind != Kind::Null).then(|| datum.text.into_owned())
     }
 }
 
 impl Filter {
+    pub fn parse(text: &str, zone: &Zone) -> Result<Self, FilterError> {
+        parser::parse(text, zone).map(Self)
+    }
+
     pub fn matches(&self, record: &ShownRecord<'_>) -> bool {
         self.0.matches(record)
     }
@@ -224,7 +252,10 @@ fn compare(left: &Datum<'_>, right: &Datum<'_>) -> Option<Ordering> {
 }
 
 fn contains(whole: &Datum<'_>, part: &Datum<'_>) -> bool {
-    let has_text = |text: &str| part.kind != Kind::Null && text.contains(&*part.text);
+    let has_text = |text: &str| {
+        part.kind != Kind::Null
+            && (text.contains(&*part.text) || contains_escaped(text, &part.text))
+    };
     match whole.kind {
         Kind::Null => false,
         Kind::Array => {

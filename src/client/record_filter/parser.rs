@@ -1,8 +1,9 @@
 //! A recursive-descent parser for filters. `not` binds more tightly than `and`, and `and` more tightly than `or`.
 
-use super::{Expression, FilterError, Kind, Operand, Operator, Step, decimal};
-use crate::log_position::Moment;
+use super::{Column, Expression, FilterError, Kind, Operand, Operator, Step, decimal};
+use crate::log_position::{Moment, Zone};
 
+const MAX_COLUMNS: usize = 12;
 const MAX_CHARACTERS: usize = 2000;
 /// Limits both the nesting of expressions and the steps of a path.
 const MAX_DEPTH: usize = 32;
@@ -20,14 +21,18 @@ const OPERATORS: [(&str, Operator, bool); 7] = [
 
 type Parsed<T> = Result<T, FilterError>;
 
-pub(super) fn parse(text: &str) -> Parsed<Expression> {
+pub(super) fn parse(text: &str, zone: &Zone) -> Parsed<Expression> {
     if text.chars().count() > MAX_CHARACTERS {
         return Err(FilterError {
             position: MAX_CHARACTERS + 1,
             message: format!("the filter is longer than {MAX_CHARACTERS} characters"),
         });
     }
-    let mut parser = Parser { text, rest: text };
+    let mut parser = Parser {
+        text,
+        rest: text,
+        zone,
+    };
     let expression = parser.any(0)?;
     parser.skip_spaces();
     match parser.rest.is_empty() {
@@ -36,10 +41,42 @@ pub(super) fn parse(text: &str) -> Parsed<Expression> {
     }
 }
 
+pub(super) fn columns(text: &str) -> Parsed<Vec<Column>> {
+    let (text, zone) = (text.trim(), &Zone::UTC);
+    let mut parser = Parser {
+        text,
+        rest: text,
+        zone,
+    };
+    let mut columns = Vec::new();
+    while !parser.rest.is_empty() {
+        let start = parser;
+        if columns.len() == MAX_COLUMNS {
+            return Err(start.error(&format!("at most {MAX_COLUMNS} columns are allowed")));
+        }
+        let field = parser.operand()?;
+        if matches!(field, Operand::Literal(..)) {
+            return Err(start.error("expected a field such as value.id"));
+        }
+        let title = start
+            .rest
+            .strip_suffix(parser.rest)
+            .unwrap_or_default()
+            .trim()
+            .to_owned();
+        columns.push(Column { title, field });
+        if !parser.rest.is_empty() {
+            parser.require(",")?;
+        }
+    }
+    Ok(columns)
+}
+
 #[derive(Clone, Copy)]
 struct Parser<'a> {
     text: &'a str,
     rest: &'a str,
+    zone: &'a Zone,
 }
 
 fn is_name_character(character: char) -> bool {
@@ -158,7 +195,7 @@ impl<'a> Parser<'a> {
     /// Converts text that is compared with `timestamp` to milliseconds.
     fn time(&self, operand: Operand) -> Parsed<Operand> {
         match operand {
-            Operand::Literal(Kind::Text, text) => match text.parse::<Moment>() {
+            Operand::Literal(Kind::Text, text) => match Moment::parse(&text, self.zone) {
                 Ok(Moment::Time(ms) | Moment::Offset(ms)) => {
                     Ok(Operand::Literal(Kind::Number, ms.to_string()))
                 }

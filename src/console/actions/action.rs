@@ -1,5 +1,6 @@
 //! The list of actions, with their names and the console pages on which they appear.
 
+use super::fields::Fields;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, segment};
 
@@ -40,8 +41,16 @@ actions! {
     AddPartitions "add-partitions" "Add partitions" Topics;
     EmptyTopic "empty-topic" "Empty topic" Topics;
     DeleteTopic "delete-topic" "Delete topic" Topics;
+    ChangeReplicas "change-replicas" "Change replicas" Topics;
+    CopyRecords "copy-records" "Copy records" Topics;
+    ConfigureTopics "configure-topics" "Change options" Topics;
+    EmptyTopics "empty-topics" "Empty topics" Topics;
+    DeleteTopics "delete-topics" "Delete topics" Topics;
     ResetOffsets "reset-offsets" "Reset offsets" Groups;
     DeleteGroup "delete-group" "Delete group" Groups;
+    DeleteOffsets "delete-offsets" "Delete offsets" Groups;
+    ResetGroups "reset-groups" "Reset offsets" Groups;
+    DeleteGroups "delete-groups" "Delete groups" Groups;
     GrantAccess "grant-access" "Grant topic access" Access;
     AddAcl "add-acl" "Add ACL" Access;
     DeleteAcl "delete-acl" "Delete ACL" Access;
@@ -51,6 +60,8 @@ actions! {
     DeleteQuota "delete-quota" "Delete quotas" Access;
     DrainBroker "drain-broker" "Drain broker" Brokers;
     CancelDrain "cancel-drain" "Cancel drain" Brokers;
+    PauseBalancing "pause-balancing" "Pause balancing" Brokers;
+    ResumeBalancing "resume-balancing" "Resume balancing" Brokers;
     CreateLink "create-link" "Create link" Links;
     PromoteLink "promote-link" "Promote" Links;
     CancelPromotion "cancel-promotion" "Cancel promotion" Links;
@@ -61,11 +72,28 @@ impl Action {
         format!("/console/actions/{}", self.slug())
     }
 
+    /// The action that a bulk action applies to each selected object. Any other action returns itself.
+    pub(super) fn single(self) -> Self {
+        match self {
+            Self::ConfigureTopics => Self::ConfigureTopic,
+            Self::EmptyTopics => Self::EmptyTopic,
+            Self::DeleteTopics => Self::DeleteTopic,
+            Self::ResetGroups => Self::ResetOffsets,
+            Self::DeleteGroups => Self::DeleteGroup,
+            other => other,
+        }
+    }
+
+    pub(super) fn is_bulk(self) -> bool {
+        self.single() != self
+    }
+
     /// Whether the action removes something, and is shown in red.
     pub(super) fn is_removal(self) -> bool {
         matches!(
-            self,
+            self.single(),
             Self::EmptyTopic
+                | Self::DeleteOffsets
                 | Self::DeleteTopic
                 | Self::DeleteGroup
                 | Self::DeleteAcl
@@ -93,6 +121,16 @@ impl Action {
             Self::DeleteTopic => "Topic NAME was deleted.",
             Self::ResetOffsets => "The offsets of group NAME were reset.",
             Self::DeleteGroup => "Group NAME was deleted.",
+            Self::DeleteOffsets => "The offsets of group NAME in the topic were deleted.",
+            Self::ChangeReplicas => "The reassignment of topic NAME has started.",
+            Self::CopyRecords => "The records were copied from topic NAME.",
+            Self::ConfigureTopics => "The options of the topics were changed.",
+            Self::EmptyTopics => "The topics were emptied.",
+            Self::DeleteTopics => "The topics were deleted.",
+            Self::ResetGroups => "The offsets of the groups were reset.",
+            Self::DeleteGroups => "The groups were deleted.",
+            Self::PauseBalancing => "Balancing was paused.",
+            Self::ResumeBalancing => "Balancing was resumed.",
             Self::GrantAccess => "Topic access was granted.",
             Self::AddAcl => "The ACL was added.",
             Self::DeleteAcl => "The ACL was deleted.",
@@ -113,6 +151,10 @@ impl Action {
         let (group, name) = (name, segment(name));
         match (self, self.section()) {
             (Self::CreateTopic, _) => "/console/topics".to_owned(),
+            (_, Section::Topics) if self.is_bulk() => "/console/topics".to_owned(),
+            (_, Section::Groups) if self.is_bulk() => "/console/groups".to_owned(),
+            (Self::PauseBalancing | Self::ResumeBalancing, _) => "/console/balance".to_owned(),
+            (Self::CopyRecords, _) => format!("/console/topics/{name}"),
             (Self::ConfigureTopic, _) => format!("/console/topics/{name}/options"),
             (_, Section::Topics) => format!("/console/topics/{name}/partitions"),
             (_, Section::Groups) => crate::groups::path(group),
@@ -123,13 +165,16 @@ impl Action {
     }
 
     /// The page that shows the action's result.
-    pub(super) fn path_after(self, viewer: &Viewer, name: &str) -> String {
+    pub(super) fn path_after(self, viewer: &Viewer, fields: &Fields) -> String {
+        let (name, target) = (fields.name(), fields.trimmed("target"));
         match self {
+            Self::CopyRecords if viewer.may_read(target) => self.path_before(target),
             Self::CreateTopic if viewer.may_describe(name) => {
                 format!("/console/topics/{}/partitions", segment(name))
             }
             Self::DeleteTopic => "/console/topics".to_owned(),
-            Self::DeleteGroup => "/console/groups".to_owned(),
+            // A group may disappear with its last offsets.
+            Self::DeleteGroup | Self::DeleteOffsets => "/console/groups".to_owned(),
             _ => self.path_before(name),
         }
     }

@@ -7,14 +7,15 @@ use super::action::Action;
 use super::fields::Fields;
 use super::forms::Form;
 use super::{
-    acls, audit, brokers, groups, links, permissions, quotas, topic_options, topic_removal, topics,
-    users,
+    acls, audit, brokers, bulk, copy, groups, links, offset_removal, permissions, quotas, replicas,
+    topic_options, topic_removal, topics, users,
 };
 use crate::admission::viewer::Viewer;
 use crate::render::response::PageError;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::delete_records::delete_before;
+use dohle_client::reassignments::Assignments;
 use dohle_client::{Client, ClientError, Reads};
 use dohle_controller::command::{ApiError, Command, Paid, Reply};
 use dohle_controller::security_changes::SecurityReply;
@@ -25,6 +26,8 @@ use dohle_security::quota::QuotaKey;
 use dohle_security::token_bucket::Payer;
 
 const TIMEOUT: Duration = Duration::from_secs(45);
+/// For copies and bulk actions.
+const LONG_TIMEOUT: Duration = Duration::from_secs(900);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// The client id under which quotas apply to console users.
 const CLIENT_ID: &str = "console";
@@ -47,7 +50,16 @@ pub(super) enum Effect {
     DeleteRecords(BTreeMap<TopicPartition, i64>),
     GroupOffsets(Reads, BTreeMap<TopicPartition, i64>),
     DeleteGroup,
+    /// A topic, and its partitions in which the group has offsets.
+    DeleteOffsets(Reads, String, Vec<i32>),
+    Reassignments(Assignments),
+    Copy(Box<copy::Plan>),
     Draining(NodeId, bool),
+    Balancing {
+        is_paused: bool,
+    },
+    /// The changes of a bulk action, by object name. They are executed in order, up to the first failure.
+    Each(Vec<(String, Change)>),
 }
 
 /// Applies an action. This is the only function through which an action changes the cluster, so it sees every attempt, whether denied, failed or
@@ -58,16 +70,28 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
         action,
         fields: &fields,
     };
+    let _watch = audit::watch(form);
     let mut details = String::new();
     let attempt = async {
         audit::describe(form, None);
         permissions::authorize(&viewer, action, fields.name())?;
-        let change = prepare(form).await?;
+        let change = match action.is_bulk() {
+            true => prepare_each(form).await?,
+            false => prepare(form).await?,
+        };
         audit::describe(form, Some(&change));
         details = change.details;
-        execute(form, change.effect).await
+        match change.effect {
+            Effect::Each(changes) => execute_each(form, changes).await,
+            effect => execute(form, form.name(), effect).await,
+        }
     };
-    let outcome = tokio::time::timeout(TIMEOUT, attempt).await.unwrap_or_else(|_| {
+    let timeout = if action.is_bulk() || action == Action::CopyRecords {
+        LONG_TIMEOUT
+    } else {
+        TIMEOUT
+    };
+    let outcome = tokio::time::timeout(timeout, Box::pin(attempt)).await.unwrap_or_else(|_| {
         let message = "the cluster did not respond in time; the change may still be applied, so check before you retry";
         Err(PageError::Cluster(ClientError::Other(message.to_owned())))
     });
@@ -84,7 +108,7 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
 
 fn log_outcome(form: Form<'_>, details: &str, error: Option<&PageError>) {
     let (user, client) = (form.viewer.name(), form.viewer.caller().host());
-    let change = format!("{} {:?} {details}", form.action.slug(), form.name());
+    let change = format!("{} {:?} {details}", form.action.slug(), form.object_names());
     let change = change.trim_end();
     match error {
         None => {
@@ -112,6 +136,20 @@ async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
         Action::DeleteTopic => topic_removal::prepare_delete(form),
         Action::ResetOffsets => groups::prepare_reset(form).await,
         Action::DeleteGroup => groups::prepare_delete(form).await,
+        Action::DeleteOffsets => offset_removal::prepare(form).await,
+        Action::CopyRecords => Box::pin(copy::prepare(form)).await,
+        Action::ChangeReplicas => replicas::prepare(form),
+        Action::PauseBalancing | Action::ResumeBalancing => Ok(Change {
+            effect: Effect::Balancing {
+                is_paused: form.action == Action::PauseBalancing,
+            },
+            details: String::new(),
+        }),
+        Action::ConfigureTopics
+        | Action::EmptyTopics
+        | Action::DeleteTopics
+        | Action::ResetGroups
+        | Action::DeleteGroups => Err(PageError::Internal),
         Action::GrantAccess => acls::prepare_grant(form.fields),
         Action::AddAcl => acls::prepare_add(form.fields),
         Action::DeleteAcl => acls::prepare_delete(form),
@@ -124,8 +162,41 @@ async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
     }
 }
 
-async fn execute(form: Form<'_>, effect: Effect) -> Result<(), PageError> {
-    let (state, name) = (form.viewer.state(), form.name());
+/// Authorizes and validates the change of every selected object before any is executed.
+async fn prepare_each(form: Form<'_>) -> Result<Change, PageError> {
+    let mut changes = Vec::new();
+    for fields in bulk::confirmed_parts(form)? {
+        let part = form.part(&fields);
+        permissions::authorize(part.viewer, part.action, part.name())?;
+        if !bulk::is_unchanged(part) {
+            changes.push((part.name().to_owned(), prepare(part).await?));
+        }
+    }
+    let details: Vec<String> = changes
+        .iter()
+        .map(|(name, change)| format!("{name:?} {}", change.details))
+        .collect();
+    Ok(Change {
+        details: details.join("; "),
+        effect: Effect::Each(changes),
+    })
+}
+
+async fn execute_each(form: Form<'_>, changes: Vec<(String, Change)>) -> Result<(), PageError> {
+    let count = changes.len();
+    for (done, (name, change)) in changes.into_iter().enumerate() {
+        if let Err(error) = execute(form, &name, change.effect).await {
+            let cause = error.status_and_message().1;
+            return Err(PageError::Conflict(format!(
+                "the first {done} of {count} changes were applied, and then {name} failed: {cause}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageError> {
+    let state = form.viewer.state();
     let (node, client) = (state.node()?, state.client()?);
     match effect {
         Effect::Metadata(commands) => {
@@ -155,6 +226,19 @@ async fn execute(form: Form<'_>, effect: Effect) -> Result<(), PageError> {
             .await
             .map_err(rejected),
         Effect::DeleteGroup => client.delete_group(name).await.map_err(rejected),
+        Effect::DeleteOffsets(Reads::Partitions, topic, partitions) => {
+            offset_removal::delete_committed(&client, name, &topic, partitions).await
+        }
+        Effect::DeleteOffsets(Reads::Records, topic, _) => {
+            offset_removal::delete_shared(&client, name, &topic).await
+        }
+        Effect::Reassignments(assignments) => replicas::start(&client, &assignments).await,
+        Effect::Copy(plan) => Box::pin(copy::run(form, &plan)).await,
+        Effect::Balancing { is_paused } => {
+            let outcome = balance_status::pause(state.ensemble()?, is_paused, state.spreads).await;
+            outcome.map_err(|error| PageError::Conflict(message_of(error)))
+        }
+        Effect::Each(_) => Err(PageError::Internal),
         Effect::Draining(broker, is_draining) => {
             let ensemble = state.ensemble()?;
             let outcome = balance_status::drain(ensemble, broker, is_draining).await;

@@ -1,15 +1,22 @@
 //! The action buttons on other pages. A button is absent unless the viewer may use it.
 
+use std::collections::BTreeMap;
+
 use maud::{Markup, html};
 
 use super::action::Action;
 use super::{permissions, quotas, topic_removal};
 use crate::admission::read_only;
 use crate::admission::viewer::Viewer;
+use crate::records::record_query::param;
 use crate::render::layout::segment;
 use dohle_base::types::NodeId;
 use dohle_security::acl::Acl;
 use dohle_security::quota::QuotaEntity;
+
+pub(super) fn is_offered(viewer: &Viewer, action: Action, name: &str) -> bool {
+    read_only::offers_changes(viewer) && permissions::authorize(viewer, action, name).is_ok()
+}
 
 /// A link to the form of `action`, with `name` and the `more` fields filled in.
 pub(super) fn button(
@@ -19,7 +26,7 @@ pub(super) fn button(
     name: &str,
     more: &[(&str, &str)],
 ) -> Markup {
-    if !read_only::offers_changes(viewer) || permissions::authorize(viewer, action, name).is_err() {
+    if !is_offered(viewer, action, name) {
         return html! {};
     }
     let mut href = action.path();
@@ -48,7 +55,11 @@ pub(crate) fn topic_list_buttons(viewer: &Viewer) -> Markup {
 }
 
 pub(crate) fn topic_buttons(viewer: &Viewer, topic: &str) -> Markup {
-    let mut actions = vec![Action::ConfigureTopic, Action::AddPartitions];
+    let mut actions = vec![
+        Action::ConfigureTopic,
+        Action::AddPartitions,
+        Action::ChangeReplicas,
+    ];
     if !topic_removal::is_set_to_compact_only(viewer, topic) {
         actions.push(Action::EmptyTopic);
     }
@@ -57,7 +68,54 @@ pub(crate) fn topic_buttons(viewer: &Viewer, topic: &str) -> Markup {
 }
 
 pub(crate) fn group_buttons(viewer: &Viewer, group: &str) -> Markup {
-    bar(viewer, &[Action::ResetOffsets, Action::DeleteGroup], group)
+    bar(
+        viewer,
+        &[
+            Action::ResetOffsets,
+            Action::DeleteOffsets,
+            Action::DeleteGroup,
+        ],
+        group,
+    )
+}
+
+/// Opens the copy form with the search in `params`.
+pub(crate) fn copy_button(
+    viewer: &Viewer,
+    topic: &str,
+    params: &BTreeMap<String, String>,
+) -> Markup {
+    let names = [
+        "from",
+        "to",
+        "zone",
+        "partition",
+        "key",
+        "value",
+        "case",
+        "filter",
+        "as",
+        "key_as",
+    ];
+    button(
+        viewer,
+        Action::CopyRecords,
+        "Copy to a topic",
+        topic,
+        &names.map(|name| (name, param(params, name))),
+    )
+}
+
+/// Needs no confirmation, because a second click undoes the change.
+pub(crate) fn balance_button(viewer: &Viewer, is_paused: bool) -> Markup {
+    let action = if is_paused {
+        Action::ResumeBalancing
+    } else {
+        Action::PauseBalancing
+    };
+    html! { @if is_offered(viewer, action, "") {
+        form method="post" action=(action.path()) data-notice=(action.notice()) { button { (action.label()) } }
+    } }
 }
 
 fn drain_action(viewer: &Viewer, broker: i32) -> Action {

@@ -12,18 +12,53 @@ pub(super) const VERSION: &str = "version";
 pub(super) const OFFSETS: &str = "offsets";
 /// The field in which the user types the object's name.
 pub(super) const CONFIRM: &str = "confirm";
+/// The field `select.NAME` selects an object for a bulk action.
+pub(super) const SELECT: &str = "select.";
 
 /// Does not implement `Debug`, because a field can be a password.
 #[derive(Clone, Default)]
-pub(super) struct Fields(BTreeMap<String, String>);
+pub(super) struct Fields {
+    pub(super) values: BTreeMap<String, String>,
+    /// The position of the object, if these fields are one part of a bulk action.
+    pub(super) part: Option<usize>,
+}
 
 impl Fields {
     pub(super) fn new(fields: BTreeMap<String, String>) -> Self {
-        Self(fields)
+        Self {
+            values: fields,
+            part: None,
+        }
+    }
+
+    pub(super) fn selected(&self) -> Vec<&str> {
+        self.values
+            .keys()
+            .filter_map(|field| field.strip_prefix(SELECT))
+            .collect()
+    }
+
+    /// The fields of a bulk action, as the single action for its object at `index` expects them.
+    pub(super) fn for_part(&self, index: usize, name: &str) -> Self {
+        let shared = self.values.iter().filter(|(field, _)| !is_pin(field));
+        let mut values: BTreeMap<String, String> = shared
+            .map(|(field, value)| (field.clone(), value.clone()))
+            .collect();
+        values.extend([VERSION, OFFSETS].map(|pin| {
+            (
+                pin.to_owned(),
+                self.exact(&format!("{pin}.{index}")).to_owned(),
+            )
+        }));
+        values.extend(["name", CONFIRM].map(|field| (field.to_owned(), name.to_owned())));
+        Self {
+            values,
+            part: Some(index),
+        }
     }
 
     pub(super) fn get(&self, field: &str) -> Option<&str> {
-        self.0.get(field).map(String::as_str)
+        self.values.get(field).map(String::as_str)
     }
 
     /// Empty if the field is missing.
@@ -41,7 +76,7 @@ impl Fields {
     }
 
     pub(super) fn pairs(&self) -> Vec<(&str, &str)> {
-        let pairs = self.0.iter();
+        let pairs = self.values.iter();
         pairs
             .map(|(field, value)| (field.as_str(), value.as_str()))
             .collect()
@@ -85,6 +120,11 @@ impl Fields {
             ))),
         }
     }
+}
+
+/// Whether the field belongs to one confirmation, and so must not be copied to the next.
+pub(super) fn is_pin(field: &str) -> bool {
+    matches!(field.split('.').next(), Some(VERSION | OFFSETS | CONFIRM))
 }
 
 pub(super) fn stale_preview() -> PageError {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use super::action::Action;
-use super::fields::{CONFIRM, Fields, OFFSETS, VERSION};
+use super::fields::{CONFIRM, Fields, is_pin};
 use crate::admission::read_only;
 use crate::admission::viewer::Viewer;
 use crate::render::response::PageError;
@@ -23,6 +23,23 @@ pub(super) struct Form<'a> {
 impl<'a> Form<'a> {
     pub(super) fn name(self) -> &'a str {
         self.fields.name()
+    }
+
+    /// The objects of the action, for the logs.
+    pub(super) fn object_names(self) -> String {
+        match self.action.is_bulk() {
+            true => self.fields.selected().join(","),
+            false => self.name().to_owned(),
+        }
+    }
+
+    /// The request for one object of a bulk action.
+    pub(super) fn part(self, fields: &'a Fields) -> Self {
+        Self {
+            action: self.action.single(),
+            fields,
+            ..self
+        }
     }
 
     pub(super) fn image(self) -> Result<Arc<MetadataImage>, PageError> {
@@ -54,6 +71,10 @@ impl<'a> Form<'a> {
         }
     }
 
+    pub(super) fn zone_input(self) -> Markup {
+        self.input_with("zone", "Time zone", "UTC, Europe/Berlin or +01:00", "UTC")
+    }
+
     /// `choices` are pairs of a value and its label.
     pub(super) fn select(self, field: &str, label: &str, choices: &[(&str, &str)]) -> Markup {
         let chosen = self.fields.exact(field);
@@ -78,9 +99,13 @@ impl<'a> Form<'a> {
     }
 
     pub(super) fn typed_name(self) -> Markup {
+        html! { @if self.fields.part.is_none() { (Self::typed_confirmation(self.name())) } }
+    }
+
+    pub(super) fn typed_confirmation(text: &str) -> Markup {
         html! {
             label.whole {
-                span { "Type " code { (self.name()) } " to confirm" }
+                span { "Type " code { (text) } " to confirm" }
                 input name=(CONFIRM) required autocomplete="off" autocapitalize="off" spellcheck="false";
             }
         }
@@ -127,8 +152,14 @@ impl<'a> Form<'a> {
     /// The confirmation form. It shows `preview` and posts the fields from which the preview was built. `pins` are the `VERSION` or `OFFSETS` fields
     /// that identify the state shown to the user.
     pub(super) fn confirmation(self, pins: &[(&str, &str)], preview: Markup) -> Markup {
+        if let Some(index) = self.fields.part {
+            return html! {
+                @for (field, value) in pins { input type="hidden" name={ (field) "." (index) } value=(value); }
+                (preview)
+            };
+        }
         let mut hidden = self.fields.pairs();
-        hidden.retain(|(field, _)| ![VERSION, OFFSETS, CONFIRM].contains(field));
+        hidden.retain(|(field, _)| !is_pin(field));
         let content = html! {
             @for (field, value) in &hidden { input type="hidden" name=(field) value=(value); }
             @for (field, value) in pins { input type="hidden" name=(field) value=(value); }

@@ -4,20 +4,22 @@
 //! confirmation.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect};
 use super::fields::{OFFSETS, VERSION, stale_preview, version_of};
 use super::forms::{Form, preview_or_error, warning};
-use super::reset_target::Target;
-use super::topic_removal::{leaders_of, offset_ranges};
+use super::topic_removal::offset_ranges;
 use crate::render::layout::{Tone, grouped, tile};
 use crate::render::response::PageError;
-use crate::topics::log_offsets::{Leaders, offset_in};
+use crate::topics::log_offsets::{Leaders, leaders_of};
 use dohle_base::types::TopicPartition;
+use dohle_client::Reads;
 use dohle_client::facts::soon;
-use dohle_client::{FoundOffsets, Reads, When, log_position};
+use dohle_client::log_position::{Moment, Zone};
+use dohle_client::offset_reset::{self, Offsets, Progress, Row, Target};
 use dohle_controller::image::MetadataImage;
 
 const TARGETS: [(&str, &str); 5] = [
@@ -28,19 +30,19 @@ const TARGETS: [(&str, &str); 5] = [
     ("shift", "Shift by a number of records"),
 ];
 
-type Offsets = BTreeMap<TopicPartition, i64>;
+const PLAN_TIMEOUT: Duration = Duration::from_secs(20);
 
-struct GroupState {
-    reads: Reads,
+pub(super) struct GroupState {
+    pub(super) reads: Reads,
     members: usize,
     /// The committed offsets, or a share group's start offsets, in the topics that the viewer may describe.
-    offsets: Offsets,
+    pub(super) offsets: Offsets,
     /// The end offsets minus the lag. For a share group these can be above `offsets`, because it may have completed records after its start offset.
     positions: Offsets,
 }
 
 impl GroupState {
-    async fn load(form: Form<'_>) -> Result<Self, PageError> {
+    pub(super) async fn load(form: Form<'_>) -> Result<Self, PageError> {
         let (name, client) = (form.name(), form.client()?);
         let found = soon(client.any_group(name)).await;
         let (group, reads) = found.map_err(|error| form.viewer.filter_error(error))?;
@@ -61,14 +63,7 @@ impl GroupState {
         })
     }
 
-    fn progress(&self, partition: &TopicPartition) -> Option<Progress> {
-        let offset = *self.offsets.get(partition)?;
-        let position = self.positions.get(partition).copied();
-        let position = position.unwrap_or(offset).max(offset);
-        Some(Progress { offset, position })
-    }
-
-    fn require_inactive(&self, name: &str) -> Result<(), PageError> {
+    pub(super) fn require_inactive(&self, name: &str) -> Result<(), PageError> {
         match self.members {
             0 => Ok(()),
             count => Err(PageError::Conflict(format!(
@@ -78,7 +73,7 @@ impl GroupState {
     }
 
     /// A version that changes if the group's offsets in `partitions`, or the ids of their topics, change.
-    fn version(&self, image: &MetadataImage, partitions: &Offsets) -> String {
+    pub(super) fn version(&self, image: &MetadataImage, partitions: &Offsets) -> String {
         let mut state = Vec::new();
         for partition in partitions.keys() {
             let id = image.topic_id(&partition.topic).map(|id| id.to_string());
@@ -101,9 +96,7 @@ pub(super) async fn reset_page(form: Form<'_>) -> Result<Markup, PageError> {
         .map(|partition| &*partition.topic)
         .collect();
     let inputs = html! {
-        (form.select("to", "Reset to", &TARGETS))
-        (form.input("value", "Time, offset or shift", "For example 9:00, 2026-12-23 09:00, 15m, 1200 or -100"))
-        (form.input_with("zone", "Time zone", "UTC, or an offset such as +01:00", "UTC"))
+        (target_inputs(form))
         label {
             "Topic"
             input name="topic" value=(form.fields.exact("topic")) list="group-topics" autocomplete="off";
@@ -116,7 +109,7 @@ pub(super) async fn reset_page(form: Form<'_>) -> Result<Markup, PageError> {
 }
 
 /// Requires the topic permissions of OffsetCommit and AlterShareGroupOffsets.
-fn readable_partitions(
+pub(super) fn readable_partitions(
     form: Form<'_>,
     image: &MetadataImage,
     topic: &str,
@@ -128,7 +121,7 @@ fn readable_partitions(
     match form.viewer.may_read(topic) {
         true => Ok(leaders_of(found)),
         false => Err(PageError::Forbidden(
-            "Read on each topic whose offsets are reset",
+            "Read on each topic whose offsets change",
         )),
     }
 }
@@ -187,83 +180,63 @@ fn selected_partitions(
     Ok(if selected.is_empty() { all } else { selected })
 }
 
-/// A group's progress in a partition. It has completed all records before `offset`. A share group may have completed later ones too, and their number is
-/// `position - offset`.
-#[derive(Clone, Copy)]
-struct Progress {
-    offset: i64,
-    position: i64,
-}
-
-struct Row {
-    partition: TopicPartition,
-    old: Option<Progress>,
-    new: i64,
-    start: i64,
-    end: i64,
-}
-
-impl Row {
-    /// Upper bounds of the records that are replayed and skipped. Records that are already deleted do not count.
-    fn counts(&self) -> Option<(i64, i64)> {
-        let (old, end) = (self.old?, self.end.max(self.start));
-        let [offset, position] = [old.offset, old.position].map(|at| at.clamp(self.start, end));
-        let later = (position - offset).min(end - self.new.max(offset));
-        let replayed = (offset - self.new).max(0) + later;
-        let skipped = (self.new - offset).max(0).min(end - position);
-        Some((replayed, skipped))
+pub(super) fn target_inputs(form: Form<'_>) -> Markup {
+    html! {
+        (form.select("to", "Reset to", &TARGETS))
+        (form.input("value", "Time, offset or shift", "For example 9:00, 2026-12-23 09:00, 15m, 1200 or -100"))
+        (form.zone_input())
     }
 }
 
-async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, PageError> {
-    let (fields, image, client) = (form.fields, form.image()?, form.client()?);
-    let now_ms = form.viewer.state().node()?.now().0;
-    let target = Target::parse(
-        fields.trimmed("to"),
-        fields.trimmed("value"),
-        fields.trimmed("zone"),
-        now_ms,
-    );
-    let target = target.map_err(PageError::BadRequest)?;
-    let leaders = selected_partitions(form, &image, group)?;
-    let by_time = match target {
-        Target::Time(ms) => soon(client.offsets(&leaders, When::Time(ms), false)).await?,
-        _ => FoundOffsets::new(),
+/// The value must be of the chosen kind, so that a time is never read as an offset.
+fn parse_target(kind: &str, value: &str, zone: &Zone) -> Result<Target, String> {
+    let text = match kind {
+        "earliest" | "latest" => kind.to_owned(),
+        "shift" if value.starts_with(['+', '-']) => format!("current{value}"),
+        "shift" => format!("current+{value}"),
+        _ => value.to_owned(),
     };
-    let ranges = offset_ranges(&client, &leaders).await;
-    let mut rows = Vec::new();
-    for partition in leaders.into_keys() {
-        let old = group.progress(&partition);
-        if old.is_none() && matches!(target, Target::Shift(_)) {
-            let message =
-                format!("cannot shift {partition}: the group has no offset in that partition");
-            return Err(PageError::BadRequest(message));
-        }
-        let unavailable = || {
-            PageError::Conflict(format!(
-                "the leader of {partition} did not report its offsets; retry, or select other partitions"
-            ))
-        };
-        let (start, end) = ranges.get(&partition).copied().ok_or_else(unavailable)?;
-        let position = old.map(|old| old.position);
-        let new = target.resolve(position, start, end, offset_in(&by_time, &partition));
-        let new = new.ok_or_else(unavailable)?;
-        rows.push(Row {
-            partition,
-            old,
-            new,
-            start,
-            end,
-        });
+    let expected = match (kind, Target::parse(&text, zone)) {
+        ("earliest" | "latest" | "shift", Ok(target))
+        | ("time", Ok(target @ Target::At(Moment::Time(_))))
+        | ("offset", Ok(target @ Target::At(Moment::Offset(_)))) => return Ok(target),
+        ("time", Err(error)) => return Err(format!("invalid time '{value}': {error}")),
+        ("time", _) => "9:00, 2026-12-23 09:00, an age such as 15m, or @MILLISECONDS",
+        ("offset", _) => "a number without a sign, such as 1200",
+        ("shift", _) => "a number such as -100 or +5",
+        _ => return Err("choose the position to reset to".to_owned()),
+    };
+    Err(format!("invalid {kind} '{value}': expected {expected}"))
+}
+
+pub(super) async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<Markup, PageError> {
+    let (fields, image, client) = (form.fields, form.image()?, form.client()?);
+    let zone = Zone::parse(fields.trimmed("zone")).map_err(PageError::BadRequest)?;
+    let target = parse_target(fields.trimmed("to"), fields.trimmed("value"), &zone)
+        .map_err(PageError::BadRequest)?;
+    let mut partitions = BTreeMap::new();
+    for partition in selected_partitions(form, &image, group)?.into_keys() {
+        let progress = Progress::of(&partition, &group.offsets, &group.positions);
+        partitions.insert(partition, progress);
     }
+    let rows = tokio::time::timeout(
+        PLAN_TIMEOUT,
+        offset_reset::plan(&client, &partitions, target),
+    )
+    .await;
+    let rows = rows.map_err(|_| {
+        PageError::Conflict(
+            "a leader did not report its offsets; retry, or select other partitions".to_owned(),
+        )
+    })??;
     let offsets: Offsets = rows
         .iter()
         .map(|row| (row.partition.clone(), row.new))
         .collect();
     let (version, encoded) = (group.version(&image, &offsets), encode(&offsets));
     let content = html! {
-        @if let Target::Time(ms) = target {
-            p { "Each partition resumes at its first record at or after " strong { (log_position::show(ms)) } ", or at its end if it has none." }
+        @if let Target::At(Moment::Time(ms)) = target {
+            p { "Each partition resumes at its first record at or after " strong { (zone.show(ms)) } ", or at its end if it has none." }
         }
         (reset_table(&rows))
         @if group.reads == Reads::Records {
@@ -390,33 +363,4 @@ pub(super) async fn prepare_delete(form: Form<'_>) -> Result<Change, PageError> 
         effect: Effect::DeleteGroup,
         details: String::new(),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_preview_counts_the_completed_records_of_a_share_group() {
-        // The log contains the offsets 10 to 29.
-        for (offset, position, new, expected) in [
-            (20, 20, 15, (5, 0)),
-            (20, 20, 30, (0, 10)),
-            (0, 0, 10, (0, 0)),
-            (10, 30, 10, (20, 0)),
-            (10, 30, 27, (3, 0)),
-            (10, 30, 30, (0, 0)),
-            (15, 20, 10, (10, 0)),
-            (15, 20, 20, (5, 5)),
-        ] {
-            let row = Row {
-                partition: TopicPartition::new("t", 0),
-                old: Some(Progress { offset, position }),
-                new,
-                start: 10,
-                end: 30,
-            };
-            assert_eq!(row.counts(), Some(expected), "{offset} {position} {new}");
-        }
-    }
 }

@@ -11,14 +11,18 @@ mod action;
 mod apply;
 mod audit;
 mod brokers;
+mod bulk;
 mod buttons;
+mod copy;
 mod fields;
 mod forms;
 mod groups;
 mod links;
+mod offset_removal;
 mod permissions;
+mod picker;
 mod quotas;
-mod reset_target;
+mod replicas;
 mod topic_options;
 mod topic_removal;
 mod topics;
@@ -38,11 +42,12 @@ use crate::render::response::{PageError, Params, html_response};
 use crate::state::ConsoleState;
 use action::Action;
 pub(crate) use buttons::{
-    access_buttons, acl_buttons, broker_buttons, group_buttons, quota_buttons, topic_buttons,
-    topic_list_buttons, user_buttons,
+    access_buttons, acl_buttons, balance_button, broker_buttons, copy_button, group_buttons,
+    quota_buttons, topic_buttons, topic_list_buttons, user_buttons,
 };
 use fields::Fields;
 use forms::Form;
+pub(crate) use picker::Picker;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
@@ -80,7 +85,7 @@ async fn submit(
     let task = tokio::spawn(dohle_net::http_audit::in_current_request(applied));
     match task.await.unwrap_or(Err(PageError::Internal)) {
         Ok(()) => {
-            let path = action.path_after(&viewer, fields.name());
+            let path = action.path_after(&viewer, &fields);
             Redirect::to(&format!("{path}#done")).into_response()
         }
         Err(error) => respond(&viewer, action, &fields, Some(error)).await,
@@ -129,6 +134,15 @@ async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         Action::EmptyTopic | Action::DeleteTopic => topic_removal::page(form).await,
         Action::ResetOffsets => groups::reset_page(form).await,
         Action::DeleteGroup => groups::delete_page(form).await,
+        Action::DeleteOffsets => offset_removal::page(form).await,
+        Action::CopyRecords => Ok(copy::page(form).await),
+        Action::ChangeReplicas => replicas::page(form),
+        Action::PauseBalancing | Action::ResumeBalancing => Ok(form.post_form(html! {})),
+        Action::ConfigureTopics
+        | Action::EmptyTopics
+        | Action::DeleteTopics
+        | Action::ResetGroups
+        | Action::DeleteGroups => bulk::page(form).await,
         Action::GrantAccess => Ok(acls::grant_page(form)),
         Action::AddAcl => Ok(acls::add_page(form)),
         Action::DeleteAcl => acls::delete_page(form),

@@ -1,12 +1,13 @@
 //! Decides whether a viewer may perform an action. The ACL checks are the same as those of the corresponding Kafka API or HTTP route.
 //!
 //! Buttons, forms and `apply` all use `authorize`. Checks that depend on a form's content are in the action's own module: `Read` on the topics of an
-//! offset reset, and `Describe` on the topics and groups of a promotion.
+//! offset reset or deletion, `Write` on the target of a copy, each object of a bulk action, and `Describe` on the topics and groups of a promotion.
 
 use super::action::Action;
 use crate::admission::read_only;
 use crate::admission::viewer::Viewer;
 use crate::render::response::PageError;
+use crate::topics::topic_routes::require_topic;
 use dohle_controller::topics::is_internal;
 use dohle_runtime::Node;
 use dohle_security::authorizer::{CLUSTER, Requester};
@@ -57,7 +58,24 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
         | Action::EmptyTopic
         | Action::DeleteTopic => authorize_topic(viewer, node, action, name),
         Action::ResetOffsets => authorize_group(viewer, Operation::Read, name, "Read on the group"),
-        Action::DeleteGroup => {
+        Action::ConfigureTopics
+        | Action::EmptyTopics
+        | Action::DeleteTopics
+        | Action::ResetGroups
+        | Action::DeleteGroups => Ok(()),
+        Action::CopyRecords => {
+            require_topic(viewer.state(), viewer, name)?;
+            require(viewer.may_read(name), "Read on the topic")?;
+            require(
+                may_on_any_topic(viewer, node, Operation::Write),
+                "Write on the target topic",
+            )
+        }
+        Action::ChangeReplicas => {
+            require_topic(viewer.state(), viewer, name)?;
+            alter_cluster()
+        }
+        Action::DeleteGroup | Action::DeleteOffsets => {
             authorize_group(viewer, Operation::Delete, name, "Delete on the group")
         }
         Action::GrantAccess | Action::AddAcl | Action::DeleteAcl => {
@@ -82,6 +100,8 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
         }
         Action::DrainBroker
         | Action::CancelDrain
+        | Action::PauseBalancing
+        | Action::ResumeBalancing
         | Action::CreateLink
         | Action::PromoteLink
         | Action::CancelPromotion => {
@@ -90,22 +110,30 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
                 viewer.user().is_some() && viewer.state().access.settings_need_token();
             disable_if(
                 lacks_token,
-                "on this node, draining and cluster links require http.token",
+                "on this node, balancing, draining and cluster links require http.token",
             )
         }
     }
 }
 
+fn may_on_any_topic(viewer: &Viewer, node: &Node, operation: Operation) -> bool {
+    viewer.user().is_none_or(|principal| {
+        let requester = Requester {
+            principal,
+            host: viewer.caller().host(),
+        };
+        node.authorizer.allows_any(
+            node.metadata().security().acls(),
+            requester,
+            operation,
+            ResourceType::Topic,
+        )
+    })
+}
+
 fn authorize_creation(viewer: &Viewer, node: &Node, topic: &str) -> Result<(), PageError> {
-    let may_create = match viewer.user() {
-        Some(principal) if topic.is_empty() => {
-            let host = viewer.caller().host();
-            let requester = Requester { principal, host };
-            let image = node.metadata();
-            let acls = image.security().acls();
-            node.authorizer
-                .allows_any(acls, requester, Operation::Create, ResourceType::Topic)
-        }
+    let may_create = match topic {
+        "" => may_on_any_topic(viewer, node, Operation::Create),
         _ => viewer.may(Operation::Create, ResourceType::Topic, topic),
     };
     let may_create = may_create || may_on_cluster(viewer, Operation::Create);

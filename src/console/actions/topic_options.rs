@@ -151,6 +151,19 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     Ok(html! { (form.preview_form(inputs)) (preview) })
 }
 
+/// The preview without the inputs.
+pub(super) async fn preview_only(form: Form<'_>) -> Result<Markup, PageError> {
+    let (current, version) = overrides(form)?;
+    let values = effective(&*form.client()?, form.name()).await?;
+    preview(form, &current, &values, &version).await
+}
+
+/// Whether options were entered, and the topic already has all of them.
+pub(super) fn is_unchanged(form: Form<'_>) -> bool {
+    entered(form.fields).is_ok_and(|options| !options.is_empty())
+        && overrides(form).is_ok_and(|(current, _)| edits(form.fields, &current).is_err())
+}
+
 /// Whether the new value may make the brokers delete records that they keep now.
 fn may_delete_records(option: &str, old: Option<&str>, new: Option<&str>) -> bool {
     let limit = |value: Option<&str>| {

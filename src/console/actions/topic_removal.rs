@@ -15,13 +15,12 @@ use super::{topic_options, topics};
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Tone, bytes, grouped, tile};
 use crate::render::response::PageError;
-use crate::topics::log_offsets::{self, Leaders};
+use crate::topics::log_offsets::{self, Leaders, leaders_of};
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::{self, soon};
 use dohle_client::{Client, ListedGroup};
 use dohle_controller::command::Command;
 use dohle_controller::records::ConfigResourceType;
-use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::Usage;
 use dohle_runtime::monitoring::tiers::is_tiered;
 
@@ -29,13 +28,6 @@ use dohle_runtime::monitoring::tiers::is_tiered;
 const MAX_GROUPS: usize = 512;
 const CONCURRENT_GROUPS: usize = 16;
 const MAX_LISTED: usize = 20;
-
-pub(super) fn leaders_of(topic: &TopicImage) -> Leaders {
-    let partitions = topic.partitions();
-    partitions
-        .map(|(index, state)| (TopicPartition::new(&*topic.name, index.0), state.leader.0))
-        .collect()
-}
 
 /// The start and end offsets of the partitions whose leaders respond.
 pub(super) async fn offset_ranges(

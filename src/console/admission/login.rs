@@ -106,7 +106,10 @@ async fn start(
     {
         let parameters = [("next", next), ("redirected", "true")];
         return redirect(
-            with_query(&format!("{origin}{LOGIN}"), &parameters),
+            with_query(
+                &format!("{origin}{}{LOGIN}", state.access.external_urls.base_path()),
+                &parameters,
+            ),
             Vec::new(),
         );
     }

@@ -41,15 +41,15 @@ pub(crate) async fn meter(
     }
 }
 
-/// Counts the bytes that a search has read, most of which never appear in its response. Returns the delay that the quota requires.
-pub(crate) fn charge_search(state: &ConsoleState, viewer: &Viewer, bytes: usize) -> Duration {
-    let (Some(user), Some(node)) = (viewer.user(), state.node.get()) else {
+/// Counts the bytes of a search or a copy, which do not appear in its request or response. Returns the delay that the quota requires.
+pub(crate) fn charge(viewer: &Viewer, key: QuotaKey, bytes: usize) -> Duration {
+    let (Some(user), Some(node)) = (viewer.user(), viewer.state().node.get()) else {
         return Duration::ZERO;
     };
     let used = Used {
         by: user,
         client_id: CLIENT_ID,
-        key: QuotaKey::ConsumerByteRate,
+        key,
         amount: bytes as f64,
     };
     Duration::from_millis(

@@ -17,7 +17,6 @@ use dohle_net::http_caller::{Caller, HIDDEN_DETAILS};
 use dohle_net::same_site::{is_own_name, is_same_origin};
 use dohle_net::single_sign_on::HasSession;
 use dohle_security::authorizer::CLUSTER;
-use dohle_security::http_login::Shown;
 use dohle_security::{Operation, Principal, ResourceType};
 
 #[derive(Clone)]
@@ -110,17 +109,16 @@ impl Viewer {
 /// Admits the users that a listener would admit. Rejects cross-site changes, and anonymous requests to an unknown host name.
 pub(crate) async fn admit(
     State(state): State<ConsoleState>,
-    ConnectInfo(Peer { from, .. }): ConnectInfo<Peer>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
     mut request: Request,
     next: Next,
 ) -> Response {
     if !request.method().is_safe() && !is_same_origin(request.headers()) {
-        let message = "cross-site request rejected\n";
+        let message = "cross-site request rejected; behind a reverse proxy, set http.external.url to the URL that browsers use\n";
         return (StatusCode::FORBIDDEN, message).into_response();
     }
-    let shown = request.headers().get(header::AUTHORIZATION);
-    let shown = Shown::parse(shown.map(|value| value.as_bytes()));
-    let guesses = shown != Shown::Nothing;
+    let (from, shown) = (peer.from, peer.credentials(request.headers()));
+    let guesses = shown.has_secret();
     let visitor = match request.method().is_safe() {
         true => state.access.visitor(shown, from.ip()).await,
         false => state.access.writer(shown, from.ip()).await,
@@ -143,9 +141,9 @@ pub(crate) async fn admit(
         let host = request.headers().get(header::HOST);
         let host = host.and_then(|host| host.to_str().ok()).unwrap_or_default();
         let image = state.node.get().map(|node| node.metadata());
-        if !is_own_name(host, image.as_deref()) {
-            let message = "to open the console under this host name, require login or add the name to advertised.listeners; \
-             IP addresses, localhost and host names without a dot are always accepted\n";
+        if !is_own_name(host, image.as_deref()) && !state.access.external_urls.has_host(host) {
+            let message = "to open the console under this host name, add its URL to http.external.url, or require a login; \
+             IP addresses, the hosts in advertised.listeners and host names without a dot are always accepted\n";
             return (StatusCode::FORBIDDEN, message).into_response();
         }
     }

@@ -2,20 +2,12 @@
 
 const RELOAD_MS = 3000;
 
-// The browser's current offset from UTC, such as "+01:00".
-const localZone = () => {
-  const minutes = -new Date().getTimezoneOffset();
-  const [hours, rest] = [Math.floor(Math.abs(minutes) / 60), Math.abs(minutes) % 60].map((part) => String(part).padStart(2, "0"));
-  return minutes === 0 ? "UTC" : `${minutes < 0 ? "-" : "+"}${hours}:${rest}`;
-};
-
 for (const form of document.querySelectorAll("form[data-preview]")) {
   // A confirmation applies the preview, so it must not stay next to other inputs.
   form.addEventListener("input", () => document.querySelector("section#preview")?.remove());
 
   const { to, value, zone } = form.elements;
-  if (!zone) continue;
-  if (!document.querySelector("#preview, .problem") && !new URLSearchParams(location.search).has("zone")) zone.value = localZone();
+  if (!(to instanceof HTMLSelectElement)) continue;
   const showRelevantFields = () => {
     value.closest("label").hidden = to.value === "earliest" || to.value === "latest";
     zone.closest("label").hidden = to.value !== "time";
@@ -27,12 +19,24 @@ for (const form of document.querySelectorAll("form[data-preview]")) {
 // The notice's text travels in sessionStorage, so that a link cannot put text on the page.
 const NOTICE_KEY = "dohle.notice";
 
-for (const form of document.querySelectorAll("form[data-notice]")) {
-  form.addEventListener("submit", () => {
-    const name = new FormData(form).get("name") ?? "";
-    sessionStorage.setItem(NOTICE_KEY, form.dataset.notice.replace("NAME", () => name));
-  });
-}
+// These listeners are on the document, because a refresh replaces parts of the page.
+let isSubmitting = false;
+addEventListener("pageshow", () => { isSubmitting = false; });
+
+document.addEventListener("submit", (event) => {
+  const form = event.target;
+  if (!form.dataset.notice) return;
+  // A second click would repeat a copy.
+  if (isSubmitting) return event.preventDefault();
+  isSubmitting = true;
+  const name = new FormData(form).get("name") ?? "";
+  sessionStorage.setItem(NOTICE_KEY, form.dataset.notice.replace("NAME", () => name));
+});
+
+document.addEventListener("change", ({ target }) => {
+  if ("submits" in target.dataset) target.form.requestSubmit();
+  if ("selectAll" in target.dataset) for (const box of target.form.querySelectorAll("td.pick input")) box.checked = target.checked;
+});
 
 const takeNotice = () => {
   try {

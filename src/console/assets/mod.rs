@@ -16,6 +16,7 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ("/console/icon.svg", SVG, include_str!("icon.svg")),
     ("/console/style.css", CSS, include_str!("style.css")),
     ("/console/live.js", SCRIPT, include_str!("live.js")),
+    ("/console/times.js", SCRIPT, include_str!("times.js")),
     ("/console/records.css", CSS, include_str!("records.css")),
     ("/console/records.js", SCRIPT, include_str!("records.js")),
     ("/console/plots.css", CSS, include_str!("plots.css")),

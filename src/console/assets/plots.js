@@ -3,6 +3,7 @@
 // Such an element is replaced by the element with the same id from a new copy of the page, so only the broker renders plots and tables.
 
 import { route } from "./live.js";
+import { localize } from "./times.js";
 
 const REFRESH_MS = 5000;
 const PENDING_REFRESH_MS = 1000;
@@ -38,7 +39,7 @@ document.documentElement.addEventListener("pointerleave", (event) => event.point
 // Replacing an element would discard the focus, the selection or the inspected value in it.
 const isInUse = (part) => {
   const selection = getSelection();
-  return part.contains(document.activeElement) || part.contains(inspected?.plot ?? null) || (!selection.isCollapsed && selection.containsNode(part, true));
+  return part.querySelector(".pick :checked") || part.contains(document.activeElement) || part.contains(inspected?.plot ?? null) || (!selection.isCollapsed && selection.containsNode(part, true));
 };
 
 const scrollers = (part) => [...part.querySelectorAll(".wide")];
@@ -47,7 +48,7 @@ const refresh = async () => {
   if (document.hidden) return;
   const response = await fetch(route(location.pathname + location.search));
   if (!response.ok) throw new Error(response.statusText);
-  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  const page = localize(new DOMParser().parseFromString(await response.text(), "text/html"));
   for (const part of document.querySelectorAll("[data-refresh]")) {
     const update = page.getElementById(part.id);
     if (!update || isInUse(part) || update.isEqualNode(part)) continue;

@@ -2,6 +2,7 @@
 // script only moves elements from its responses into the page.
 
 import { grouped, route } from "./live.js";
+import { localize } from "./times.js";
 
 const MAX_ROWS = 500;
 const RETRY_MS = 3000;
@@ -20,7 +21,7 @@ const load = async (href, selector, signal) => {
   const text = await response.text();
   const isJson = response.headers.get("content-type")?.includes("json");
   const page = new DOMParser().parseFromString(isJson ? "" : text, "text/html");
-  const found = page.querySelector(selector);
+  const found = localize(page).querySelector(selector);
   if (found) return found;
   const message = isJson ? JSON.parse(text).error : page.querySelector(".problem")?.textContent;
   throw Object.assign(new Error(message ?? `the request failed with status ${response.status}`), { status: response.status });
@@ -79,10 +80,8 @@ const setUpDetails = (list, rows) => {
   });
 };
 
-// After rows were added in one direction, the paging link and the CSV link of that direction move with them.
+// After rows were added in one direction, the paging link of that direction moves with them.
 const moveEdge = (list, direction, cursor, hasMore) => {
-  const csv = list.querySelector("[data-csv]");
-  csv.href = withParam(csv.getAttribute("href"), direction === "older" ? "after" : "before", cursor);
   const link = list.querySelector(`[data-page=${direction}]`);
   const href = link.getAttribute("href");
   if (hasMore && href) link.href = withParam(href, direction === "older" ? "before" : "after", cursor);
@@ -146,7 +145,7 @@ const setUpTail = (list, rows, status, stopSearch) => {
     const skipped = Number(page.dataset.remaining);
     if (skipped > 0) {
       const gap = create("tr", { className: "gap" });
-      gap.append(create("td", { colSpan: 5, textContent: `Skipped ${grouped(skipped)} offsets to keep up.` }));
+      gap.append(create("td", { colSpan: list.querySelectorAll("thead th").length, textContent: `Skipped ${grouped(skipped)} offsets to keep up.` }));
       found.push(gap);
     }
     if (found.length > 0) list.querySelector(".empty")?.remove();

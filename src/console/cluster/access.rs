@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use crate::actions;
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, Tone, badge, empty, finder, page};
+use crate::render::layout::{Section, Tone, badge, empty, finder, is_found, page};
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use dohle_client::config_units::readable;
@@ -95,7 +95,7 @@ fn rights(security: &SecurityImage, find: &str) -> Rights {
         host: acl.host.clone(),
         acl: acl.clone(),
     });
-    let fits = |text: &str| text.contains(find);
+    let fits = |text: &str| is_found(text, find);
     let rules: BTreeSet<Rule> = rules
         .filter(|rule| fits(&rule.principal) || fits(&rule.name))
         .collect();

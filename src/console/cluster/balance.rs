@@ -8,6 +8,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 
+use crate::actions::balance_button;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, Tone, bytes, empty, grouped, page, segment, tile};
 use crate::render::response::{PageError, html_response};
@@ -31,14 +32,22 @@ pub(super) async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Status
 
 async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
     let status = find(&state, &viewer).await;
-    let shown = status.map(|status| page(&viewer, Section::Brokers, "Balance", template(&status)));
+    let shown = status.map(|status| {
+        page(
+            &viewer,
+            Section::Brokers,
+            "Balance",
+            template(&viewer, &status),
+        )
+    });
     html_response(&viewer, Section::Brokers, shown)
 }
 
-fn template(Status { spread, overview }: &Status) -> Markup {
+fn template(viewer: &Viewer, Status { spread, overview }: &Status) -> Markup {
     html! { div id="balance" data-refresh {
-        @if spread.paused {
-            p { "Automatic rebalancing is paused. To resume it, run " code { "dohle balance --resume" } "." }
+        div.switch {
+            p { (if spread.paused { "Automatic rebalancing is paused." } else { "Automatic rebalancing is on." }) }
+            (balance_button(viewer, spread.paused))
         }
         @for note in &overview.notes { p { (note) } }
         div.wide { table {
@@ -64,7 +73,7 @@ fn template(Status { spread, overview }: &Status) -> Markup {
         } }
         h2 { "Plan" }
         @if let Some(progress) = &overview.plan { (plan(progress)) } @else { (empty("No moves are planned.", "")) }
-        @if !spread.paused { p.quiet { "To pause rebalancing, run " code { "dohle balance --pause" } "." } }
+        p.quiet { "On the command line: " code { "dohle balance " (if spread.paused { "--resume" } else { "--pause" }) } }
     } }
 }
 

@@ -21,6 +21,7 @@ use crate::state::ConsoleState;
 use crate::topics::topic_routes::require_topic;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::facts;
+use dohle_controller::balance::drain_blockers::check_new_drain;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::PartitionState;
 use dohle_explain::broker::{self, BrokerFacts};
@@ -160,6 +161,21 @@ pub(crate) fn shown(findings: &[Finding]) -> Markup {
     } } }
 }
 
+/// The absent brokers whose drain would be accepted and could finish.
+async fn drainable(state: &ConsoleState, brokers: &[BrokerFacts]) -> Result<Vec<i32>, PageError> {
+    let image = state.node()?.metadata();
+    let mut ids: Vec<i32> = brokers
+        .iter()
+        .filter(|facts| facts.state != broker::State::Alive && facts.leaderless == 0)
+        .map(|facts| facts.id)
+        .collect();
+    let checked = tokio::task::spawn_blocking(move || {
+        ids.retain(|id| check_new_drain(&image, NodeId(*id)).is_ok());
+        ids
+    });
+    checked.await.map_err(|_| PageError::Internal)
+}
+
 async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answer, PageError> {
     let client = state.client()?;
     let (brokers, mut partitions) = of_metadata(state, viewer).await?;
@@ -176,6 +192,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
     let mut findings = cluster::explain(&brokers, &partitions, of_disks);
     findings.extend(facts::missing_replicas(&client, None).await);
+    let findings = broker::offer_drains(&drainable(state, &brokers).await?, findings);
     let damaged = facts::damage_on_brokers(&client, &brokers).await;
     let findings = with_damage(viewer, damaged, findings);
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
@@ -205,6 +222,7 @@ async fn explain(
             let findings = with_damage(viewer, damaged, findings);
             let problems = facts::tier_problems_on(&client, found.id).await;
             let found = [found];
+            let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(&client, &found, findings).await;
             let findings = facts::with_memory(&client, &found, findings).await;
@@ -341,7 +359,10 @@ async fn of_group(state: &ConsoleState, viewer: &Viewer, name: &str) -> Result<A
             holder.filter(|id| viewer.may(Operation::Describe, ResourceType::TransactionalId, id));
     }
     let findings = match reads {
-        dohle_client::Reads::Partitions => group::explain(&found),
+        dohle_client::Reads::Partitions => {
+            let starts = facts::log_starts(&*state.client()?, &found).await;
+            [group::out_of_range(&found, &starts), group::explain(&found)].concat()
+        }
         dohle_client::Reads::Records => {
             let may_read_options =
                 viewer.may(Operation::DescribeConfigs, ResourceType::Group, name);

@@ -3,6 +3,8 @@
 mod detail;
 mod streams;
 
+use std::cmp::Reverse;
+
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
@@ -11,8 +13,10 @@ use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
+use crate::actions::Picker;
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, Tone, badge, empty, finder, grouped, more, page, segment};
+use crate::records::record_query::{number, param};
+use crate::render::layout::{Section, Tone, badge, empty, grouped, is_found, more, page, segment};
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
@@ -24,6 +28,8 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 
 const PAGE_SIZE: usize = 100;
+/// Sorting by lag reads the offsets of every matching group.
+const MAX_SORTED: usize = 5000;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
@@ -48,6 +54,10 @@ struct GroupList {
     groups: Vec<Row>,
     /// The first group of the next page.
     next: Option<String>,
+    /// The `offset` parameter of the next page, if the list is sorted by lag.
+    next_offset: Option<usize>,
+    #[serde(skip)]
+    is_by_lag: bool,
     /// False if groups may be missing because their coordinator is not available.
     complete: bool,
 }
@@ -96,19 +106,35 @@ async fn list(
     viewer: &Viewer,
     params: &Params,
 ) -> Result<GroupList, PageError> {
-    let param = |name: &str| params.get(name).map_or("", |value| value.trim());
-    let (find, from) = (param("find"), param("from"));
+    let (find, from) = (param(params, "find"), param(params, "from"));
+    let is_by_lag = match param(params, "sort") {
+        "" | "name" => false,
+        "lag" => true,
+        other => {
+            return Err(PageError::BadRequest(format!(
+                "invalid sort '{other}': expected name or lag"
+            )));
+        }
+    };
+    let offset: usize = number(params, "offset")
+        .map_err(PageError::BadRequest)?
+        .unwrap_or(0);
     let client = state.client()?;
     let (mut groups, complete) = list_all(state).await?;
     groups.retain(|listed_group| {
         listed_group.group.as_str() >= from
-            && listed_group.group.contains(find)
+            && is_found(&listed_group.group, find)
             && viewer.may_describe_group(&listed_group.group)
     });
-    let next = groups
-        .get(PAGE_SIZE)
-        .map(|listed_group| listed_group.group.clone());
-    groups.truncate(PAGE_SIZE);
+    let (mut next, mut next_offset) = (None, None);
+    if !is_by_lag {
+        next = groups.get(PAGE_SIZE).map(|first| first.group.clone());
+        groups.truncate(PAGE_SIZE);
+    } else if groups.len() > MAX_SORTED {
+        return Err(PageError::BadRequest(format!(
+            "at most {MAX_SORTED} groups can be sorted by lag; search by name first"
+        )));
+    }
     let lags = lag::of_groups(&client, &groups).await;
     let rows = groups.into_iter().map(|group| {
         let partitions = lags.get(&group.group).into_iter().flatten();
@@ -122,8 +148,23 @@ async fn list(
             lag: total.into(),
         }
     });
+    let mut rows: Vec<Row> = rows.collect();
+    if is_by_lag {
+        // An unknown lag ranks above an exact lag that equals its lower bound.
+        rows.sort_by_key(|row| {
+            Reverse((
+                row.lag.lag.unwrap_or(row.lag.lag_at_least),
+                row.lag.lag.is_none(),
+            ))
+        });
+        rows.drain(..offset.min(rows.len()));
+        next_offset = (rows.len() > PAGE_SIZE).then(|| offset + PAGE_SIZE);
+        rows.truncate(PAGE_SIZE);
+    }
     Ok(GroupList {
-        groups: rows.collect(),
+        groups: rows,
+        next_offset,
+        is_by_lag,
         next,
         complete,
     })
@@ -179,24 +220,41 @@ pub(crate) fn lag_text(lag: LagFields) -> String {
 }
 
 fn template(viewer: &Viewer, listed: &GroupList, find: &str) -> Markup {
+    let picker = Picker::for_groups(viewer, listed.groups.iter().map(|row| row.group.as_str()));
+    let sorted = |key: &str| format!("/console/groups?find={}&sort={key}", segment(find));
     let list = html! {
         @if !listed.complete {
             p.incomplete { "Groups may be missing: a group coordinator is not available." }
         }
         @if listed.groups.is_empty() {
             (empty("No groups found.", "A group is created when its first consumer joins. Only groups that you are authorized to describe are listed."))
-        } @else { div.wide { table {
-            thead { tr { th { "Group" } th { "Type" } th { "State" } th.number { "Lag" } th.number { "Coordinator" } } }
+        } @else { (picker.around(html! { div.wide { table {
+            thead { tr {
+                (picker.heading())
+                th aria-sort=[(!listed.is_by_lag).then_some("ascending")] { a.sort href=(sorted("name")) { "Group" } }
+                th { "Type" } th { "State" }
+                th.number aria-sort=[listed.is_by_lag.then_some("descending")] { a.sort href=(sorted("lag")) { "Lag" } }
+                th.number { "Coordinator" }
+            } }
             tbody { @for row in &listed.groups { tr {
-                td { a href=(path(&row.group)) { (row.group) } }
+                (picker.cell(&row.group))
+                td.name { a href=(path(&row.group)) { (row.group) } }
                 td { (row.kind) }
                 td { (badge(tone(&row.state), &row.state)) }
                 td.number { (lag_text(row.lag)) }
                 td.number { (row.coordinator) }
             } } }
-        } } }
+        } } })) }
+        @if let Some(offset) = listed.next_offset { p { a href={ (sorted("lag")) "&offset=" (offset) } { "Next page" } } }
         (more(find, listed.next.as_ref()))
     };
-    let body = html! { (finder("Name contains", find)) div id="groups" data-refresh { (list) } };
+    let body = html! {
+        form.finder role="search" {
+            input type="search" name="find" value=(find) placeholder="Name contains" aria-label="Name contains" data-shortcut="/";
+            @if listed.is_by_lag { input type="hidden" name="sort" value="lag"; }
+            button { "Find" }
+        }
+        div id="groups" data-refresh { (list) }
+    };
     page(viewer, Section::Groups, "Groups", body)
 }

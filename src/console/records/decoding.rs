@@ -2,16 +2,20 @@
 //!
 //! Except for `Registry::open`, all calls may block.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dohle_base::config::BrokerConfig;
+use dohle_client::json_text::unescaped;
 use dohle_client::record_format::Format;
 use dohle_http_client::ClientTls;
 use dohle_registry::View;
-use dohle_registry_client::{DecodeError, Field, RegistryClient, RegistryError, decode};
+use dohle_registry_client::{
+    DecodeError, Field, RegistryClient, RegistryError, StoredSchema, decode, encode,
+};
 use dohle_schema::Schema;
-use dohle_schema::wire::{Framed, SchemaId};
+use dohle_schema::wire::{self, Framed, SchemaId};
 use dohle_security::http_login;
 
 use crate::admission::viewer::Viewer;
@@ -21,11 +25,22 @@ use crate::records::record::{
 };
 use crate::state::ConsoleState;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-const PAGE_TIMEOUT: Duration = Duration::from_secs(8);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Replaces `REQUEST_TIMEOUT` if there is another URL to try.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Once failed attempts have taken this long, a page stops trying the schemas that failed. Valid records do not count, so they are decoded on a
+/// busy machine too.
+const MAX_FAILURE_TIME: Duration = Duration::from_secs(8);
+/// Ends a page with many different schemas that are all slow.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A view of the built-in registry that took this long has timed out, and may lack recent schemas.
+const SLOW_VIEW: Duration = Duration::from_secs(2);
+const VIEW_RETRIES: usize = 5;
 /// Limits the decoded text of one page to this multiple of its maximum size, because decoded values can be much larger than stored ones.
 const TEXT_FACTOR: usize = 4;
 const UNKNOWN_SCHEMA: u32 = 40403;
+const HAS_RULES: &str =
+    "it has rules, such as field encryption, which only a client's serializer can run";
 
 pub(crate) enum Registry {
     BuiltIn(View),
@@ -43,9 +58,81 @@ impl Registry {
             let client = Box::new(external(&node.config()));
             return Self::External(client, Arc::clone(&state.external_schemas));
         }
-        match state.services.registry.view(node, viewer.caller()).await {
-            Ok(view) => Self::BuiltIn(view),
-            Err(error) => Self::Unavailable(error.message),
+        let has_leader = || {
+            let image = node.metadata();
+            image.topic(dohle_registry::TOPIC).is_some_and(|topic| {
+                topic
+                    .partitions()
+                    .all(|(_, state)| image.is_active(state.leader))
+            })
+        };
+        let mut retries = 0..VIEW_RETRIES;
+        loop {
+            let started = Instant::now();
+            let view = state.services.registry.view(node, viewer.caller()).await;
+            if started.elapsed() < SLOW_VIEW || !has_leader() || retries.next().is_none() {
+                return view.map_or_else(|error| Self::Unavailable(error.message), Self::BuiltIn);
+            }
+        }
+    }
+
+    /// The id of the subject's latest schema, or `None` if the subject does not exist.
+    fn latest_id(&self, subject: &str) -> Result<Option<i32>, String> {
+        match self {
+            Self::BuiltIn(view) => Ok(view
+                .versions(subject)
+                .iter()
+                .rfind(|version| !version.deleted)
+                .map(|version| version.id)),
+            Self::External(client, _) => match client
+                .get::<StoredSchema>(&format!("/subjects/{}/versions/latest", encode(subject)))
+            {
+                Ok(stored) if stored.rule_set.is_some() => Err(HAS_RULES.to_owned()),
+                Ok(stored) => stored
+                    .id
+                    .map(Some)
+                    .ok_or_else(|| "the registry returned no schema id".to_owned()),
+                Err(RegistryError::NotFound(_)) => Ok(None),
+                Err(error) => Err(error.to_string()),
+            },
+            Self::Unavailable(reason) => Err(reason.clone()),
+        }
+    }
+
+    /// Encodes JSON with the latest schema of `subject`. A string needs no quotes. If the subject does not exist, the text is unchanged.
+    pub(crate) fn encode_latest(&self, subject: &str, text: &str) -> Result<Vec<u8>, String> {
+        let failed = |error: String| {
+            format!(
+                "cannot encode with the schema of subject {subject}: {error}. To write without a schema, choose a format other than Auto"
+            )
+        };
+        let Some(id) = self.latest_id(subject).map_err(failed)? else {
+            return Ok(text.into());
+        };
+        self.require_unencrypted(SchemaId::Id(id)).map_err(failed)?;
+        let schema = self
+            .schema(subject, SchemaId::Id(id))
+            .map_err(|error| failed(error.to_string()))?;
+        let payload = schema.encode(text, None).or_else(|error| {
+            match text.trim_start().starts_with(['{', '[']) {
+                true => Err(error),
+                false => schema
+                    .encode(&serde_json::Value::from(text).to_string(), None)
+                    .map_err(|_| error),
+            }
+        });
+        Ok(wire::frame(
+            id,
+            &payload.map_err(|error| failed(error.to_string()))?,
+        ))
+    }
+
+    fn require_unencrypted(&self, id: SchemaId) -> Result<(), String> {
+        match self {
+            Self::BuiltIn(view) if view.has_encryption_rule(id) => {
+                Err(format!("schema rejected: {HAS_RULES}"))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -90,7 +177,7 @@ impl Registry {
         }
         match decode(self.schema(subject, framed.id), framed) {
             Ok(json) => {
-                shown.text = json;
+                shown.text = unescaped(json);
                 shown.encoding = Encoding::Schema;
             }
             Err(_) if may_be_plain => {}
@@ -116,9 +203,13 @@ impl Registry {
         let schema = self.schema(&field.subject(topic), framed.id);
         let schema = schema.map_err(|error| error.to_string())?;
         let (payload, indexes) = (framed.payload, framed.message_indexes);
-        if schema.decode(payload, indexes).is_ok_and(|old| old == json) {
+        if schema
+            .decode(payload, indexes)
+            .is_ok_and(|old| unescaped(old) == json)
+        {
             return Ok(bytes.to_vec());
         }
+        self.require_unencrypted(framed.id)?;
         let encoded = schema.encode_like(json, payload, indexes);
         let encoded = encoded.map_err(|error| error.to_string())?;
         let prefix = bytes.strip_suffix(payload).unwrap_or_default();
@@ -138,7 +229,11 @@ fn external(config: &BrokerConfig) -> RegistryClient {
         &config.schema_registry_url,
         tls,
         authorization,
-        REQUEST_TIMEOUT,
+        if config.schema_registry_url.contains(',') {
+            FAILOVER_TIMEOUT
+        } else {
+            REQUEST_TIMEOUT
+        },
     )
 }
 
@@ -169,13 +264,23 @@ pub(crate) fn show_page(
     );
     let max_text_bytes = TEXT_FACTOR * max_page_bytes();
     let mut text_bytes = 0_usize;
+    let (mut failure_time, mut failed_schemas) = (Duration::ZERO, BTreeSet::new());
     let listed = records.into_iter().map(|stored| {
-        let is_within_limits = text_bytes < max_text_bytes && Instant::now() < deadline;
+        let started = Instant::now();
+        let schemas =
+            [Field::Key, Field::Value].map(|field| frame(&stored, field).map(|framed| framed.id));
+        let is_within_limits = text_bytes < max_text_bytes
+            && started < deadline
+            && (failure_time < MAX_FAILURE_TIME || !failed_schemas.contains(&schemas));
         let shown = match registry {
             Some(registry) if is_within_limits => registry.show(topic, &stored, formats),
             Some(_) => over_limit.show(topic, &stored, formats),
             None => ShownFields::plain(&stored, formats),
         };
+        if shown.error().is_some() {
+            failure_time += started.elapsed();
+            failed_schemas.insert(schemas);
+        }
         for field in shown.key.iter().chain(&shown.value) {
             text_bytes += field.text.len();
         }

@@ -11,6 +11,7 @@ pub(crate) mod record_list;
 pub(crate) mod record_query;
 pub(crate) mod record_routes;
 pub(crate) mod record_source;
+pub(crate) mod scan;
 pub(crate) mod search;
 pub(crate) mod spreadsheet;
 pub(crate) mod write_form;

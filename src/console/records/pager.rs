@@ -2,6 +2,8 @@
 //!
 //! A page covers one contiguous range of offsets in each partition and contains every matching record in those ranges. Adjacent pages therefore have
 //! no gaps and no duplicates, even if timestamps are out of order or reading stops early. Timestamps only decide how the partitions are interleaved.
+//! When paging backward, a record ranks as high as the earlier records of its partition, because it was written after them. Otherwise one old
+//! timestamp would hold back its whole partition.
 //!
 //! Logs can only be read forwards, so the pager requests ranges of offsets, called windows. The windows grow as long as they yield little data, so
 //! that the pager quickly gets past compacted ranges, transaction markers and records that do not match.
@@ -91,8 +93,8 @@ struct Lane {
     span: Range<i64>,
     /// The offsets that the page covers so far.
     covered: Range<i64>,
-    /// The matching records, in the direction of reading.
-    records: VecDeque<StoredRecord>,
+    /// The matching records, in the direction of reading, with their ranks.
+    records: VecDeque<(i64, StoredRecord)>,
     /// The partition's next match does not fit on the page.
     is_closed: bool,
     edge: Option<i64>,
@@ -208,17 +210,27 @@ impl Pager {
             let Some(lane) = self.lanes.get_mut(&partition) else {
                 continue;
             };
+            let is_finished = window.is_finished();
+            let ranked = window
+                .matches
+                .into_iter()
+                .map(|record| (window.direction.rank(record.timestamp), record));
             match self.direction {
                 // Discard an unfinished window when paging backward. It was read from its oldest offset, so a gap would remain between its records and the
                 // covered range.
-                Direction::Older if !window.is_finished() => continue,
+                Direction::Older if !is_finished => continue,
                 Direction::Older => {
                     lane.covered.start = window.range.start;
-                    lane.records.extend(window.matches.into_iter().rev());
+                    lane.records.extend(ranked.rev());
+                    let mut highest = i64::MIN;
+                    for (rank, _) in lane.records.iter_mut().rev() {
+                        highest = highest.max(*rank);
+                        *rank = highest;
+                    }
                 }
                 Direction::Newer => {
                     lane.covered.end = window.next.min(window.range.end);
-                    lane.records.extend(window.matches);
+                    lane.records.extend(ranked);
                 }
             }
             let width = (window.range.end - window.range.start).max(1);
@@ -236,10 +248,9 @@ impl Pager {
     fn merge(&mut self) {
         let direction = self.direction;
         let entry = |partition: i32, index: usize| {
-            let record = self.lanes.get(&partition)?.records.get(index)?;
-            let rank = direction.rank(record.timestamp);
+            let (rank, record) = self.lanes.get(&partition)?.records.get(index)?;
             let tie_breaker = direction.rank(i64::from(partition));
-            Some((rank, tie_breaker, partition, index, record.size()))
+            Some((*rank, tie_breaker, partition, index, record.size()))
         };
         let partitions = self.lanes.keys();
         let mut heads: BinaryHeap<_> = partitions.filter_map(|key| entry(*key, 0)).collect();
@@ -256,7 +267,7 @@ impl Pager {
         }
         for (_, _, partition, index, _) in heads {
             if let Some(lane) = self.lanes.get_mut(&partition)
-                && let Some(dropped) = lane.records.split_off(index).pop_front()
+                && let Some((_, dropped)) = lane.records.split_off(index).pop_front()
             {
                 lane.is_closed = true;
                 match direction {
@@ -275,6 +286,7 @@ impl Pager {
         let order = self.order.iter();
         let records = order
             .filter_map(|partition| lanes.get_mut(partition)?.records.pop_front())
+            .map(|(_, record)| record)
             .collect();
         let lanes = lanes.into_iter();
         let covered = lanes.map(|(partition, lane)| (partition, lane.covered));

@@ -38,6 +38,14 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 fn require_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(), PageError> {
     // The audit log records a write as an access to the topic, not as a change to the cluster.
     http_audit::declare_no_change();
+    require_writable(state, viewer, topic)
+}
+
+pub(crate) fn require_writable(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+) -> Result<(), PageError> {
     require_topic(state, viewer, topic)?;
     if !viewer.may_write(topic) {
         return Err(PageError::Forbidden("Write"));
@@ -162,13 +170,17 @@ async fn record_of_form(
     if write_form::uses_schema(form) {
         let (position, formats) = (param(form, "copy"), Formats::default());
         let record = read_one(state, viewer, topic, position, formats).await?;
-        original = Some((record.stored, Registry::open(state, viewer).await));
+        original = Some(record.stored);
     }
+    let registry = Registry::open(state, viewer).await;
     let (topic, form) = (topic.to_owned(), form.clone());
     let parsed = tokio::task::spawn_blocking(move || {
-        write_form::parse(&form, |field, json| match &original {
-            Some((record, registry)) => registry.encode_like(&topic, record, field, json),
+        let like_original = |field, json: &str| match &original {
+            Some(record) => registry.encode_like(&topic, record, field, json),
             None => Err("there is no original record to take the schema from".to_owned()),
+        };
+        write_form::parse(&form, like_original, |field, text| {
+            registry.encode_latest(&field.subject(&topic), text)
         })
     });
     let parsed = parsed.await.map_err(|_| PageError::Internal)?;

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use dohle_client::record_filter::ShownRecord;
 use dohle_client::record_format::{Format, Shown};
 use dohle_client::{Outcome, record_json};
 use dohle_protocol::record::Record;
@@ -154,6 +155,18 @@ impl ShownFields {
                 .headers()
                 .map(|(name, value)| (text(name), value.map(text)))
                 .collect(),
+        }
+    }
+
+    /// The input of filters and columns.
+    pub(crate) fn of(&self, record: &StoredRecord) -> ShownRecord<'_> {
+        ShownRecord {
+            partition: record.partition,
+            offset: record.offset,
+            timestamp: record.timestamp,
+            key: self.key.as_ref().map(|field| field.text.as_str()),
+            value: self.value.as_ref().map(|field| field.text.as_str()),
+            headers: &self.headers,
         }
     }
 

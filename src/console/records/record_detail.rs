@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
+use crate::actions::copy_button;
 use crate::admission::read_only::offers_changes;
 use crate::admission::viewer::Viewer;
 use crate::records::record::{Encoding, ListedRecord, ShownField};
@@ -31,6 +32,13 @@ pub(crate) fn page(
     let copy = [("copy", position.as_str())];
     let copy = link(&path(topic, "/produce"), params, FORMAT_PARAMS, &copy);
     let from_here = format!("?partition={partition}&from={offset}");
+    let only_this = [
+        ("partition", i64::from(partition)),
+        ("from", offset),
+        ("to", offset + 1),
+    ];
+    let only_this =
+        BTreeMap::from(only_this.map(|(name, number)| (name.to_owned(), number.to_string())));
     let body = html! {
         article.record-detail {
             h2 { "Partition " (partition) ", offset " (offset) }
@@ -40,6 +48,7 @@ pub(crate) fn page(
                 a href=(path(topic, &from_here)) { "List from here" }
                 a href={ "/topics/" (segment(topic)) "/messages" (from_here) "&count=1" } download={ (topic) "-" (position) ".json" } { "Download" }
                 @if viewer.may_write(topic) && offers_changes(viewer) { a href=(copy) { "Edit and produce again" } }
+                (copy_button(viewer, topic, &only_this))
             }
             @if stored.outcome == Outcome::Aborted {
                 p.problem { "This record's transaction was aborted. Consumers that use read_committed skip it." }

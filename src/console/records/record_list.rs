@@ -6,21 +6,24 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
+use crate::actions::copy_button;
 use crate::admission::viewer::Viewer;
 use crate::records::pager::Direction;
 use crate::records::record::{Encoding, Formats, ListedRecord, ShownField};
-use crate::records::record_query::{self, MAX_COUNT, RecordQuery, param};
+use crate::records::record_query::{self, RecordQuery, param};
 use crate::records::record_source::{Page, PageRequest};
 use crate::render::formats::{one_line, truncated};
 use crate::render::layout::{Tone, badge, empty, grouped, segment};
 use crate::topics::topic_pages::{Tab, ids, of_topic, path};
 use dohle_client::log_position;
+use dohle_client::record_filter::Column;
 use dohle_client::record_format::Format;
 
 /// The maximum number of bytes of a key or value that a row shows.
 const ROW_BYTES: usize = 400;
 /// The key column is narrow if no key is longer than this.
 const SHORT_KEY_BYTES: usize = 12;
+const MAX_PARTITION_LINKS: usize = 12;
 
 pub(crate) const FORMAT_PARAMS: &[&str] = &["as", "key_as"];
 /// The parameters that select and display records, as opposed to a position in the topic.
@@ -33,6 +36,9 @@ const VIEW_PARAMS: &[&str] = &[
     "as",
     "key_as",
     "count",
+    "case",
+    "columns",
+    "zone",
 ];
 
 type Params = BTreeMap<String, String>;
@@ -70,7 +76,7 @@ pub(crate) fn page(
         (form(params))
         @match &result {
             Err(error) => { p.problem role="alert" { (error) } }
-            Ok((query, page)) => { (results(topic, params, query, page)) }
+            Ok((query, page)) => { (results(viewer, topic, params, query, page)) }
         }
     };
     of_topic(viewer, topic, Tab::Messages, body)
@@ -88,13 +94,21 @@ fn form(params: &Params) -> Markup {
         form.record-query role="search" {
             label.grows { "Value contains" input name="value" value=(param(params, "value")) data-shortcut="/"; }
             label.grows { "Key contains" input name="key" value=(param(params, "key")); }
+            label { "Case" select name="case" {
+                option value="ignore" { "Ignore" }
+                option value="match" selected[param(params, "case") == "match"] { "Match" }
+            } }
             label.filter { "Filter"
                 input name="filter" value=(param(params, "filter")) placeholder="value.status == \"PAID\"" spellcheck="false"
                     title="Compare key, value, headers.NAME, partition, offset or timestamp with ==, !=, <, <=, >, >= or contains. Combine with and, or, not.";
             }
+            label.grows { "Columns"
+                input name="columns" value=(param(params, "columns")) placeholder="value.id, …" spellcheck="false" title="Fields as in a filter, separated by commas";
+            }
+            input type="hidden" name="zone" value=(param(params, "zone"));
             label.grows { "From"
                 input name="from" value=(param(params, "from")) placeholder="newest"
-                    title="newest, start, an offset, an age (15m), or a time such as 2026-12-23T06:15Z";
+                    title="newest, start, an offset, an age (15m), or a time such as 9:00 or 2026-12-23 06:15";
             }
             label.short { "Partition" input name="partition" value=(param(params, "partition")) placeholder="all" inputmode="numeric"; }
             label { "Key format" (select("key_as", formats.key)) }
@@ -109,23 +123,26 @@ fn form(params: &Params) -> Markup {
     }
 }
 
-fn results(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Markup {
+fn results(
+    viewer: &Viewer,
+    topic: &str,
+    params: &Params,
+    query: &RecordQuery,
+    page: &Page,
+) -> Markup {
     let (list, from) = (path(topic, ""), param(params, "from"));
     let view = |added: &[(&str, &str)]| link(&list, params, VIEW_PARAMS, added);
     let (older_cursor, newer_cursor) = (page.older.to_string(), page.newer.to_string());
     let older = view(&[("from", from), ("before", older_cursor.as_str())]);
     let newer = view(&[("from", from), ("after", newer_cursor.as_str())]);
-    let max_count = MAX_COUNT.to_string();
     let reads_newer = PageRequest::new(query).direction == Direction::Newer;
-    let covered = [
-        ("forward", if reads_newer { "true" } else { "" }),
-        ("from", from),
-        ("after", older_cursor.as_str()),
-        ("before", newer_cursor.as_str()),
-        ("count", max_count.as_str()),
-    ];
     let csv = format!("/topics/{}/messages.csv", segment(topic));
-    let csv = link(&csv, params, VIEW_PARAMS, &covered);
+    let csv = link(
+        &csv,
+        params,
+        VIEW_PARAMS,
+        &[("from", from), ("all", "true")],
+    );
     let tail = link(&path(topic, "/tail"), params, VIEW_PARAMS, &[]);
     let (direction, next) = if reads_newer {
         ("newer", &newer)
@@ -149,12 +166,14 @@ fn results(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Ma
                 @if page.remaining > 0 && (query.is_search() || page.is_interrupted) {
                     a data-continue href=(next) { "Continue" }
                 }
-                a data-csv href=(csv) { "Download as CSV" }
+                a data-csv href=(csv) title="All matching records, oldest first" { "Download as CSV" }
+                (copy_button(viewer, topic, params))
             }
             (notices(page))
+            @if is_newest && !query.is_search() && !page.is_interrupted { (unlisted(&list, params, &page.unlisted)) }
             div.record-panes {
                 div.record-rows {
-                    (table(topic, params, &page.records))
+                    (table(topic, params, &query.columns, &page.records))
                     @if page.records.is_empty() && page.remaining == 0 {
                         (empty("No records found.", "Try an earlier starting position or a less specific filter."))
                     }
@@ -163,6 +182,20 @@ fn results(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Ma
             }
         }
     }
+}
+
+/// Links to the partitions that the newest page lacks. Their records may be recent, if a producer sets old timestamps.
+fn unlisted(list: &str, params: &Params, partitions: &[i32]) -> Markup {
+    html! { @if !partitions.is_empty() { p.note.unlisted {
+        "Not on this page, because their last records have older timestamps: partition"
+        @if partitions.len() > 1 { "s" }
+        @for (at, partition) in partitions.iter().take(MAX_PARTITION_LINKS).enumerate() {
+            (if at == 0 { " " } else { ", " })
+            a href=(link(list, params, VIEW_PARAMS, &[("partition", &partition.to_string())])) { (partition) }
+        }
+        @if partitions.len() > MAX_PARTITION_LINKS { " and " (partitions.len() - MAX_PARTITION_LINKS) " more" }
+        "."
+    } } }
 }
 
 fn status(query: &RecordQuery, page: &Page) -> String {
@@ -202,16 +235,16 @@ fn notices(page: &Page) -> Markup {
 }
 
 /// The response to one request of a live tail.
-pub(crate) fn tail(topic: &str, params: &Params, page: &Page) -> Markup {
+pub(crate) fn tail(topic: &str, params: &Params, query: &RecordQuery, page: &Page) -> Markup {
     html! {
         div id="records" data-newer=(page.newer.to_string()) data-remaining=(page.remaining) {
             (notices(page))
-            (table(topic, params, &page.records))
+            (table(topic, params, &query.columns, &page.records))
         }
     }
 }
 
-fn table(topic: &str, params: &Params, records: &[ListedRecord]) -> Markup {
+fn table(topic: &str, params: &Params, columns: &[Column], records: &[ListedRecord]) -> Markup {
     let mut keys = records
         .iter()
         .filter_map(|log_record| log_record.shown.key.as_ref());
@@ -219,14 +252,16 @@ fn table(topic: &str, params: &Params, records: &[ListedRecord]) -> Markup {
     html! {
         table.records {
             thead { tr {
-                th.time { "Time" } th.partition { "Partition" } th.offset { "Offset" } th.key.short[has_short_keys] { "Key" } th.value { "Value" }
+                th.time { "Time" } th.partition { "Partition" } th.offset { "Offset" } th.key.short[has_short_keys] { "Key" }
+                @for column in columns { th.field title=(one_line(&column.title)) { (one_line(&column.title)) } }
+                th.value { "Value" }
             } }
-            tbody { @for record in records { (row(topic, params, record)) } }
+            tbody { @for record in records { (row(topic, params, columns, record)) } }
         }
     }
 }
 
-fn row(topic: &str, params: &Params, record: &ListedRecord) -> Markup {
+fn row(topic: &str, params: &Params, columns: &[Column], record: &ListedRecord) -> Markup {
     let ListedRecord { stored, shown } = record;
     let href = permanent_link(topic, params, stored.partition, stored.offset);
     html! {
@@ -235,6 +270,10 @@ fn row(topic: &str, params: &Params, record: &ListedRecord) -> Markup {
             td.partition { (stored.partition) }
             td.offset { (stored.offset) }
             td.key { (cell(shown.key.as_ref())) }
+            @for column in columns { td.field { @if let Some(text) = column.text(&shown.of(stored)) {
+                @let (text, is_cut) = truncated(&text, ROW_BYTES);
+                code.cut[is_cut] { (one_line(text)) }
+            } } }
             td.value {
                 @if let Some(mark) = stored.mark() { (badge(Tone::Warn, mark)) }
                 (cell(shown.value.as_ref()))
@@ -272,7 +311,13 @@ mod tests {
             value: Some(hostile.repeat(10_000).into()),
             ..StoredRecord::example(0, 1_234_567, 0)
         });
-        let row = row("t", &Params::new(), &record).into_string();
+        let row = row(
+            "t",
+            &Params::new(),
+            &Column::parse_list("key").unwrap(),
+            &record,
+        )
+        .into_string();
         assert!(!row.contains("<script") && !row.contains('\n'), "{row}");
         assert!(row.contains("&lt;script&gt;") && row.len() < 3000, "{row}");
         assert!(row.contains(">1234567<"), "{row}");

@@ -1,5 +1,6 @@
 //! The parameters of the routes that read records.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -7,9 +8,9 @@ use std::str::FromStr;
 use crate::records::cursor::Cursor;
 use crate::records::record::{Formats, ShownField, ShownFields, StoredRecord};
 use crate::render::formats::one_line;
-use dohle_client::json_text::laid_out;
-use dohle_client::log_position::Moment;
-use dohle_client::record_filter::{Filter, ShownRecord};
+use dohle_client::json_text::{contains_escaped, laid_out};
+use dohle_client::log_position::{Moment, Zone};
+use dohle_client::record_filter::{Column, Filter};
 use dohle_client::record_format::Format;
 
 const DEFAULT_COUNT: usize = 50;
@@ -22,15 +23,16 @@ pub(crate) struct RecordQuery {
     pub(crate) from: Option<Moment>,
     pub(crate) after: Option<Cursor>,
     pub(crate) before: Option<Cursor>,
-    /// Reads from `after` toward `before`. If timestamps are out of order, the direction affects how partitions are interleaved.
-    pub(crate) reads_forward: bool,
     pub(crate) count: usize,
     /// The key format and the value format.
     pub(crate) formats: Formats,
     pub(crate) is_read_committed: bool,
     pub(crate) key_text: String,
     pub(crate) value_text: String,
+    /// Applies to `key_text` and `value_text`.
+    pub(crate) ignores_case: bool,
     pub(crate) filter: Option<Filter>,
+    pub(crate) columns: Vec<Column>,
 }
 
 /// A parameter without surrounding whitespace; empty if it is missing.
@@ -38,14 +40,14 @@ pub(crate) fn param<'a>(params: &'a BTreeMap<String, String>, name: &str) -> &'a
     params.get(name).map_or("", |text| text.trim())
 }
 
-fn optional<T>(params: &BTreeMap<String, String>, name: &str) -> Result<Option<T>, String>
-where
-    T: FromStr,
-    T::Err: fmt::Display,
-{
+fn optional<T, E: fmt::Display>(
+    params: &BTreeMap<String, String>,
+    name: &str,
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<Option<T>, String> {
     match param(params, name) {
         "" => Ok(None),
-        text => match text.parse::<T>() {
+        text => match parse(text) {
             Ok(value) => Ok(Some(value)),
             Err(error) => Err(format!("{name}: {error}")),
         },
@@ -81,15 +83,15 @@ pub(crate) fn position(text: &str) -> Option<(i32, i64)> {
 impl RecordQuery {
     pub(crate) fn parse(params: &BTreeMap<String, String>) -> Result<Self, String> {
         let count: Option<usize> = number(params, "count")?;
+        let zone = Zone::parse(param(params, "zone"))?;
         Ok(Self {
             partition: number(params, "partition")?,
             from: match param(params, "from") {
                 "newest" => None,
-                _ => optional(params, "from")?,
+                _ => optional(params, "from", |text| Moment::parse(text, &zone))?,
             },
-            after: optional(params, "after")?,
-            before: optional(params, "before")?,
-            reads_forward: param(params, "forward") == "true",
+            after: optional(params, "after", str::parse)?,
+            before: optional(params, "before", str::parse)?,
             count: count.unwrap_or(DEFAULT_COUNT).clamp(1, MAX_COUNT),
             formats: formats(params),
             is_read_committed: match param(params, "aborted") {
@@ -99,7 +101,13 @@ impl RecordQuery {
             },
             key_text: param(params, "key").to_owned(),
             value_text: param(params, "value").to_owned(),
-            filter: optional(params, "filter")?,
+            filter: optional(params, "filter", |text| Filter::parse(text, &zone))?,
+            columns: optional(params, "columns", Column::parse_list)?.unwrap_or_default(),
+            ignores_case: match param(params, "case") {
+                "" | "match" => false,
+                "ignore" => true,
+                _ => return Err("case: expected match or ignore".to_owned()),
+            },
         })
     }
 
@@ -121,45 +129,56 @@ impl RecordQuery {
     }
 
     pub(crate) fn matches(&self, record: &StoredRecord, shown: &ShownFields) -> bool {
-        let passes = |filter: &Filter| {
-            filter.matches(&ShownRecord {
-                partition: record.partition,
-                offset: record.offset,
-                timestamp: record.timestamp,
-                key: shown.key.as_ref().map(|field| field.text.as_str()),
-                value: shown.value.as_ref().map(|field| field.text.as_str()),
-                headers: &shown.headers,
-            })
-        };
-        contains(&self.key_text, record.key.as_deref(), shown.key.as_ref())
-            && contains(
-                &self.value_text,
-                record.value.as_deref(),
-                shown.value.as_ref(),
-            )
-            && self.filter.as_ref().is_none_or(passes)
+        let passes = |filter: &Filter| filter.matches(&shown.of(record));
+        contains(
+            &self.key_text,
+            record.key.as_deref(),
+            shown.key.as_ref(),
+            self.ignores_case,
+        ) && contains(
+            &self.value_text,
+            record.value.as_deref(),
+            shown.value.as_ref(),
+            self.ignores_case,
+        ) && self.filter.as_ref().is_none_or(passes)
     }
 }
 
 /// Finds text that was copied from a row, from the indented JSON of the detail pane, or from the stored bytes.
-fn contains(wanted: &str, stored: Option<&[u8]>, shown: Option<&ShownField>) -> bool {
+fn contains(
+    wanted: &str,
+    stored: Option<&[u8]>,
+    shown: Option<&ShownField>,
+    ignores_case: bool,
+) -> bool {
     if wanted.is_empty() {
         return true;
     }
     let (Some(stored), Some(shown)) = (stored, shown) else {
         return false;
     };
-    let text = shown.text.as_str();
     let is_indented = shown.is_json() && wanted.contains(['"', '[', '{']);
     let in_stored = || {
         stored
             .windows(wanted.len())
             .any(|part| part == wanted.as_bytes())
     };
+    let [text, wanted] = [shown.text.as_str(), wanted].map(|text| match ignores_case {
+        true if text.is_ascii() => Cow::Owned(text.to_ascii_lowercase()),
+        // Unlike `str::to_lowercase`, this does not depend on a letter's position in its word.
+        true => text
+            .chars()
+            .flat_map(char::to_uppercase)
+            .flat_map(char::to_lowercase)
+            .collect(),
+        false => Cow::Borrowed(text),
+    });
+    let (text, wanted) = (&*text, &*wanted);
     text.contains(wanted)
+        || contains_escaped(text, wanted)
         || (is_indented && text.contains(laid_out(wanted, false).as_str()))
         || (wanted.contains('\\') && one_line(text).contains(wanted))
-        || (stored != text.as_bytes() && in_stored())
+        || (stored != shown.text.as_bytes() && in_stored())
 }
 
 #[cfg(test)]
@@ -192,7 +211,7 @@ mod tests {
         ];
         for (stored, wanted, expected) in table {
             let shown = ShownField::plain(Format::Auto.show(stored));
-            let found = contains(wanted, Some(stored), Some(&shown));
+            let found = contains(wanted, Some(stored), Some(&shown), false);
             assert_eq!(found, expected, "{wanted}");
         }
     }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
@@ -110,8 +111,14 @@ async fn list_page(
     State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     Path(topic): Path<String>,
-    params: Params,
+    mut params: Params,
 ) -> Response {
+    // Unlike the JSON routes, the page ignores case by default.
+    if params.contains_key("key") || params.contains_key("value") {
+        params
+            .entry("case".to_owned())
+            .or_insert_with(|| "ignore".to_owned());
+    }
     if let Err(error) = require_topic(&state, &viewer, &topic) {
         return html_response(&viewer, Section::Topics, Err(error));
     }
@@ -163,7 +170,7 @@ async fn tail(
                     page.newer.0.insert(*partition, after.offset(*partition));
                 }
             }
-            record_list::tail(&topic, &params, &page).into_response()
+            record_list::tail(&topic, &params, &source.query, &page).into_response()
         }
         Err(error) => json_response::<()>(Err(error)),
     }
@@ -216,29 +223,40 @@ async fn list_csv(
     Path(topic): Path<String>,
     params: Params,
 ) -> Response {
-    let mut page = match read(open(&state, &viewer, &topic, &params), EXPORT_TIME).await {
-        Ok((_, page)) => page,
-        Err(error) => return json_response::<()>(Err(error)),
+    let source = open(&state, &viewer, &topic, &params);
+    let response = match source {
+        Ok(source) if param(&params, "all") == "true" => spreadsheet::all_matches(source)
+            .await
+            .map(|body| csv_response(&topic, body)),
+        source => read(source, EXPORT_TIME).await.map(|(query, mut page)| {
+            let suffix = if is_incomplete(&page) {
+                "-incomplete"
+            } else {
+                ""
+            };
+            let body = leased_body(
+                spreadsheet::csv(&page.records, &query.columns),
+                page.lease.take(),
+            );
+            flag_incomplete(
+                csv_response(&format!("{topic}{suffix}"), body.into()),
+                &page,
+            )
+        }),
     };
-    let suffix = if is_incomplete(&page) {
-        "-incomplete"
-    } else {
-        ""
-    };
+    response.unwrap_or_else(|error| json_response::<()>(Err(error)))
+}
+
+fn csv_response(name: &str, body: Body) -> Response {
     // Topic names need no escaping in a header.
-    let disposition = format!("attachment; filename=\"{topic}{suffix}.csv\"");
     let headers = [
         (header::CONTENT_TYPE, "text/csv; charset=utf-8".to_owned()),
-        (header::CONTENT_DISPOSITION, disposition),
-    ];
-    flag_incomplete(
         (
-            headers,
-            leased_body(spreadsheet::csv(&page.records), page.lease.take()),
-        )
-            .into_response(),
-        &page,
-    )
+            header::CONTENT_DISPOSITION,
+            format!("attachment; filename=\"{name}.csv\""),
+        ),
+    ];
+    (headers, body).into_response()
 }
 
 async fn search_json(

@@ -30,6 +30,7 @@ use dohle_client::{
 };
 use dohle_net::http_audit;
 use dohle_security::Operation;
+use dohle_security::quota::QuotaKey;
 
 /// How long a page may exceed its time budget to finish its first window. This ensures that every request makes progress.
 const FIRST_WINDOW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -61,7 +62,7 @@ impl PageRequest {
     pub(crate) fn new(query: &RecordQuery) -> Self {
         let has_start = query.after.is_some() || query.from.is_some();
         Self {
-            direction: match has_start && (query.before.is_none() || query.reads_forward) {
+            direction: match has_start && query.before.is_none() {
                 true => Direction::Newer,
                 false => Direction::Older,
             },
@@ -93,6 +94,8 @@ pub(crate) struct Page {
     pub(crate) undecoded: usize,
     /// Partitions that were skipped because their leader did not respond.
     pub(crate) unavailable: Vec<i32>,
+    /// Partitions that have records in the requested range, none of which are on the page.
+    pub(crate) unlisted: Vec<i32>,
     /// The number of offsets that open transactions hide from `read_committed`.
     pub(crate) held_back: i64,
     /// The delay that the user's consume quota requires after a search.
@@ -202,7 +205,7 @@ impl RecordSource {
         );
         let fetched_bytes = self.fill(&client, &mut pager, &logs, budget).await?;
         if self.query.is_search() {
-            page.throttle = quota::charge_search(&self.state, &self.viewer, fetched_bytes);
+            page.throttle = quota::charge(&self.viewer, QuotaKey::ConsumerByteRate, fetched_bytes);
         }
         page.is_interrupted = !pager.windows().is_empty();
         page.undecoded = self.undecoded.swap(0, Ordering::Relaxed);
@@ -224,12 +227,15 @@ impl RecordSource {
                 page.older.0.insert(partition, range.start);
                 page.newer.0.insert(partition, range.end);
                 page.end.0.insert(partition, log.end);
+                page.unlisted.extend((range != *span).then_some(partition));
                 page.has_older |= range.start > log.start;
                 page.has_newer |= range.end < log.end;
                 page.covered += range.end - range.start;
                 page.remaining += (range.start - span.start) + (span.end - range.end);
             }
         }
+        page.unlisted
+            .retain(|index| records.iter().all(|record| record.partition != *index));
         page.records = self.decode(records).await?;
         let sizes = page.records.iter().map(|record| {
             let fields = record.shown.key.iter().chain(&record.shown.value);

@@ -1,9 +1,20 @@
 //! Exports records as CSV, escaped so that a spreadsheet never evaluates record contents as a formula.
 
-use crate::records::record::ListedRecord;
-use crate::render::formats::visible;
-use dohle_client::log_position;
+use std::sync::Arc;
 
+use axum::body::{Body, Bytes};
+use futures_util::{StreamExt as _, stream};
+
+use crate::records::memory::leased_body;
+use crate::records::record::ListedRecord;
+use crate::records::record_source::RecordSource;
+use crate::records::scan::Scan;
+use crate::render::formats::visible;
+use crate::render::response::PageError;
+use dohle_client::log_position;
+use dohle_client::record_filter::Column;
+
+const UNDECODED_ROW: &str = "Incomplete: some records could not be decoded with their schema and were searched as bytes.\r\n";
 const FORMULA_PREFIXES: [char; 8] = [
     '=', '+', '-', '@', '\u{ff1d}', '\u{ff0b}', '\u{ff0d}', '\u{ff20}',
 ];
@@ -26,15 +37,68 @@ fn cell(text: &str) -> String {
 }
 
 /// The column `transaction` is present only if a record is aborted or pending.
-pub(crate) fn csv(records: &[ListedRecord]) -> String {
+pub(crate) fn csv(records: &[ListedRecord], columns: &[Column]) -> String {
     let has_marks = records.iter().any(|record| record.stored.mark().is_some());
-    // Spreadsheets recognize UTF-8 by the byte order mark.
-    let mut csv = "\u{feff}time,partition,offset,key,value,headers".to_owned();
-    csv += if has_marks {
-        ",transaction\r\n"
-    } else {
-        "\r\n"
+    headings(columns, has_marks) + &rows(records, columns, has_marks)
+}
+
+/// Streams every match. A failure after the first page aborts the response, so that the browser reports a failed download.
+pub(crate) async fn all_matches(source: Arc<RecordSource>) -> Result<Body, PageError> {
+    let head = Bytes::from(headings(&source.query.columns, true));
+    let mut export = Export {
+        scan: Scan::new(source),
+        is_incomplete: false,
     };
+    let first = export.next_chunk().await?.unwrap_or_default();
+    let rest = stream::try_unfold(export, |mut export| async move {
+        match export.next_chunk().await {
+            Ok(chunk) => Ok(chunk.map(|chunk| (chunk, export))),
+            Err(error) => {
+                let (topic, error) = (&export.scan.source.topic, error.status_and_message().1);
+                dohle_base::info!(%topic, %error, "CSV export failed");
+                Err(std::io::Error::other(error))
+            }
+        }
+    });
+    Ok(Body::from_stream(
+        stream::iter([Ok(head), Ok(first)]).chain(rest),
+    ))
+}
+
+struct Export {
+    scan: Scan,
+    is_incomplete: bool,
+}
+
+impl Export {
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, PageError> {
+        let Some(mut page) = self.scan.next_page().await? else {
+            return Ok(std::mem::take(&mut self.is_incomplete).then(|| UNDECODED_ROW.into()));
+        };
+        self.is_incomplete |= page.undecoded > 0;
+        let source = Arc::clone(&self.scan.source);
+        let chunk = move || {
+            Some(leased_body(
+                rows(&page.records, &source.query.columns, true),
+                page.lease.take(),
+            ))
+        };
+        tokio::task::spawn_blocking(chunk)
+            .await
+            .map_err(|_| PageError::Internal)
+    }
+}
+
+fn headings(columns: &[Column], has_marks: bool) -> String {
+    // Spreadsheets recognize UTF-8 by the byte order mark.
+    let mut all = vec!["\u{feff}time,partition,offset,key,value,headers".to_owned()];
+    all.extend(has_marks.then(|| "transaction".to_owned()));
+    all.extend(columns.iter().map(|column| cell(&column.title)));
+    all.join(",") + "\r\n"
+}
+
+fn rows(records: &[ListedRecord], columns: &[Column], has_marks: bool) -> String {
+    let mut csv = String::new();
     for ListedRecord { stored, shown } in records {
         let [key, value] = [&shown.key, &shown.value].map(|field| {
             field
@@ -54,6 +118,10 @@ pub(crate) fn csv(records: &[ListedRecord]) -> String {
         if has_marks {
             csv.push(',');
             csv += stored.mark().unwrap_or_default();
+        }
+        for column in columns {
+            csv.push(',');
+            csv.extend(column.text(&shown.of(stored)).map(|text| cell(&text)));
         }
         csv += "\r\n";
     }
@@ -83,7 +151,7 @@ mod tests {
             headers: vec![("+a".into(), Some("b".into()))],
             ..StoredRecord::example(2, 7, 0)
         };
-        let csv = csv(&[ListedRecord::plain(record)]);
+        let csv = csv(&[ListedRecord::plain(record)], &[]);
         assert!(csv.ends_with(",2,7,,\"\\xff\",\"'+a=b\"\r\n"), "{csv}");
     }
 }

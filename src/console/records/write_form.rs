@@ -66,7 +66,9 @@ pub(crate) fn page(viewer: &Viewer, topic: &str, form: &Form, notice: Notice) ->
                 p.quiet { "This form writes a new record. The original is not changed." }
             }
             label.whole { "Key" (area("key", 1)) small { "An empty field writes a null key. With the key format Text, it writes an empty key." } }
-            label.whole { "Value" (area("value", 12)) }
+            label.whole { "Value" (area("value", 12)) small {
+                "With the format Auto, the key and the value are encoded with the latest schemas of the subjects " code { (topic) "-key" } " and " code { (topic) "-value" } ", if those exist."
+            } }
             label.whole { "Headers (one name=value per line)" (area("headers", 3)) }
             label { "Key format" (select("key_as")) }
             label { "Value format" (select("as")) }
@@ -174,16 +176,17 @@ pub(crate) fn uses_schema(form: &Form) -> bool {
     param(form, "key_as") == SCHEMA || param(form, "as") == SCHEMA
 }
 
-/// Converts a submitted form to a record. `with_schema` encodes compact JSON.
+/// Converts a submitted form to a record. `with_schema` encodes compact JSON like the original record, and `auto` encodes the format Auto.
 pub(crate) fn parse(
     form: &Form,
     with_schema: impl Fn(Field, &str) -> Result<Vec<u8>, String>,
+    auto: impl Fn(Field, &str) -> Result<Vec<u8>, String>,
 ) -> Result<OwnedRecord, String> {
     let encode = |field: Field, name: &str, format_name: &str| {
         // Browsers submit line ends as CR LF.
         let input = text(form, name).replace("\r\n", "\n");
         let bytes = match param(form, format_name) {
-            "" => Ok(input.into_bytes()),
+            "" | "auto" => auto(field, &input),
             SCHEMA => Format::Json
                 .encode(&input)
                 .and_then(|_| with_schema(field, &laid_out(&input, false))),
@@ -228,7 +231,11 @@ mod tests {
         for text in form.values_mut() {
             *text = text.replace("\r\n", "\n").replace(['\r', '\n'], "\r\n");
         }
-        parse(&form, |_, _| Err("no schema".to_owned()))
+        parse(
+            &form,
+            |_, _| Err("no schema".to_owned()),
+            |_, text| Ok(text.into()),
+        )
     }
 
     #[test]

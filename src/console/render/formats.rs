@@ -2,6 +2,8 @@
 
 use maud::{Markup, html};
 
+use dohle_client::json_text::affects_layout;
+
 /// Longer JSON is not highlighted, because each highlighted token needs its own HTML element.
 const MAX_HIGHLIGHTED_BYTES: usize = 256 << 10;
 
@@ -9,11 +11,9 @@ const MAX_HIGHLIGHTED_BYTES: usize = 256 << 10;
 pub(crate) fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
-        let affects_layout = matches!(
-            character,
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-        );
-        match affects_layout || character.is_control() && !character.is_ascii_whitespace() {
+        match affects_layout(character)
+            || character.is_control() && !character.is_ascii_whitespace()
+        {
             true => shown.extend(character.escape_unicode()),
             false => shown.push(character),
         }

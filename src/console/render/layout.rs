@@ -50,6 +50,7 @@ pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) ->
                             a href=(href) aria-current=[(section == here).then_some("page")] { (name) }
                         }
                     }
+                    button.zone type="button" title="Switch between local time and UTC" hidden {}
                     @if let Some(name) = viewer.name() { span.who title="Logged in as" { (name) } }
                     @if viewer.has_session() { form method="post" action="/console/logout" { button { "Log out" } } }
                 }
@@ -128,6 +129,11 @@ pub(crate) fn finder(hint: &str, find: &str) -> Markup {
             button { "Find" }
         }
     }
+}
+
+/// Whether a search for `find` lists `name`. Case is ignored.
+pub(crate) fn is_found(name: &str, find: &str) -> bool {
+    find.is_empty() || name.to_lowercase().contains(&find.to_lowercase())
 }
 
 /// A link to the next page of a long list.

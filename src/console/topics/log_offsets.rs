@@ -1,12 +1,19 @@
 //! Looks up the offsets of partitions. A leader that does not respond delays the result by one timeout, and affects only its own partitions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
 use dohle_client::{Client, ClientError, FoundOffsets, When};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::topic_image::TopicImage;
+
+/// The limits of counting the records for one page of the topic list.
+const MAX_COUNTED_PARTITIONS: usize = 10_000;
+const COUNT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader of each partition; negative if it has none.
 pub(crate) type Leaders = BTreeMap<TopicPartition, i32>;
@@ -26,7 +33,47 @@ pub(crate) struct Lookup {
     pub(crate) error: Option<ClientError>,
 }
 
-pub(crate) fn offset_in(offsets: &FoundOffsets, partition: &TopicPartition) -> Option<i64> {
+pub(crate) fn leaders_of(topic: &TopicImage) -> Leaders {
+    let partitions = topic.partitions();
+    partitions
+        .map(|(index, state)| (TopicPartition::new(&*topic.name, index.0), state.leader.0))
+        .collect()
+}
+
+/// The number of offsets in each of `topics`. It is `None` unless all of the topic's partitions were counted.
+pub(crate) async fn record_counts(
+    client: &Client,
+    image: &MetadataImage,
+    topics: &[&str],
+) -> Vec<Option<i64>> {
+    let mut leaders = Leaders::new();
+    for topic in topics.iter().filter_map(|name| image.topic(name)) {
+        if leaders.len() + topic.partition_count() <= MAX_COUNTED_PARTITIONS
+            && topic
+                .partitions()
+                .all(|(_, state)| image.is_active(state.leader))
+        {
+            leaders.extend(leaders_of(topic));
+        }
+    }
+    let lookup = tokio::time::timeout(COUNT_TIMEOUT, look_up(client, &leaders))
+        .await
+        .unwrap_or_default();
+    let count = |name: &&str| -> Option<i64> {
+        let partitions = image.topic(name)?.partitions();
+        partitions
+            .map(|(index, _)| {
+                lookup
+                    .offsets
+                    .get(&TopicPartition::new(*name, index.0))
+                    .map(|log| log.end - log.start)
+            })
+            .sum()
+    };
+    topics.iter().map(count).collect()
+}
+
+fn offset_in(offsets: &FoundOffsets, partition: &TopicPartition) -> Option<i64> {
     Some(offsets.get(partition)?.as_ref().ok()?.offset)
 }
 

@@ -13,16 +13,16 @@ use serde::Serialize;
 use crate::actions;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{
-    Section, Tone, badge, bytes, empty, grouped, more, page, segment, trouble,
+    Section, Tone, badge, bytes, empty, grouped, is_found, or_dash, page, segment, trouble,
 };
 use crate::render::plots::Unit;
 use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
-use crate::topics::{tiers, topic_pages};
+use crate::topics::{log_offsets, tiers, topic_pages};
 use crate::traffic::{self, MissingBroker, Snapshot, TopicFigures, Visible};
+use dohle_base::internal_topics;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::TopicImage;
-use dohle_controller::topics::is_internal;
 use dohle_explain::tiers::Usage;
 
 const PAGE_SIZE: usize = 200;
@@ -92,6 +92,7 @@ struct Selection {
     /// `None` sorts by name.
     sort: Option<Column>,
     is_ascending: bool,
+    hides_internal: bool,
 }
 
 impl Selection {
@@ -118,6 +119,11 @@ impl Selection {
                 offset => offset.parse().map_err(|_| invalid("offset", "a number"))?,
             },
             sort,
+            hides_internal: match param("internal") {
+                "" | "show" => false,
+                "hide" => true,
+                _ => return Err(invalid("internal", "show or hide")),
+            },
             is_ascending: match param("order") {
                 "" | "desc" => false,
                 "asc" => true,
@@ -128,8 +134,13 @@ impl Selection {
 
     fn link(&self, key: &str, is_ascending: bool) -> String {
         let order = if is_ascending { "asc" } else { "desc" };
+        let internal = if self.hides_internal {
+            "&internal=hide"
+        } else {
+            ""
+        };
         format!(
-            "/console/topics?find={}&sort={key}&order={order}",
+            "/console/topics?find={}&sort={key}&order={order}{internal}",
             segment(&self.find)
         )
     }
@@ -143,6 +154,8 @@ pub(crate) struct TopicRow {
     under_replicated: usize,
     without_leader: usize,
     internal: bool,
+    /// An upper bound; `None` if it is unknown.
+    records: Option<i64>,
     /// The totals of a tiered topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tiers: Option<Usage>,
@@ -183,7 +196,8 @@ fn row(image: &MetadataImage, topic: &TopicImage, figures: TopicFigures) -> Topi
         without_leader: states()
             .filter(|state| !image.is_active(state.leader))
             .count(),
-        internal: is_internal(&topic.name),
+        internal: internal_topics::of_coordinator(&topic.name).is_some(),
+        records: None,
         tiers: None,
         figures,
     }
@@ -202,7 +216,8 @@ fn select(
     };
     let matching = image.topics_from(&selection.from).map(|topic| &**topic);
     let matching = matching.filter(|topic| {
-        topic.name.contains(selection.find.as_str()) && viewer.may_describe(&topic.name)
+        let is_hidden = selection.hides_internal && internal_topics::find(&topic.name).is_some();
+        !is_hidden && is_found(&topic.name, &selection.find) && viewer.may_describe(&topic.name)
     });
     let (mut next, mut next_offset) = (None, None);
     let mut topics: Vec<&TopicImage>;
@@ -258,6 +273,12 @@ async fn list(
     });
     let (selection, mut listed) = selected.await.map_err(|_| PageError::Internal)?;
     tiers::add_to_list(state, viewer, &mut listed).await?;
+    let names: Vec<&str> = listed.topics.iter().map(|row| row.topic.as_str()).collect();
+    let counts =
+        log_offsets::record_counts(&*state.client()?, &state.node()?.metadata(), &names).await;
+    for (row, count) in listed.topics.iter_mut().zip(counts) {
+        row.records = count;
+    }
     Ok((selection, listed))
 }
 
@@ -290,6 +311,8 @@ fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Marku
     } else {
         "desc"
     };
+    let picker =
+        actions::Picker::for_topics(viewer, listed.topics.iter().map(|row| row.topic.as_str()));
     let body = html! {
         (actions::topic_list_buttons(viewer))
         form.finder role="search" {
@@ -299,20 +322,23 @@ fn template(viewer: &Viewer, selection: &Selection, listed: &TopicList) -> Marku
                 input type="hidden" name="order" value=(order);
             }
             button { "Find" }
+            label.check { input type="checkbox" name="internal" value="hide" checked[selection.hides_internal] data-submits; "Hide internal topics" }
         }
         div id="topics" data-refresh {
             (traffic::missing_notice(&listed.missing_brokers))
             @if !listed.topics.is_empty() {
-                (table(selection, listed, shows_figures))
+                (picker.around(table(selection, listed, &picker, shows_figures)))
             } @else if selection.find.is_empty() {
                 (empty("No topics exist, or you are not authorized to see them.", "On the command line: dohle topics create NAME"))
             } @else {
-                (empty("No matching topics.", "The search is case-sensitive."))
+                (empty("No matching topics.", ""))
             }
             @if shows_figures && !listed.has_figures {
                 p.quiet data-pending { "Collecting sizes and rates. Reload the page to see them." }
             }
-            (more(&selection.find, listed.next.as_ref()))
+            @if let Some(next) = &listed.next {
+                p { a href={ (selection.link("name", true)) "&from=" (segment(next)) } { "Next page, starting at " (next) } }
+            }
             @if let (Some(column), Some(offset)) = (selection.sort, listed.next_offset) {
                 p { a href={ (selection.link(column.key, selection.is_ascending)) "&offset=" (offset) } { "Next page" } }
             }
@@ -339,19 +365,28 @@ fn cell(column: &Column, figures: &TopicFigures) -> Markup {
     html! { td.number.quiet[is_quiet] { (text) } }
 }
 
-fn table(selection: &Selection, listed: &TopicList, shows_figures: bool) -> Markup {
+fn table(
+    selection: &Selection,
+    listed: &TopicList,
+    picker: &actions::Picker,
+    shows_figures: bool,
+) -> Markup {
     let has_tiers = listed.topics.iter().any(|row| row.tiers.is_some());
     html! { div.wide { table class="topic-list" {
         thead { tr {
+            (picker.heading())
             th aria-sort=[selection.sort.is_none().then_some("ascending")] { a.sort href=(selection.link("name", true)) { "Topic" } }
+            th.number title="An upper bound: compaction and transaction markers leave gaps between offsets" { "Records" }
             @if shows_figures { @for column in &COLUMNS { (heading(selection, column)) } }
             th.number { "Partitions" } th.number { "Replicas" }
             th.number { "Under-replicated" } th.number { "Without a leader" }
             @if has_tiers { (tiers::headings()) }
         } }
         tbody { @for row in &listed.topics { tr {
-            td { a href=(topic_pages::path(&row.topic, "")) { (row.topic) }
-                @if row.internal { " " (badge(Tone::Plain, "internal")) } }
+            (picker.cell(&row.topic))
+            td.name { a href=(topic_pages::path(&row.topic, "")) { (row.topic) }
+                @if internal_topics::find(&row.topic).is_some() { " " (badge(Tone::Plain, "internal")) } }
+            td.number { (or_dash(row.records)) }
             @if shows_figures { @for column in &COLUMNS { (cell(column, &row.figures)) } }
             td.number { (grouped(row.partitions)) } td.number { (row.replicas) }
             td.number { (trouble(row.under_replicated)) } td.number { (trouble(row.without_leader)) }

@@ -24,9 +24,11 @@ pub(crate) const DELETED_OF_LINKS: u32 = 6;
 const TIERED_STORAGE: u32 = 7;
 /// The topic options of the schema registry.
 const SCHEMA_REGISTRY: u32 = 7;
+/// Rule sets and validation settings in the schema registry. An older leader of `_schemas` would drop them.
+pub const SCHEMA_RULES: u32 = 8;
 
 /// The newest format that this release can read.
-pub const NEWEST: u32 = TIERED_STORAGE;
+pub const NEWEST: u32 = SCHEMA_RULES;
 
 impl Command {
     /// The format that a node must support to read this command and act on its records.

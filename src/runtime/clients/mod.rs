@@ -1,6 +1,9 @@
 //! What a broker tracks about its clients: activity, quotas, telemetry and addresses.
 
 pub mod audit;
+mod audit_subjects;
+pub mod audit_trail;
+pub(crate) mod audit_watch;
 pub mod client_activity;
 pub mod client_metrics;
 pub mod client_quotas;

@@ -44,7 +44,7 @@ pub(super) fn parse(
     };
     let mut parser = Parser {
         schema,
-        is_strict: false,
+        strictness: Strictness::Stored,
         names: BTreeMap::new(),
         undefined: BTreeMap::new(),
         unions: Vec::new(),
@@ -57,7 +57,7 @@ pub(super) fn parse(
             .map_err(|error| format!("reference {name}: {error}"))?;
         parser.schema.referenced.insert(id);
     }
-    parser.is_strict = strictness == Strictness::New;
+    parser.strictness = strictness;
     parser.schema.root = parser.document(text)?;
     // Check that the canonical text parses again. Printing moves each definition to its first use, which can nest types more deeply.
     if parser.has_forward_reference || !dependencies.is_empty() {
@@ -73,7 +73,7 @@ pub(super) fn parse(
 
 struct Parser {
     schema: Schema,
-    is_strict: bool,
+    strictness: Strictness,
     names: BTreeMap<Name, TypeId>,
     /// The names that are used but not defined yet, with the offset of their first use.
     undefined: BTreeMap<Name, usize>,
@@ -88,7 +88,8 @@ impl Parser {
     fn document(&mut self, text: &str) -> Result<TypeId, String> {
         let text = json::blank_comments(text.strip_prefix('\u{feff}').unwrap_or(text));
         // Some registries store a primitive type without quotes.
-        let is_unquoted = !self.is_strict && Shape::primitive(text.trim()).is_some();
+        let is_unquoted =
+            self.strictness == Strictness::Stored && Shape::primitive(text.trim()).is_some();
         let text = if is_unquoted {
             quote(text.trim())
         } else {
@@ -124,7 +125,7 @@ impl Parser {
                 return Err((offset, format!("duplicate type {name} in the union")));
             }
         }
-        if self.is_strict {
+        if self.strictness == Strictness::New {
             self.check_defaults()
         } else {
             Ok(())
@@ -298,7 +299,7 @@ impl Parser {
             }
             _ => false,
         };
-        if is_same || !self.is_strict {
+        if is_same || self.strictness == Strictness::Stored {
             return Ok(());
         }
         invalid(json, format!("the type {} is defined twice", name.0))
@@ -340,7 +341,7 @@ impl Parser {
     fn check_name(&self, json: &Json, name: &str) -> Result<(), Invalid> {
         let is_valid = name.starts_with(|c: char| !c.is_ascii_digit())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-        if is_valid || !self.is_strict {
+        if is_valid || self.strictness != Strictness::New {
             return check_length(json, name);
         }
         invalid(
@@ -365,7 +366,7 @@ impl Parser {
             symbols.push(symbol.to_owned());
         }
         let default = optional_text(json, "default");
-        if self.is_strict
+        if self.strictness == Strictness::New
             && default
                 .as_deref()
                 .is_some_and(|default| !seen.contains(default))

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Field, Name, Named, Properties, Schema, Shape, Type, TypeId};
+use super::{Field, Logical, Name, Named, Schema, Shape, Type, TypeId};
 use crate::json::{self, Json, Kind, Numbers, Style, quote, separator};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl<'a> Printer<'a> {
             };
         }
         let keyword = printed.shape.keyword();
-        let properties = self.properties(&printed.properties);
+        let properties = self.type_properties(printed);
         let (attribute, id) = match &printed.shape {
             Shape::Array(items) => ("items", *items),
             Shape::Map(values) => ("values", *values),
@@ -130,7 +130,7 @@ impl<'a> Printer<'a> {
     ) -> Vec<Task<'a>> {
         let printed = self.schema.get(id);
         let is_normalized = self.form == Form::Normalized;
-        // Confluent's normalization loses an explicit null namespace and the keyword `error`.
+        // Confluent's normalization loses an explicit null namespace, an empty `doc` and the keyword `error`.
         let namespace = match named.name.namespace() {
             "" if is_normalized => enclosing,
             own => own,
@@ -144,7 +144,13 @@ impl<'a> Printer<'a> {
             format!("{{\"type\":\"{keyword}\""),
             text_attribute("name", Some(named.name.simple())),
             text_attribute("namespace", (namespace != enclosing).then_some(namespace)),
-            text_attribute("doc", named.doc.as_deref()),
+            text_attribute(
+                "doc",
+                named
+                    .doc
+                    .as_deref()
+                    .filter(|doc| !(is_normalized && doc.is_empty())),
+            ),
         ];
         let mut tasks = vec![Task::Text(head.concat())];
         match &printed.shape {
@@ -180,17 +186,19 @@ impl<'a> Printer<'a> {
             }
             _ => {}
         }
+        tasks.push(Task::Text(self.definition_tail(printed, named)));
+        tasks
+    }
+
+    fn definition_tail(&self, printed: &Type, named: &Named) -> String {
         let mut aliases: Vec<&Name> = named.aliases.iter().collect();
-        if is_normalized {
+        if self.form == Form::Normalized {
             aliases.sort();
         }
         let aliases = aliases
             .iter()
             .map(|alias| qualified(alias.simple(), alias.namespace(), named.name.namespace()));
-        let tail =
-            self.properties(&printed.properties) + &aliases_attribute(&aliases.collect::<Vec<_>>());
-        tasks.push(Task::Text(tail + "}"));
-        tasks
+        self.type_properties(printed) + &aliases_attribute(&aliases.collect::<Vec<_>>()) + "}"
     }
 
     fn field_tail(&self, field: &Field) -> String {
@@ -259,7 +267,21 @@ impl<'a> Printer<'a> {
         true
     }
 
-    fn properties(&self, properties: &Properties) -> String {
+    /// Normalization puts the attributes of a valid logical type before the other properties.
+    fn type_properties(&self, printed: &Type) -> String {
+        if self.form != Form::Normalized {
+            return self.properties(&printed.properties);
+        }
+        let leading = logical_attributes(printed);
+        let (first, rest): (Vec<_>, Vec<_>) = printed
+            .properties
+            .iter()
+            .cloned()
+            .partition(|(name, _)| leading.contains(&name.as_str()));
+        self.properties(&first) + &self.properties(&rest)
+    }
+
+    fn properties(&self, properties: &[(String, Json)]) -> String {
         let mut out = separator(properties.len()).to_owned();
         json::write_members(properties, self.style(), &mut out);
         out
@@ -270,6 +292,33 @@ impl<'a> Printer<'a> {
             numbers: Numbers::JavaDouble,
             sorted: self.form == Form::Normalized,
         }
+    }
+}
+
+/// The attributes that define the logical type. Empty if Java's parser ignores the logical type.
+fn logical_attributes(printed: &Type) -> &'static [&'static str] {
+    let property = |wanted: &str| {
+        printed
+            .properties
+            .iter()
+            .find_map(|(name, value)| (name == wanted).then_some(value))
+    };
+    match (printed.logical, &printed.shape) {
+        (Some(Logical::Decimal { .. }), _) if property("precision").is_none() => &[],
+        (Some(Logical::Decimal { precision, .. }), Shape::Fixed(size))
+            if f64::from(precision) > (8.0 * *size as f64 - 1.0) * std::f64::consts::LOG10_2 =>
+        {
+            &[]
+        }
+        (Some(Logical::Decimal { scale: 0, .. }), _) => &["logicalType", "precision"],
+        (Some(Logical::Decimal { .. }), _) => &["logicalType", "precision", "scale"],
+        (Some(_), _) => &["logicalType"],
+        (None, Shape::Bytes)
+            if property("logicalType").and_then(Json::as_str) == Some("big-decimal") =>
+        {
+            &["logicalType"]
+        }
+        (None, _) => &[],
     }
 }
 

@@ -81,6 +81,24 @@ fn canonical_and_normalized_texts() {
 }
 
 #[test]
+fn normalization_puts_a_valid_logical_type_first() {
+    for normalized in [
+        "{'type':'int','logicalType':'date','connect.name':'d'}",
+        "{'type':'long','connect.name':'d','logicalType':'date'}",
+        "{'type':'bytes','logicalType':'big-decimal','a':1}",
+        "{'type':'bytes','logicalType':'decimal','precision':4,'scale':2,'a':1}",
+        "{'type':'bytes','logicalType':'decimal','precision':4,'a':1,'scale':0}",
+        "{'type':'bytes','a':1,'logicalType':'decimal'}",
+        "{'type':'fixed','name':'F','size':1,'logicalType':'decimal','precision':2,'a':1}",
+        "{'type':'fixed','name':'F','size':1,'a':1,'logicalType':'decimal','precision':3}",
+    ] {
+        let reversed: Vec<_> = normalized.trim_matches(['{', '}']).rsplit(',').collect();
+        let source = format!("{{'doc':'',{}}}", reversed.join(","));
+        assert_eq!(schema(&source).normalized(), text(normalized));
+    }
+}
+
+#[test]
 fn referenced_types_are_names_until_they_are_resolved() {
     let inner = "{'type':'record','name':'Inner','fields':[]}";
     let plain =

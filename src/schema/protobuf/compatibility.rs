@@ -1,7 +1,7 @@
 //! Decides whether a reader's schema can read a writer's data, by the rules of Confluent's registry.
 //!
-//! Messages are matched by name and fields by number. Enums count as integers, so their names and values may change. A message from an
-//! imported file is compared only if a field uses it on both sides. Each message is compared once, so the work is linear in the schemas' size.
+//! Messages are matched by their names within their packages, and fields by number. Enums count as integers, so their names and values may change.
+//! A message from an imported file is compared only if a field uses it on both sides. Each pair of messages is compared once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,10 +10,12 @@ use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 use super::Schema;
 use super::ast::{Field, Label, Message, Type, join};
 use super::types::Types;
+use crate::limits::MAX_STEPS;
 use crate::{Direction, Incompatibility};
 
 /// The maximum number of differences to report. Further ones would not change the result.
 const MAX_REPORTED: usize = 100;
+const MAX_MOVED_PAIRS: usize = 10_000;
 
 pub(super) fn check(
     reader: &Schema,
@@ -27,6 +29,7 @@ pub(super) fn check(
         direction,
         pending: VecDeque::new(),
         seen: BTreeSet::new(),
+        moved_pairs: 0,
         found: Vec::new(),
     };
     if reader.file.package != writer.file.package {
@@ -37,13 +40,47 @@ pub(super) fn check(
         comparison.report("PACKAGE_CHANGED", "#/".to_owned(), explanation);
         return comparison.found;
     }
-    comparison.nested_messages(&writer.file.package, &reader.file.body, &writer.file.body);
-    while let Some((name, reader, writer)) = comparison.pending.pop_front() {
-        comparison.fields(&name, reader, writer);
-        comparison.oneofs(&name, reader, writer);
-        comparison.nested_messages(&name, reader, writer);
+    let package = Names {
+        reader: reader.file.package.clone(),
+        writer: writer.file.package.clone(),
+    };
+    comparison.nested_messages(&package, &reader.file.body, &writer.file.body);
+    let size = |message: &Message| message.fields.len() + message.messages.len();
+    let mut steps = 0;
+    while let Some((names, reader, writer)) = comparison.pending.pop_front() {
+        // A message can be paired with a message of the same name in every other package, so the schemas' size does not bound the work.
+        steps += size(reader) + size(writer);
+        if steps > MAX_STEPS || comparison.moved_pairs > MAX_MOVED_PAIRS {
+            let explanation = format!(
+                "The comparison exceeds the limit of {MAX_STEPS} steps or {MAX_MOVED_PAIRS} moved messages. Move fewer messages in one version."
+            );
+            comparison.report("LIMIT_EXCEEDED", "#/".to_owned(), explanation);
+            break;
+        }
+        comparison.fields(&names, reader, writer);
+        comparison.oneofs(&names.writer, reader, writer);
+        comparison.nested_messages(&names, reader, writer);
     }
     comparison.found
+}
+
+/// The full names of a message or package on both sides. They differ if an imported message has moved to another package.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Names {
+    reader: String,
+    writer: String,
+}
+
+/// The name of a message within its package, and its definition.
+fn definition<'a>(types: &'a Types, full_name: &str) -> Option<(&'a str, &'a Message)> {
+    let (name, symbol) = types.get(full_name)?;
+    let local = name.strip_prefix(&types.file(&symbol.file)?.package);
+    Some((
+        local
+            .and_then(|local| local.strip_prefix('.'))
+            .unwrap_or(name),
+        symbol.as_message()?,
+    ))
 }
 
 struct Comparison<'a> {
@@ -51,9 +88,10 @@ struct Comparison<'a> {
     writer: &'a Types,
     package: &'a str,
     direction: Direction,
-    /// The full name, the reader's message and the writer's.
-    pending: VecDeque<(String, &'a Message, &'a Message)>,
-    seen: BTreeSet<String>,
+    /// The names, the reader's message and the writer's.
+    pending: VecDeque<(Names, &'a Message, &'a Message)>,
+    seen: BTreeSet<Names>,
+    moved_pairs: usize,
     found: Vec<Incompatibility>,
 }
 
@@ -144,13 +182,14 @@ impl<'a> Comparison<'a> {
         )
     }
 
-    fn enqueue(&mut self, name: String, reader: &'a Message, writer: &'a Message) {
-        if self.seen.insert(name.clone()) {
-            self.pending.push_back((name, reader, writer));
+    fn enqueue(&mut self, names: Names, reader: &'a Message, writer: &'a Message) {
+        if self.seen.insert(names.clone()) {
+            self.moved_pairs += usize::from(names.reader != names.writer);
+            self.pending.push_back((names, reader, writer));
         }
     }
 
-    fn nested_messages(&mut self, scope: &str, reader: &'a Message, writer: &'a Message) {
+    fn nested_messages(&mut self, scope: &Names, reader: &'a Message, writer: &'a Message) {
         let known: BTreeMap<_, _> = reader
             .messages
             .iter()
@@ -161,9 +200,13 @@ impl<'a> Comparison<'a> {
             .iter()
             .filter(|message| message.as_map_entry().is_none())
         {
-            let name = join(scope, &written.name);
+            let name = join(&scope.writer, &written.name);
             if let Some(read) = known.get(&written.name) {
-                self.enqueue(name, read, written);
+                let names = Names {
+                    reader: join(&scope.reader, &read.name),
+                    writer: name,
+                };
+                self.enqueue(names, read, written);
                 continue;
             }
             let explanation = match self.direction {
@@ -178,19 +221,19 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    fn fields(&mut self, name: &str, reader: &Message, writer: &Message) {
+    fn fields(&mut self, names: &Names, reader: &Message, writer: &Message) {
         let (read, written) = (by_number(reader), by_number(writer));
         for (number, field) in &written {
             match read.get(number) {
-                Some(read) => self.field(name, read, field),
-                None => self.unmatched_field(name, field, Direction::Forward),
+                Some(read) => self.field(names, read, field),
+                None => self.unmatched_field(&names.writer, field, Direction::Forward),
             }
         }
         for field in read
             .values()
             .filter(|field| !written.contains_key(&field.number))
         {
-            self.unmatched_field(name, field, Direction::Backward);
+            self.unmatched_field(&names.reader, field, Direction::Backward);
         }
     }
 
@@ -219,14 +262,16 @@ impl<'a> Comparison<'a> {
         );
     }
 
-    fn field(&mut self, message: &str, reader: &Field, writer: &Field) {
+    fn field(&mut self, names: &Names, reader: &Field, writer: &Field) {
+        let message = self.old_and_new(&names.reader, &names.writer).1;
         let (read, written) = (
-            self.reader.qualify(message, reader),
-            self.writer.qualify(message, writer),
+            self.reader.qualify(&names.reader, reader),
+            self.writer.qualify(&names.writer, writer),
         );
-        let shape = Shape::new(self.reader, message, &read);
+        let shape = Shape::new(self.reader, &names.reader, &read);
         let is_number = matches!(shape, Shape::Scalar(scalar) if scalar != Scalar::Bytes);
-        let difference = self.type_difference(shape, Shape::new(self.writer, message, &written));
+        let difference =
+            self.type_difference(shape, Shape::new(self.writer, &names.writer, &written));
         let (kind, cause, (old, new)) = match (difference, reader.label, writer.label) {
             (Some((kind, cause)), ..) => (
                 kind,
@@ -234,15 +279,14 @@ impl<'a> Comparison<'a> {
                 self.old_and_new(read.to_string(), written.to_string()),
             ),
             // Confluent's registry compares labels only if both are explicit.
-            (None, Some(read), Some(written))
-                if is_number && (read == Label::Repeated) != (written == Label::Repeated) =>
-            {
-                (
-                    "FIELD_NUMERIC_LABEL_CHANGED",
-                    "a packed list of numbers cannot be read as a single number",
-                    self.old_and_new(read.name().to_owned(), written.name().to_owned()),
-                )
-            }
+            (None, Some(read), Some(written)) if is_number && read != written => (
+                "FIELD_NUMERIC_LABEL_CHANGED",
+                match [read, written].contains(&Label::Repeated) {
+                    true => "a packed list of numbers cannot be read as a single number",
+                    false => "a consumer that requires the field cannot read records without it",
+                },
+                self.old_and_new(read.name().to_owned(), written.name().to_owned()),
+            ),
             _ => return,
         };
         let explanation = format!(
@@ -273,16 +317,28 @@ impl<'a> Comparison<'a> {
                 .or_else(|| self.type_difference(*read, *written)),
             (Shape::Message(read), Shape::Message(written))
             | (Shape::Group(read), Shape::Group(written)) => {
-                if read != written {
-                    return Some((
+                match (
+                    definition(self.reader, &read),
+                    definition(self.writer, &written),
+                ) {
+                    (Some((left, reader)), Some((right, writer)))
+                        if left == right || read == written =>
+                    {
+                        self.enqueue(
+                            Names {
+                                reader: read,
+                                writer: written,
+                            },
+                            reader,
+                            writer,
+                        );
+                        None
+                    }
+                    _ => (read != written).then_some((
                         "FIELD_NAMED_TYPE_CHANGED",
                         "messages with different names are different types",
-                    ));
+                    )),
                 }
-                let definition = |types: &'a Types| types.get(&read)?.1.as_message();
-                let (reader, writer) = (definition(self.reader)?, definition(self.writer)?);
-                self.enqueue(read, reader, writer);
-                None
             }
             _ => Some(("FIELD_KIND_CHANGED", ENCODING)),
         }
@@ -299,16 +355,27 @@ impl<'a> Comparison<'a> {
                     .extend(written.get(&field.number));
             }
         }
+        // A oneof can be renamed, so it also survives if the reader has one of its fields in any oneof.
+        let surviving: BTreeSet<usize> = members
+            .values()
+            .flatten()
+            .filter_map(|field| field.oneof)
+            .collect();
         for field in written.values() {
-            let Some(oneof) = oneof_name(writer, field).filter(|oneof| members.contains_key(oneof))
-            else {
+            let Some(oneof) = oneof_name(writer, field) else {
                 continue;
             };
-            if read
+            let new_oneof = read
                 .get(&field.number)
-                .and_then(|field| oneof_name(reader, field))
-                != Some(oneof)
-            {
+                .and_then(|field| oneof_name(reader, field));
+            let is_removed = match members.contains_key(oneof) {
+                true => new_oneof != Some(oneof),
+                false => {
+                    !read.contains_key(&field.number)
+                        && field.oneof.is_some_and(|index| surviving.contains(&index))
+                }
+            };
+            if is_removed {
                 let described = describe(name, field);
                 let explanation = match self.direction {
                     Direction::Backward => format!(
@@ -329,10 +396,11 @@ impl<'a> Comparison<'a> {
 
     /// `fields` are the writer's fields that the reader has in the oneof.
     fn moved_fields(&mut self, message: &str, oneof: &str, fields: &[&Field]) {
+        let oneofs: BTreeSet<usize> = fields.iter().filter_map(|field| field.oneof).collect();
         let kind = match fields.iter().filter(|field| field.oneof.is_none()).count() {
-            0 => return,
-            1 if fields.len() == 1 => return,
-            1 => "FIELD_MOVED_TO_EXISTING_ONEOF",
+            // The writer could set at most one of these fields.
+            plain if plain + oneofs.len() <= 1 => return,
+            0 | 1 => "FIELD_MOVED_TO_EXISTING_ONEOF",
             _ => "MULTIPLE_FIELDS_MOVED_TO_ONEOF",
         };
         let explanation = match self.direction {

@@ -18,7 +18,12 @@ const INTEGRITY_KEY: u8 = 0x55;
 /// Key usage numbers, from RFC 4120 section 7.5.1 and RFC 4121 section 2.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Usage {
+    Timestamp = 1,
     Ticket = 2,
+    AsReply = 3,
+    TgsChecksum = 6,
+    TgsAuthenticator = 7,
+    TgsReply = 8,
     Authenticator = 11,
     ApReply = 12,
     AcceptorSeal = 22,
@@ -56,6 +61,16 @@ impl EncryptionType {
             Self::Aes128Sha1 | Self::Aes256Sha1 => 12,
             Self::Aes128Sha256 => 16,
             Self::Aes256Sha384 => 24,
+        }
+    }
+
+    /// The number of the checksum type that belongs to this encryption type.
+    pub(super) fn checksum_type(self) -> u32 {
+        match self {
+            Self::Aes128Sha1 => 15,
+            Self::Aes256Sha1 => 16,
+            Self::Aes128Sha256 => 19,
+            Self::Aes256Sha384 => 20,
         }
     }
 

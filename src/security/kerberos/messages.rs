@@ -14,24 +14,24 @@ pub(super) const BIT_STRING: u8 = 0x03;
 pub(super) const OCTET_STRING: u8 = 0x04;
 pub(super) const GENERALIZED_TIME: u8 = 0x18;
 pub(super) const GENERAL_STRING: u8 = 0x1B;
-const SEQUENCE: u8 = 0x30;
-const APPLICATION: u8 = 0x60;
+pub(super) const SEQUENCE: u8 = 0x30;
+pub(super) const APPLICATION: u8 = 0x60;
 const CONTEXT: u8 = 0xA0;
 
 pub(super) const TICKET: u8 = APPLICATION | 1;
 pub(super) const AUTHENTICATOR: u8 = APPLICATION | 2;
 pub(super) const TICKET_PART: u8 = APPLICATION | 3;
 pub(super) const AP_REQUEST: u8 = APPLICATION | 14;
-const AP_REPLY: u8 = APPLICATION | 15;
-const AP_REPLY_PART: u8 = APPLICATION | 27;
+pub(super) const AP_REPLY: u8 = APPLICATION | 15;
+pub(super) const AP_REPLY_PART: u8 = APPLICATION | 27;
 
 /// The encoded object identifier 1.2.840.113554.1.2.2.
 pub(super) const KERBEROS_OID: &[u8] = b"\x06\x09\x2a\x86\x48\x86\xf7\x12\x01\x02\x02";
 pub(super) const AP_REQUEST_ID: &[u8] = &[1, 0];
-const AP_REPLY_ID: &[u8] = &[2, 0];
+pub(super) const AP_REPLY_ID: &[u8] = &[2, 0];
 
 /// The checksum type whose value holds the GSSAPI flags (RFC 4121 section 4.1.1).
-const GSSAPI_CHECKSUM: i64 = 0x8003;
+pub(super) const GSSAPI_CHECKSUM: u32 = 0x8003;
 
 /// The broker's first sequence number. It can be constant because the key that it is used with is fresh.
 pub(super) const ACCEPTOR_SEQUENCE: u8 = 1;
@@ -48,7 +48,7 @@ fn split(bytes: &[u8]) -> Result<(u8, &[u8], &[u8]), Cause> {
 }
 
 /// The content of the first element, which must have this tag.
-fn content(tag: u8, bytes: &[u8]) -> Result<&[u8], Cause> {
+pub(super) fn content(tag: u8, bytes: &[u8]) -> Result<&[u8], Cause> {
     match split(bytes)? {
         (found, content, _) if found == tag => Ok(content),
         _ => Err(Cause::Malformed),
@@ -80,24 +80,35 @@ impl<'a> Fields<'a> {
         Self::parse(content(tag, bytes)?)
     }
 
-    fn has(&self, number: u8) -> bool {
+    /// Parses a sequence of sequences.
+    pub(super) fn list(bytes: &'a [u8]) -> Result<Vec<Self>, Cause> {
+        let mut remaining = content(SEQUENCE, bytes)?;
+        let mut items = Vec::new();
+        while !remaining.is_empty() {
+            items.push(Self::parse(remaining)?);
+            (_, _, remaining) = split(remaining)?;
+        }
+        Ok(items)
+    }
+
+    pub(super) fn has(&self, number: u8) -> bool {
         self.get(number).is_ok()
     }
 
-    fn get(&self, number: u8) -> Result<&'a [u8], Cause> {
+    pub(super) fn get(&self, number: u8) -> Result<&'a [u8], Cause> {
         let field = self.0.iter().find(|(tag, _)| *tag == CONTEXT | number);
         field.map(|(_, content)| *content).ok_or(Cause::Malformed)
     }
 
-    fn nested(&self, number: u8) -> Result<Self, Cause> {
+    pub(super) fn nested(&self, number: u8) -> Result<Self, Cause> {
         Self::parse(self.get(number)?)
     }
 
-    fn octets(&self, number: u8) -> Result<&'a [u8], Cause> {
+    pub(super) fn octets(&self, number: u8) -> Result<&'a [u8], Cause> {
         content(OCTET_STRING, self.get(number)?)
     }
 
-    fn integer(&self, number: u8) -> Result<i64, Cause> {
+    pub(super) fn integer(&self, number: u8) -> Result<i64, Cause> {
         let bytes = content(INTEGER, self.get(number)?)?;
         let first = bytes.first().filter(|_| bytes.len() <= 5);
         let sign = -i64::from(*first.ok_or(Cause::Malformed)? >> 7);
@@ -107,7 +118,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Some implementations encode large values as negative numbers.
-    fn optional_u32(&self, number: u8) -> Result<Option<u32>, Cause> {
+    pub(super) fn optional_u32(&self, number: u8) -> Result<Option<u32>, Cause> {
         let value = self.has(number).then(|| self.integer(number)).transpose()?;
         Ok(value.and_then(|value| u32::try_from(value & 0xFFFF_FFFF).ok()))
     }
@@ -119,7 +130,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Seconds since 1970.
-    fn time(&self, number: u8) -> Result<i64, Cause> {
+    pub(super) fn time(&self, number: u8) -> Result<i64, Cause> {
         let bytes = self.get(number)?;
         let digits = content(GENERALIZED_TIME, bytes)?.strip_suffix(b"Z");
         if !digits.is_some_and(|digits| digits.len() == 14 && digits.iter().all(u8::is_ascii_digit))
@@ -131,7 +142,7 @@ impl<'a> Fields<'a> {
     }
 
     /// In every message, the name follows the field with its realm.
-    fn name(&self, realm_number: u8) -> Result<Name, Cause> {
+    pub(super) fn name(&self, realm_number: u8) -> Result<Name, Cause> {
         let realm = text(content(GENERAL_STRING, self.get(realm_number)?)?)?;
         let mut remaining = content(SEQUENCE, self.nested(realm_number + 1)?.get(1)?)?;
         let mut components = Vec::new();
@@ -274,7 +285,7 @@ impl<'a> Authenticator<'a> {
         const MUTUAL: u8 = 0x02;
         let authenticator = Fields::of_message(AUTHENTICATOR, bytes)?;
         let checksum = authenticator.nested(3)?;
-        if checksum.integer(0)? != GSSAPI_CHECKSUM {
+        if checksum.integer(0)? != i64::from(GSSAPI_CHECKSUM) {
             return Err(Cause::Malformed);
         }
         let flags = checksum.octets(1)?.get(FLAGS_OFFSET);

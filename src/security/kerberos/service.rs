@@ -13,6 +13,8 @@ const ANY_PRINCIPAL: &str = "*";
 const DEFAULT_CLOCK_SKEW_SECONDS: i64 = 300;
 /// Limits the work that one invalid ticket causes.
 const MAX_KEYS_TRIED: usize = 4;
+/// With `*`, an alias can belong to any principal in the keytab.
+const MAX_KEYS_TRIED_FOR_ALIAS: usize = 32;
 const MAX_LISTED: usize = 8;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -116,32 +118,14 @@ impl Service {
             |entry: &&Entry| entry.principal.to_string().eq_ignore_ascii_case(&server);
         let entries: Vec<&Entry> = self.entries.iter().filter(is_of_server).collect();
         if entries.is_empty() {
-            let (server, accepted) = (
-                server.chars().take(200).collect::<String>(),
-                principals(&self.entries),
-            );
-            return Err(Cause::WrongPrincipal.with(format!(
-                "the ticket is for {server}, but this listener accepts {accepted}; check advertised.listeners and the client's \
-                 sasl.kerberos.service.name"
-            )));
+            return self.decrypt_for_alias(&server, ticket);
         }
         supported_type(ticket.encryption_type, "ticket")?;
-        let has_version = |entry: &Entry| {
-            ticket
-                .key_version
-                .is_none_or(|version| version == entry.version)
-        };
-        let mut candidates = entries.clone();
-        candidates.retain(|entry| entry.encryption_type == ticket.encryption_type);
-        candidates.sort_by_key(|entry| Reverse((has_version(entry), entry.version)));
-        let mut keys = candidates
-            .iter()
-            .filter_map(|entry| entry.key.as_ref())
-            .take(MAX_KEYS_TRIED);
-        if let Some(plaintext) = keys.find_map(|key| key.decrypt(Usage::Ticket, ticket.ciphertext))
-        {
+        if let Some(plaintext) = try_keys(entries.clone(), ticket, MAX_KEYS_TRIED) {
             return Ok(plaintext);
         }
+        let has_version = |entry: &Entry| has_key_version(entry, ticket);
+        let has_type = |entry: &Entry| entry.encryption_type == ticket.encryption_type;
         let version = ticket.key_version.unwrap_or(0);
         let encryption_type = encryption_type_name(ticket.encryption_type);
         Err(if !entries.iter().any(|entry| has_version(entry)) {
@@ -150,12 +134,28 @@ impl Service {
                 "the ticket for {server} has key version {version}, but the keytab has {versions}; update the keytab, or run kinit on \
                  the client if its ticket is older"
             ))
-        } else if candidates.iter().any(|entry| has_version(entry)) {
+        } else if entries
+            .iter()
+            .any(|entry| has_version(entry) && has_type(entry))
+        {
             Cause::WrongKey.with(format!("the {encryption_type} key {version} of {server} differs from the KDC's; export the keytab again"))
         } else {
             let found = encryption_types(entries.into_iter().filter(|entry| has_version(entry)));
             Cause::MissingEncryptionType.with(format!(
                 "the ticket for {server} uses {encryption_type}, but the keytab has {found}; export the keytab again"
+            ))
+        })
+    }
+
+    /// Decrypts a ticket for a name that this listener does not know. In Active Directory, all service principal names of an account share its keys.
+    /// The name in a ticket is not authenticated, so only the key proves that the ticket is for this service.
+    fn decrypt_for_alias(&self, server: &str, ticket: &Encrypted<'_>) -> Result<Vec<u8>, Failure> {
+        try_keys(self.entries.iter().collect(), ticket, MAX_KEYS_TRIED_FOR_ALIAS).ok_or_else(|| {
+            let server: String = server.chars().take(200).collect();
+            let accepted = principals(&self.entries);
+            Cause::WrongPrincipal.with(format!(
+                "the ticket is for {server}, but this listener accepts {accepted}, and aliases with the same key; check \
+                 advertised.listeners and the client's sasl.kerberos.service.name"
             ))
         })
     }
@@ -170,11 +170,26 @@ impl Service {
     }
 }
 
-fn principals(entries: &[Entry]) -> String {
+fn has_key_version(entry: &Entry, ticket: &Encrypted<'_>) -> bool {
+    ticket
+        .key_version
+        .is_none_or(|version| version == entry.version)
+}
+
+/// Tries the ticket's key version first, and then the newest keys.
+fn try_keys(mut entries: Vec<&Entry>, ticket: &Encrypted<'_>, limit: usize) -> Option<Vec<u8>> {
+    entries.retain(|entry| entry.encryption_type == ticket.encryption_type);
+    entries.sort_by_key(|entry| Reverse((has_key_version(entry, ticket), entry.version)));
+    let keys = entries.iter().filter_map(|entry| entry.key.as_ref());
+    keys.take(limit)
+        .find_map(|key| key.decrypt(Usage::Ticket, ticket.ciphertext))
+}
+
+pub(super) fn principals(entries: &[Entry]) -> String {
     list(entries.iter().map(|entry| entry.principal.to_string()))
 }
 
-fn encryption_types<'a>(entries: impl Iterator<Item = &'a Entry>) -> String {
+pub(super) fn encryption_types<'a>(entries: impl Iterator<Item = &'a Entry>) -> String {
     list(entries.map(|entry| encryption_type_name(entry.encryption_type)))
 }
 

@@ -11,7 +11,7 @@ use super::*;
 use crate::der::element;
 
 /// 2030-01-01 12:00:00 UTC.
-const NOON: i64 = 1_893_499_200;
+pub(super) const NOON: i64 = 1_893_499_200;
 const BROKER: &str = "kafka/broker@A";
 
 pub(super) fn hex(text: &str) -> Vec<u8> {
@@ -31,14 +31,14 @@ fn key_bytes(encryption_type: u8, seed: u8) -> Vec<u8> {
 }
 
 /// An unsupported type gets an AES key, which the acceptor never uses.
-fn key(encryption_type: u8, seed: u8) -> Key {
+pub(super) fn key(encryption_type: u8, seed: u8) -> Key {
     let supported = EncryptionType::from_number(encryption_type.into());
     let supported = supported.unwrap_or(EncryptionType::Aes128Sha1);
     Key::new(supported, &key_bytes(encryption_type, seed)).unwrap()
 }
 
 /// Each entry is a principal, a key version and an encryption type. The version is also the key's seed.
-fn keytab(entries: &[(&str, u8, u8)]) -> Vec<u8> {
+pub(super) fn keytab(entries: &[(&str, u8, u8)]) -> Vec<u8> {
     let field = |bytes: &[u8]| [&[0, u8::try_from(bytes.len()).unwrap()], bytes].concat();
     // Starts with a deleted entry.
     let mut file = vec![5, 2, 0xFF, 0xFF, 0xFF, 0xFE, 0, 0];
@@ -101,7 +101,7 @@ const ALICE: Client = Client {
     authorization_data_bytes: 0,
 };
 
-fn name_fields(number: u8, principal: &str) -> [(u8, Vec<u8>); 2] {
+pub(super) fn name_fields(number: u8, principal: &str) -> [(u8, Vec<u8>); 2] {
     let (name, realm) = principal.split_once('@').unwrap();
     let parts = name
         .split('/')
@@ -230,8 +230,8 @@ impl Broker {
     fn new(principal: &str) -> Self {
         let mut entries = vec![
             (BROKER, 1, 18),
-            ("kafka/alias@A", 2, 18),
-            ("host/broker@A", 2, 18),
+            ("kafka/second@A", 6, 18),
+            ("host/broker@A", 7, 18),
         ];
         entries.extend([17, 18, 19, 20, 23].map(|encryption_type| (BROKER, 2, encryption_type)));
         Self {
@@ -314,6 +314,7 @@ fn valid_variations_are_accepted() {
         ALICE.with(|c| (c.key_version, c.key_seed) = (1, 1)),
         ALICE.with(|c| c.key_version = 9),
         ALICE.with(|c| c.server = "kafka/BROKER@A"),
+        ALICE.with(|c| c.server = "kafka/alias@A"),
         ALICE.with(|c| c.clock = "120500"),
         ALICE.with(|c| c.clock = "115500"),
         ALICE.with(|c| c.ends = "115500"),
@@ -332,7 +333,7 @@ fn valid_variations_are_accepted() {
 fn each_failure_has_its_own_cause() {
     let table = [
         (
-            ALICE.with(|c| c.server = "kafka/alias@A"),
+            ALICE.with(|c| (c.server, c.key_version, c.key_seed) = ("host/broker@A", 7, 7)),
             Cause::WrongPrincipal,
         ),
         (
@@ -395,9 +396,59 @@ fn the_last_token_must_use_the_negotiated_key_and_no_layer() {
 
 #[test]
 fn a_wildcard_accepts_every_principal_of_the_service() {
-    let log_in = |server| Broker::new("*").log_in(Client { server, ..ALICE });
-    assert!(log_in(BROKER).is_ok() && log_in("kafka/alias@A").is_ok());
-    assert_eq!(log_in("host/broker@A"), Err(Cause::WrongPrincipal));
+    let log_in = |server, key_seed| {
+        Broker::new("*").log_in(Client {
+            server,
+            key_seed,
+            ..ALICE
+        })
+    };
+    assert!(log_in(BROKER, 2).is_ok() && log_in("kafka/second@A", 6).is_ok());
+    assert!(log_in("kafka/alias@A", 6).is_ok());
+    assert_eq!(log_in("host/broker@A", 7), Err(Cause::WrongPrincipal));
+}
+
+#[test]
+fn the_initiator_logs_in_and_rejects_the_replies_of_another_login() {
+    for encryption_type in 17..=20 {
+        let alice = Client {
+            encryption_type,
+            ..ALICE
+        };
+        let token = alice.token();
+        let request = &content(INITIAL_TOKEN_TAG, &token).unwrap()[KERBEROS_OID.len() + 2..];
+        let ticket = client::Ticket {
+            client: Ticket::parse(&alice.ticket()).unwrap().client,
+            server: ApRequest::parse(&token).unwrap().server,
+            session_key: alice.session_key(),
+            ends: NOON,
+            encoded: Fields::of_message(AP_REQUEST, request)
+                .unwrap()
+                .get(3)
+                .unwrap()
+                .to_vec(),
+        };
+        let start = |microseconds| {
+            let inputs = client::Inputs {
+                now: NOON,
+                microseconds,
+                ..Default::default()
+            };
+            client::Initiator::start(&ticket, &inputs).unwrap()
+        };
+        let (broker, mut acceptor) = (Broker::new(BROKER), Acceptor::default());
+        let (initiator, first) = start(128);
+        let reply = broker.step(&mut acceptor, &first).unwrap().answer;
+        let offer = broker.step(&mut acceptor, &[]).unwrap().answer;
+        let last = initiator.finish(&reply, &offer).unwrap();
+        let user = broker.step(&mut acceptor, &last).unwrap().is.unwrap();
+        assert_eq!(user.principal.name(), "alice");
+        assert_eq!(
+            start(129).0.finish(&reply, &offer),
+            Err(client::Error::UnprovenBroker)
+        );
+        assert!(start(128).0.finish(&reply, &last).is_err());
+    }
 }
 
 #[test]

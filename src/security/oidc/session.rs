@@ -92,8 +92,11 @@ impl Verifier<'_> {
             .group_claim
             .read(&token)
             .map_err(LoginError::InvalidToken)?;
+        let used = crate::Credential::with_fingerprint("oidc_session", session.id_token.as_bytes());
         Ok(SessionUser {
-            principal: Principal::user(&bearer.name).with_groups(groups),
+            principal: Principal::user(&bearer.name)
+                .with_groups(groups)
+                .with_credential(used),
             expires_ms: bearer.ends_ms,
             nonce,
         })

@@ -357,3 +357,47 @@ fn top_restores_the_terminal() {
         assert!(terminal.echoes());
     }
 }
+
+#[test]
+fn mistaken_positions_change_nothing_and_deleted_records_are_reported() {
+    let user = User::new();
+    text(&user, "topics create t");
+    user.stdout(
+        "produce t --json",
+        format!(
+            "{{\"value\":\"v\",\"timestamp\":{}}}\n",
+            dohle_client::log_position::before_now(60_000)
+        )
+        .repeat(10)
+        .as_bytes(),
+    );
+    for (position, offset) in [("5", 5), ("+1", 6), ("current-4", 2)] {
+        let row = text(
+            &user,
+            &format!("groups reset g -t t --to {position} --yes --json"),
+        );
+        assert!(row.contains(&format!("\"after\":{offset}")), "{row}");
+    }
+    for position in ["1798289499000", "@1798289499", "2999-12-20", "1026-12-20"] {
+        for command in ["groups reset g --yes --to", "log trim t --yes --before"] {
+            assert!(
+                !user
+                    .run(&format!("{command} {position}"), b"")
+                    .status
+                    .success(),
+                "{command} {position}"
+            );
+        }
+    }
+    let everything = format!(
+        "log trim t --before @{}",
+        dohle_client::log_position::before_now(1000)
+    );
+    assert!(!user.run(&everything, b"").status.success());
+    assert!(text(&user, "log trim t --before end --dry-run --json").contains("\"deleted\":10"));
+    text(&user, "log trim t --before 9");
+    let explained = || String::from_utf8(user.run("explain group g", b"").stdout).unwrap();
+    assert!(explained().contains("7 records were deleted"));
+    text(&user, "groups reset g --to +0 --yes");
+    assert!(!explained().contains("deleted"));
+}

@@ -147,11 +147,16 @@ pub fn import(_: &str) -> Result<()> {
         "schema": r#"{"type":"record","name":"Nest","fields":[{"name":"owner","type":"Bird"}]}"#,
         "references": [{"name": "Bird", "subject": "z-bird", "version": 2}],
         "metadata": {"properties": {"owner": "ornithology"}},
+        "ruleSet": {"domainRules": [{"name": "hide", "type": "ENCRYPT", "tags": ["PII"]}]},
     });
     call(from, "POST /subjects/a-nest/versions", &nest.to_string())?;
     call(from, "DELETE /subjects/z-bird/versions/1", "")?;
     call(from, "DELETE /subjects/gone", "")?;
-    call(from, "PUT /config/z-bird", r#"{"compatibility":"FULL"}"#)?;
+    call(
+        from,
+        "PUT /config/z-bird",
+        r#"{"compatibility":"FULL","defaultRuleSet":{"domainRules":[{"name":"a","type":"CEL"}]}}"#,
+    )?;
     call(
         from,
         "PUT /config/:.__GLOBAL:",
@@ -190,6 +195,8 @@ pub fn import(_: &str) -> Result<()> {
         let (expected, found) = (call(from, &request, "")?, call(to, &request, "")?);
         ensure!(found == expected, "{path}: {found}, expected {expected}");
     }
+    let error = failure(&target, "produce nests --create --value-schema a-nest {}")?;
+    contains(&error, "encryption rule")?;
     ensure!(register(to, "new", r#""float""#)? > 4);
     Ok(())
 }

@@ -1,6 +1,7 @@
 {{/* Short enough for the suffixes of Services and of the StatefulSet's revision label. */}}
 {{- define "dohle.name" -}}
-{{- ternary .Release.Name (printf "%s-dohle" .Release.Name) (contains "dohle" .Release.Name) | trunc 48 | trimSuffix "-" -}}
+{{- $base := .Values.nameOverride | default "dohle" -}}
+{{- .Values.fullnameOverride | default (ternary .Release.Name (printf "%s-%s" .Release.Name $base) (contains $base .Release.Name)) | trunc 48 | trimSuffix "-" -}}
 {{- end -}}
 
 {{- define "dohle.selector" -}}
@@ -12,6 +13,31 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ include "dohle.selector" . }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- with .Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end -}}
+
+{{/* The Secret with the brokers' certificate, or nothing if TLS is off. */}}
+{{- define "dohle.tlsSecret" -}}
+{{ with .Values.tls.secretName }}{{ . }}{{ else }}{{ if or .Values.tls.generate .Values.tls.issuerRef }}{{ include "dohle.name" . }}-tls{{ end }}{{ end }}
+{{- end -}}
+
+{{- define "dohle.combinedKey" -}}
+{{ if or .Values.tls.generate .Values.tls.issuerRef }}tls-combined.pem{{ else }}{{ .Values.tls.combinedKey }}{{ end }}
+{{- end -}}
+
+{{- define "dohle.hasScram" -}}
+{{ if contains "SCRAM" (join "," .Values.auth.mechanisms) }}true{{ end }}
+{{- end -}}
+
+{{/* With users, the console requires their logins instead. */}}
+{{- define "dohle.hasConsolePassword" -}}
+{{ if and .features.login (not .Values.auth.users) }}true{{ end }}
+{{- end -}}
+
+{{- define "dohle.secretKeys" -}}
+ensemble{{ range .Values.auth.users }} password-{{ . }}{{ end }}{{ if include "dohle.hasConsolePassword" . }} console-password{{ end }}
 {{- end -}}
 
 {{/* The DNS domain of the brokers. */}}
@@ -20,7 +46,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end -}}
 
 {{- define "dohle.protocol" -}}
-{{ if .Values.auth.users }}SASL_{{ end }}{{ if .Values.tls.secretName }}SSL{{ else }}PLAINTEXT{{ end }}
+{{ if .Values.auth.users }}SASL_{{ end }}{{ if include "dohle.tlsSecret" . }}SSL{{ else }}PLAINTEXT{{ end }}
 {{- end -}}
 
 {{- define "dohle.listeners" -}}
@@ -42,7 +68,7 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
   "inter.broker.listener.name" "INTERNAL"
   "ensemble.voters" (join "," $voters)
   "ensemble.listener" ":9192" -}}
-{{- if .Values.tls.secretName -}}
+{{- if include "dohle.tlsSecret" . -}}
   {{- $fixed = merge $fixed (dict
     "ssl.keystore.type" "PEM"
     "ssl.truststore.type" "PEM"
@@ -50,7 +76,7 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
     "ensemble.tls.ca.file" "/etc/dohle-tls/ca.crt"
     "ensemble.tls.certificate.file" "/etc/dohle-tls/tls.crt"
     "ensemble.tls.key.file" "/etc/dohle-tls/tls.key") -}}
-  {{- with .Values.tls.combinedKey }}{{ $_ := set $fixed "ssl.keystore.location" (printf "/etc/dohle-tls/%s" .) }}{{ end -}}
+  {{- with include "dohle.combinedKey" . }}{{ $_ := set $fixed "ssl.keystore.location" (printf "/etc/dohle-tls/%s" .) }}{{ end -}}
 {{- end -}}
 {{- if .Values.auth.users -}}
   {{- $_ := set $fixed "authorizer.class.name" "org.apache.kafka.metadata.authorizer.StandardAuthorizer" -}}
@@ -61,7 +87,7 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
 {{- end -}}
 {{- $options := dict "default.replication.factor" (min 3 .Values.voters) "min.insync.replicas" (min 2 .Values.voters) -}}
 {{- range $name, $value := .Values.options -}}
-  {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "sasl.enabled.mechanisms")) -}}
+  {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "sasl.enabled.mechanisms" "console.password" "declared.users" "declared.acls" "declared.quotas")) -}}
     {{- fail (printf "options: the chart sets %s; remove the option and use the chart's values" $name) -}}
   {{- end -}}
   {{- if kindIs "map" $value -}}
@@ -79,6 +105,12 @@ set -eu
 {{- if .Values.racks.fromZones }}
 : "${KAFKA_BROKER_RACK:?the pod has no label topology.kubernetes.io/zone; label the Kubernetes node, or disable racks.fromZones}"
 {{- end }}
+{{- if include "dohle.hasConsolePassword" . }}
+if [ -z "${KAFKA_CONSOLE_PASSWORD-}" ] && [ $# = 0 ]; then
+  echo "the console is locked; add the key console-password to the Secret and restart the pods, or set console.login=false" >&2
+  export KAFKA_CONSOLE_PASSWORD="$(head -c 24 /dev/urandom | base64)"
+fi
+{{- end }}
 # Without this variable, the broker would listen on the advertised ports.
 export KAFKA_LISTENERS={{ include "dohle.listeners" . }}
 export KAFKA_ADVERTISED_LISTENERS="INTERNAL://$POD.{{ include "dohle.domain" . }}:9092"
@@ -90,5 +122,5 @@ port={{ if eq .type "NodePort" }}$(({{ int .firstNodePort }} + KAFKA_NODE_ID)){{
 KAFKA_ADVERTISED_LISTENERS="$KAFKA_ADVERTISED_LISTENERS,EXTERNAL://$host:$port"
 {{- end }}
 {{- end }}
-exec /etc/kafka/docker/run --config /etc/dohle/dohle.toml
+exec /etc/kafka/docker/run "$@" --config /etc/dohle/dohle.toml
 {{- end -}}

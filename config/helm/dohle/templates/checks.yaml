@@ -7,8 +7,8 @@
 {{- if and .Values.auth.superUsers (not .Values.auth.users) -}}
   {{- fail "auth.superUsers has no effect without auth.users; list the users there too" -}}
 {{- end -}}
-{{- if and .Values.auth.users (has "PLAIN" .Values.auth.mechanisms) (not .Values.tls.secretName) -}}
-  {{- fail "PLAIN would send passwords unencrypted; set tls.secretName, or choose SCRAM in auth.mechanisms" -}}
+{{- if and .Values.auth.users (has "PLAIN" .Values.auth.mechanisms) (not (include "dohle.tlsSecret" .)) -}}
+  {{- fail "PLAIN would send passwords unencrypted; set tls.generate, tls.issuerRef or tls.secretName, or choose SCRAM in auth.mechanisms" -}}
 {{- end -}}
 {{- if and .Values.auth.users (not .Values.auth.superUsers) (not (hasKey .Values.options "super.users")) -}}
   {{- fail "without a super user, every request is denied and no user can create ACLs; set auth.superUsers" -}}
@@ -21,7 +21,7 @@
 {{- if and (without .Values.auth.mechanisms "PLAIN") (not .Values.auth.users) -}}
   {{- fail "authentication stays off without auth.users; list at least an administrator there" -}}
 {{- end -}}
-{{- if and .Values.tls.combinedKey (not .Values.tls.secretName) -}}
+{{- if and .Values.tls.combinedKey (not (include "dohle.tlsSecret" .)) -}}
   {{- fail "TLS stays off without tls.secretName; set it to the Secret that contains tls.combinedKey" -}}
 {{- end -}}
 {{- if and (hasKey .Values.options "shutdown.timeout.ms") (not (int (get .Values.options "shutdown.timeout.ms"))) -}}
@@ -36,7 +36,36 @@
 {{- if and .Values.monitoring.alerts (not .Values.monitoring.serviceMonitor) -}}
   {{- fail "the alerts select the labels of the ServiceMonitor; also set monitoring.serviceMonitor" -}}
 {{- end -}}
+{{- if and .Values.tls.generate (or .Values.tls.issuerRef .Values.tls.secretName) -}}
+  {{- fail "tls.generate excludes tls.issuerRef and tls.secretName; choose one source for the certificate" -}}
+{{- end -}}
+{{- if and .Values.tls.extraHosts (not (or .Values.tls.generate .Values.tls.issuerRef)) -}}
+  {{- fail "tls.extraHosts has no effect on your own certificate; remove it, or set tls.generate or tls.issuerRef" -}}
+{{- end -}}
+{{- if and (or .Values.tls.generate .Values.tls.issuerRef) .Values.external.type (not (or .Values.external.host .Values.tls.extraHosts)) -}}
+  {{- fail "the certificate must name the external addresses; set external.host, or list the nodes' addresses in tls.extraHosts" -}}
+{{- end -}}
+{{- if and .Values.auth.acls (not .Values.auth.users) -}}
+  {{- fail "auth.acls has no effect without auth.users; list at least an administrator there" -}}
+{{- end -}}
+{{- if and (.Values.external.bootstrap).enabled (not .Values.external.type) -}}
+  {{- fail "external.bootstrap requires external.type; set it to NodePort or LoadBalancer" -}}
+{{- end -}}
+{{- if and (.Values.rollout).guard (semverCompare "<1.30.0-0" .Capabilities.KubeVersion.Version) -}}
+  {{- fail "rollout.guard requires Kubernetes 1.30 or later; remove the value" -}}
+{{- end -}}
+{{- range $label, $_ := .Values.commonLabels -}}
+  {{- if regexMatch "^(app.kubernetes.io/(name|instance|component|managed-by)|helm.sh/chart)$" $label -}}
+    {{- fail (printf "commonLabels: the chart sets %s; remove the label" $label) -}}
+  {{- end -}}
+{{- end -}}
 
+{{- $selector := include "dohle.selector" . | fromYaml -}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items -}}
+  {{- if and (deepEqual .spec.selector.matchLabels $selector) (ne .metadata.name $name) -}}
+    {{- fail (printf "a new name would replace the cluster with an empty one; set fullnameOverride to %s" .metadata.name) -}}
+  {{- end -}}
+{{- end -}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
   {{- $installed := .metadata.annotations | default dict -}}
   {{- if ne (get $installed "dohle/voters") (toString $.Values.voters) -}}
@@ -44,6 +73,9 @@
   {{- end -}}
   {{- if ne (get $installed "dohle/protocol") (include "dohle.protocol" $) -}}
     {{- fail "a rolling update cannot turn TLS or authentication on or off; uninstall and reinstall the release, which keeps the data" -}}
+  {{- end -}}
+  {{- if ne (get $installed "dohle/storage-size" | default $.Values.storage.size) $.Values.storage.size -}}
+    {{- fail (printf "a StatefulSet's volume size cannot change; enlarge the claims, run `kubectl delete statefulset %s --cascade=orphan`, and upgrade again" $name) -}}
   {{- end -}}
   {{- range untilStep $brokers (int .spec.replicas) 1 -}}
     {{- if not (has (toString .) (toStrings $.Values.drained)) -}}

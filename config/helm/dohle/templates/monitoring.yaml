@@ -21,10 +21,10 @@ spec:
         - {action: replace, sourceLabels: [__meta_kubernetes_pod_name], targetLabel: instance}
 {{- end }}
 {{- if .Values.monitoring.alerts }}
-{{- /* alerts.yml is a link to config/alerts.yml. Its rules aggregate over all series, so restrict every metric to this release. */}}
+{{- /* alerts.yml is a copy of config/alerts.yml. Its rules aggregate over all series, so restrict every metric to this release. */}}
 {{- $scope := printf "namespace=%q,service=\"%s-brokers\"" .Release.Namespace $name }}
 {{- $alerts := .Files.Get "alerts.yml" | fromYaml }}
-{{- range required "alerts.yml must be a link to config/alerts.yml, or a copy of that file" $alerts.groups }}
+{{- range $alerts.groups }}
   {{- range .rules }}
     {{- $scoped := regexReplaceAll "\\b((?:dohle|process)_[a-z0-9_]+|up)\\b" .expr (printf "${1}{%s}" $scope) }}
     {{- $_ := set . "expr" (replace (printf "%s}{" $scope) (printf "%s," $scope) $scoped) }}

@@ -1,3 +1,4 @@
+{{- include "dohle.inspect" . }}
 {{- $name := include "dohle.name" . }}
 apiVersion: v1
 kind: Service
@@ -20,6 +21,14 @@ metadata:
   name: {{ $name }}-brokers
   labels: {{- include "dohle.labels" . | nindent 4 }}
     app.kubernetes.io/component: brokers
+  # _installed.tpl reads these during an upgrade.
+  annotations:
+    {{- range $feature, $isOn := .features }}
+    dohle/{{ $feature }}: {{ quote $isOn }}
+    {{- end }}
+    {{- if .features.guard }}
+    dohle/guard-revision: {{ include "dohle.guardRevision" . | quote }}
+    {{- end }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -28,6 +37,26 @@ spec:
     - {name: kafka, port: 9092}
     - {name: ensemble, port: 9192}
     - {name: http, port: 9404}
+{{- if (.Values.external.bootstrap).enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-external
+  labels: {{- include "dohle.labels" . | nindent 4 }}
+  annotations: {{ .Values.external.bootstrap.annotations | default .Values.external.annotations | toJson | replace "{id}" "bootstrap" }}
+spec:
+  type: {{ .Values.external.type }}
+  externalTrafficPolicy: {{ if eq .Values.external.type "NodePort" }}Cluster{{ else }}Local{{ end }}
+  publishNotReadyAddresses: true
+  selector: {{- include "dohle.selector" . | nindent 4 }}
+  ports:
+    - name: external
+      port: 9094
+      {{- if eq .Values.external.type "NodePort" }}
+      nodePort: {{ .Values.external.bootstrap.nodePort | default (sub .Values.external.firstNodePort 1) }}
+      {{- end }}
+{{- end }}
 {{- if .Values.external.type }}
 {{- range $id := until (int .Values.brokers) }}
 ---

@@ -105,15 +105,6 @@ impl Import {
             writer.settings.insert(scope.clone(), settings);
         }
         writer.pin_default_context(&source)?;
-        if copied
-            .versions
-            .values()
-            .any(|version| version.rule_set.is_some())
-        {
-            print_error(
-                "warning: the source has rule sets, which are not supported and not copied",
-            );
-        }
         if !self.dry_run {
             writer.write(&copied, &steps)?;
         }
@@ -153,14 +144,16 @@ impl Settings {
         };
         let (mut config, source_mode) = read(source)?;
         let (existing, current_mode) = read(target)?;
-        for name in ["defaultRuleSet", "overrideRuleSet"] {
-            if config.remove(name).is_some() {
-                print_error(&format!(
-                    "warning: {}: {name} is not supported and not copied",
-                    scope_path("config", scope)
-                ));
+        config.retain(|name, value| {
+            let is_supported = dohle_subjects::check_setting(scope, name, value).is_ok();
+            if !is_supported {
+                let path = scope_path("config", scope);
+                print_error(&plain(&format!(
+                    "warning: {path}: the setting {name} is not supported and not copied"
+                )));
             }
-        }
+            is_supported
+        });
         let differs = config
             .iter()
             .any(|(name, value)| existing.get(name) != Some(value));
@@ -249,7 +242,15 @@ impl Writer<'_> {
             if let Some(config) = &settings.config {
                 let (path, body) = (scope_path("config", scope), json!(config).to_string());
                 let response = self.target.request::<Value>("PUT", &path, Some(&body));
-                response.map_err(|error| format!("{path}: {error}"))?;
+                let response = response.map_err(|error| format!("{path}: {error}"))?;
+                if let Some(name) = config
+                    .keys()
+                    .find(|name| name.ends_with("RuleSet") && response.get(name).is_none())
+                {
+                    return Err(format!(
+                        "{path}: the target dropped {name}: upgrade all its nodes"
+                    ));
+                }
             }
         }
         Ok(())
@@ -263,6 +264,10 @@ impl Writer<'_> {
         let path = format!("/subjects/{}/versions", encode(&key.0));
         let body = json!(schema).to_string();
         let response: Value = self.target.request("POST", &path, Some(&body))?;
+        if schema.rule_set.is_some() && response.get("ruleSet").is_none() {
+            let message = "the target dropped the rule set: upgrade all its nodes, and delete this version permanently";
+            return Err(RegistryError::Invalid(message.to_owned()));
+        }
         match response.get("id").and_then(Value::as_i64) == schema.id.map(i64::from) {
             true => Ok(()),
             false => Err(RegistryError::Invalid(

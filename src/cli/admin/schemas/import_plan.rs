@@ -98,6 +98,10 @@ fn conflicts(source: &Snapshot, target: &Snapshot) -> Vec<String> {
                 "id {id} already belongs to a different schema (subject {}, version {})",
                 holder.0, holder.1
             )),
+            _ if schema.rule_set != held.rule_set => Some(format!(
+                "id {id} has a different rule set in subject {}, version {}; delete that version permanently to import it with the source's rules",
+                holder.0, holder.1
+            )),
             Some(_) => None,
             None => {
                 let error = schema.parse(source, Strictness::Stored).err();
@@ -173,6 +177,13 @@ mod tests {
         ];
         assert_eq!(plan(&source, &Snapshot::default()).unwrap(), expected);
         assert_eq!(plan(&source, &source), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn a_copy_that_lost_its_rules_is_a_conflict() {
+        let [mut source, target] = [(); 2].map(|()| snapshot(&[("a", 1, r#""int""#)]));
+        source.versions.get_mut(&key("a")).unwrap().rule_set = Some(serde_json::json!({}));
+        assert!(plan(&source, &target).unwrap_err()[0].contains("different rule set"));
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub struct Consume {
     /// A topic to read, as in kcat
     #[arg(long, short, hide = true)]
     topic: Vec<String>,
-    /// Where to start: start, end, an offset, -N (the last N records of each partition), a duration ago (15m), or a timestamp [default: start]
+    /// Where to start: start, end, an offset, -N (the last N records of each partition), a duration ago (15m), a time (9:00, 2026-12-23T06:15), or @MILLISECONDS [default: start]
     #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
     from: Option<Moment>,
     /// Where to stop; accepts the same values as --from [default: end]

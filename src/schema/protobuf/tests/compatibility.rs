@@ -129,7 +129,7 @@ fn packages_required_fields_and_groups_are_compared() {
         (
             "message M { required bool a = 1; }",
             "message M { optional bool a = 1; }",
-            "",
+            "FIELD_NUMERIC_LABEL_CHANGED",
         ),
         (
             "message M { optional group G = 1 {} }",
@@ -170,4 +170,132 @@ fn the_explanation_describes_the_change_from_old_to_new_in_both_directions() {
             .explanation
             .contains("'p.M' changed from bool to float")
     );
+}
+
+/// Every field type, in groups of interchangeable types.
+const TYPES: &[&[&str]] = &[
+    &["int32", "int64", "uint32", "uint64", "bool", "E"],
+    &["sint32", "sint64"],
+    &["fixed32", "sfixed32"],
+    &["fixed64", "sfixed64"],
+    &["float"],
+    &["double"],
+    &["string", "bytes"],
+    &["A"],
+    &["B"],
+];
+
+/// `@` stands for the type.
+fn with_type(body: &str, ty: &str) -> Schema {
+    let body = body.replace('@', ty);
+    parse(&format!(
+        "message M {{ {body} }} message A {{}} message B {{}} enum E {{ Z = 0; }}"
+    ))
+}
+
+#[test]
+fn a_type_changes_only_within_its_group_wherever_the_field_is() {
+    for body in [
+        "optional @ a = 1;",
+        "repeated @ a = 1;",
+        "required @ a = 1;",
+        "oneof o { @ a = 1; }",
+        "map<string, @> a = 1;",
+        "optional group G = 1 { optional @ a = 1; }",
+    ] {
+        let schemas: Vec<_> = TYPES
+            .concat()
+            .into_iter()
+            .map(|ty| (ty, with_type(body, ty)))
+            .collect();
+        for (old, writer) in &schemas {
+            for (new, reader) in &schemas {
+                let expected = TYPES
+                    .iter()
+                    .any(|group| group.contains(old) && group.contains(new));
+                assert_eq!(
+                    kinds(reader, writer).is_empty(),
+                    expected,
+                    "{body} {old} to {new}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn the_rules_hold_for_every_type_in_both_directions() {
+    const BOTH: &str = "oneof o { @ a = 1; @ b = 2; }";
+    for ty in TYPES.concat() {
+        let any_label = ["string", "bytes", "A", "B"].contains(&ty);
+        // The old body, the new body, and whether the change is backward and forward compatible.
+        for (old, new, expected) in [
+            ("", "optional @ a = 1;", [true; 2]),
+            ("optional @ a = 1;", "optional @ b = 1;", [true; 2]),
+            ("", "required @ a = 1;", [false; 2]),
+            ("optional @ a = 1;", "required @ a = 1;", [any_label; 2]),
+            ("optional @ a = 1;", "repeated @ a = 1;", [any_label; 2]),
+            ("required @ a = 1;", "repeated @ a = 1;", [any_label; 2]),
+            ("optional @ a = 1;", "map<string, @> a = 1;", [false; 2]),
+            (BOTH, "", [true; 2]),
+            (BOTH, "oneof p { @ a = 1; @ b = 2; }", [true; 2]),
+            (BOTH, "oneof o { @ a = 1; }", [false, true]),
+            (BOTH, "oneof p { @ a = 1; }", [false, true]),
+            ("optional @ a = 1; optional @ b = 2;", BOTH, [false, true]),
+            (
+                "oneof p { @ a = 1; } oneof q { @ b = 2; }",
+                BOTH,
+                [false, true],
+            ),
+            (
+                "oneof o { @ a = 1; } oneof q { @ b = 2; }",
+                BOTH,
+                [false; 2],
+            ),
+        ] {
+            let (before, after) = (with_type(old, ty), with_type(new, ty));
+            let found = [
+                after.incompatibilities(&before, Direction::Backward),
+                before.incompatibilities(&after, Direction::Forward),
+            ];
+            assert_eq!(
+                found.map(|all| all.is_empty()),
+                expected,
+                "{ty}: {old} to {new}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_message_that_moves_to_another_package_is_compared_by_its_fields() {
+    let money = |ty: &str| {
+        format!(
+            "message Money {{ optional Money fee = 1; optional Unit unit = 2; }} message Unit {{ optional {ty} a = 1; }}"
+        )
+    };
+    let files = [("v1", "int64"), ("v2", "int32"), ("v3", "string")]
+        .map(|(name, ty)| (name, format!("package {name}; {}", money(ty))));
+    let files = files.each_ref().map(|(name, text)| (*name, text.as_str()));
+    let schema = |first: &str, second: &str| {
+        let text = format!(
+            "package shop; message M {{ optional {first} a = 1; map<bool, {second}> b = 2; }} {}",
+            money("int64")
+        );
+        parse_with(&text, &files).unwrap()
+    };
+    let old = schema("v1.Money", "v1.Money");
+    for (first, second, expected) in [
+        ("v2.Money", "Money", ""),
+        ("v2.Money", "v3.Money", "FIELD_SCALAR_KIND_CHANGED"),
+        ("v3.Money", "v1.Money", "FIELD_SCALAR_KIND_CHANGED"),
+        ("v2.Unit", "v2.Money", "FIELD_NAMED_TYPE_CHANGED"),
+    ] {
+        let new = schema(first, second);
+        assert_eq!(
+            [kinds(&new, &old), kinds(&old, &new)],
+            [expected; 2],
+            "{first} {second}"
+        );
+    }
 }

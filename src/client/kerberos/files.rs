@@ -1,0 +1,178 @@
+//! Reads keytabs, ticket caches, and `krb5.conf` with the files that it includes. Listeners use this module too.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+use dohle_security::kerberos::krb5_conf::{self, Directive};
+
+pub const SYSTEM_KRB5_CONF: &str = "/etc/krb5.conf";
+const MAX_KRB5_CONF_FILES: usize = 100;
+const MAX_FILE_BYTES: u64 = 16 << 20;
+const KDC_PORT: u16 = 88;
+
+/// The first occurrence of a setting applies.
+#[derive(Debug, Default)]
+pub struct Krb5Conf {
+    pub default_realm: Option<String>,
+    pub clock_skew_seconds: Option<i64>,
+    default_ticket_cache: Option<String>,
+    kdcs_by_realm: BTreeMap<String, Vec<String>>,
+    realms_by_domain: BTreeMap<String, String>,
+    files: usize,
+}
+
+impl Krb5Conf {
+    pub fn read(paths: &[PathBuf]) -> Result<Self, String> {
+        let mut conf = Self::default();
+        paths.iter().try_for_each(|path| conf.include(path))?;
+        Ok(conf)
+    }
+
+    fn include(&mut self, path: &Path) -> Result<(), String> {
+        self.files += 1;
+        if self.files > MAX_KRB5_CONF_FILES {
+            return Err(format!(
+                "{}: more than {MAX_KRB5_CONF_FILES} files are included; check for a cycle",
+                path.display()
+            ));
+        }
+        let bytes = read_file(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        self.apply(&String::from_utf8_lossy(&bytes))
+    }
+
+    fn apply(&mut self, text: &str) -> Result<(), String> {
+        for directive in krb5_conf::parse(text) {
+            match directive {
+                Directive::DefaultRealm(realm) => {
+                    self.default_realm.get_or_insert_with(|| realm.to_owned());
+                }
+                Directive::ClockSkewSeconds(seconds) => {
+                    self.clock_skew_seconds.get_or_insert(seconds);
+                }
+                Directive::DefaultTicketCache(name) => {
+                    self.default_ticket_cache
+                        .get_or_insert_with(|| name.to_owned());
+                }
+                Directive::Kdc { realm, address } => {
+                    let kdcs = self.kdcs_by_realm.entry(realm.to_owned()).or_default();
+                    kdcs.push(address.to_owned());
+                }
+                Directive::DomainRealm { domain, realm } => {
+                    let entry = self.realms_by_domain.entry(domain.to_ascii_lowercase());
+                    entry.or_insert_with(|| realm.to_owned());
+                }
+                Directive::Include(file) => self.include(Path::new(file))?,
+                Directive::IncludeDirectory(directory) => {
+                    for file in included_files(directory) {
+                        self.include(&file)?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The realm of the longest matching domain.
+    pub(super) fn realm_of(&self, host: &str) -> Option<&str> {
+        let dots = host.match_indices('.').flat_map(|(at, _)| [at, at + 1]);
+        let mut starts = std::iter::once(0).chain(dots);
+        let realm = starts.find_map(|start| self.realms_by_domain.get(host.get(start..)?));
+        realm.map(String::as_str)
+    }
+
+    /// At least one `host:port`. HTTPS proxies are left out.
+    pub(super) fn kdcs(&self, realm: &str) -> Result<Vec<String>, String> {
+        let mut kdcs = Vec::new();
+        for address in self.kdcs_by_realm.get(realm).into_iter().flatten() {
+            match address.trim_start_matches("tcp/") {
+                address if address.contains('/') => {}
+                address if address.contains(':') && !address.ends_with(']') => {
+                    kdcs.push(address.to_owned())
+                }
+                host => kdcs.push(format!("{host}:{KDC_PORT}")),
+            }
+        }
+        if kdcs.is_empty() {
+            return Err(format!(
+                "krb5.conf lists no KDC for the realm {realm}; add kdc = HOST to that realm in [realms], because DNS SRV records are not used"
+            ));
+        }
+        Ok(kdcs)
+    }
+
+    /// The path of the named ticket cache, or of the default one.
+    pub(super) fn ticket_cache(&self, name: Option<&str>) -> Result<PathBuf, String> {
+        let name = name
+            .or(self.default_ticket_cache.as_deref())
+            .unwrap_or("/tmp/krb5cc_%{uid}");
+        let name = name.replace("%{uid}", &rustix::process::getuid().as_raw().to_string());
+        match name.split_once(':') {
+            Some(("FILE", path)) => Ok(path.into()),
+            Some((kind, _)) if !kind.contains('/') => Err(format!(
+                "the ticket cache {name} is not a file; set KRB5CCNAME=FILE:PATH and run kinit again"
+            )),
+            _ => Ok(name.into()),
+        }
+    }
+}
+
+/// Rejects pipes and devices, because reading them could block a cluster link's node.
+pub(super) fn read_regular(path: &Path) -> io::Result<Vec<u8>> {
+    match fs::metadata(path)?.is_file() {
+        true => read_file(path),
+        false => Err(io::Error::other("not a regular file")),
+    }
+}
+
+/// A missing directory counts as empty: a container often mounts only the host's main file.
+fn included_files(directory: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let entries = entries.filter(|entry| {
+        entry
+            .file_name()
+            .to_str()
+            .is_some_and(krb5_conf::is_included)
+    });
+    let mut files: Vec<PathBuf> = entries
+        .map(|entry| entry.path())
+        .filter(|path| path.is_file())
+        .collect();
+    files.sort();
+    files
+}
+
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?
+        .take(MAX_FILE_BYTES)
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 == MAX_FILE_BYTES {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn realms_kdcs_and_caches_are_found() {
+        let mut conf = Krb5Conf::default();
+        let text = "[libdefaults]\ndefault_ccache_name = KCM:\n[realms]\nA = {\nkdc = a\nkdc = tcp/b:1\nkdc = [::1]\nkdc = https://c/\n}\n\
+                    [domain_realm]\n.test = A\nEU.test = B\n";
+        conf.apply(text).unwrap();
+        assert_eq!(conf.kdcs("A").unwrap(), ["a:88", "b:1", "[::1]:88"]);
+        assert!(
+            conf.kdcs("B")
+                .unwrap_err()
+                .contains("no KDC for the realm B")
+        );
+        let realms = ["neu.test", "eu.test", "x.eu.test", "test"].map(|host| conf.realm_of(host));
+        assert_eq!(realms, [Some("A"), Some("B"), Some("B"), None]);
+        assert_eq!(conf.ticket_cache(Some("FILE:/a")), Ok("/a".into()));
+        assert!(conf.ticket_cache(None).unwrap_err().contains("KRB5CCNAME"));
+    }
+}

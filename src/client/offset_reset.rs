@@ -1,0 +1,162 @@
+//! Plans the reset of a group's offsets. The command line and the console preview and apply the same plan.
+
+use std::collections::BTreeMap;
+use std::str::FromStr;
+
+use crate::log_position::{Moment, Zone, count};
+use crate::{Client, ClientError, Range};
+use dohle_base::types::TopicPartition;
+
+pub type Offsets = BTreeMap<TopicPartition, i64>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Target {
+    At(Moment),
+    /// Relative to the group's offset in each partition.
+    Shift(i64),
+}
+
+impl Target {
+    /// Accepts a [`Moment`], `+N`, `current+N` and `current-N`.
+    pub fn parse(text: &str, zone: &Zone) -> Result<Self, String> {
+        let after = |prefix: &str| text.strip_prefix(prefix).and_then(count);
+        match (after("+").or_else(|| after("current+")), after("current-")) {
+            (Some(forward), _) => Ok(Self::Shift(forward)),
+            (_, Some(backward)) => Ok(Self::Shift(-backward)),
+            _ => Moment::parse(text, zone)?.for_change().map(Self::At),
+        }
+    }
+}
+
+impl FromStr for Target {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::parse(text, &Zone::local())
+    }
+}
+
+/// A group's progress in a partition. It has completed all records before `offset`. A share group may have completed later ones too, and their number is
+/// `position - offset`.
+#[derive(Clone, Copy)]
+pub struct Progress {
+    pub offset: i64,
+    pub position: i64,
+}
+
+pub struct Row {
+    pub partition: TopicPartition,
+    pub old: Option<Progress>,
+    pub new: i64,
+    pub start: i64,
+    pub end: i64,
+}
+
+impl Row {
+    /// Upper bounds of the records that are replayed and skipped. Records that are already deleted do not count.
+    pub fn counts(&self) -> Option<(i64, i64)> {
+        let (old, end) = (self.old?, self.end.max(self.start));
+        let [offset, position] = [old.offset, old.position].map(|at| at.clamp(self.start, end));
+        let later = (position - offset).min(end - self.new.max(offset));
+        let replayed = (offset - self.new).max(0) + later;
+        let skipped = (self.new - offset).max(0).min(end - position);
+        Some((replayed, skipped))
+    }
+}
+
+impl Progress {
+    /// `offsets` are the committed offsets or a share group's start offsets, and `positions` are those of `Group::committed`.
+    pub fn of(partition: &TopicPartition, offsets: &Offsets, positions: &Offsets) -> Option<Self> {
+        let offset = *offsets.get(partition)?;
+        let position = positions
+            .get(partition)
+            .map_or(offset, |position| offset.max(*position));
+        Some(Self { offset, position })
+    }
+}
+
+/// Returns one row for each of `partitions`, with a new offset that is within the log.
+pub async fn plan(
+    client: &Client,
+    partitions: &BTreeMap<TopicPartition, Option<Progress>>,
+    target: Target,
+) -> Result<Vec<Row>, ClientError> {
+    let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for partition in partitions.keys() {
+        by_topic
+            .entry(&partition.topic)
+            .or_default()
+            .push(partition.partition.0);
+    }
+    let mut rows = Vec::new();
+    for (topic, indexes) in by_topic {
+        let range = |from| Range {
+            from,
+            to: Some(Moment::End),
+            partitions: indexes.clone(),
+            committed: false,
+        };
+        let resolved = match target {
+            Target::At(moment) => client.exact_positions(&[topic], &range(moment)).await?,
+            Target::Shift(_) => BTreeMap::new(),
+        };
+        for (partition, log) in client.positions(&[topic], &range(Moment::Start)).await? {
+            let (start, end) = (log.next, log.until.max(log.next));
+            let old = partitions.get(&partition).copied().flatten();
+            let new = match target {
+                Target::At(_) => resolved.get(&partition).map(|position| position.next),
+                Target::Shift(count) => old.map(|old| old.position.saturating_add(count)),
+            };
+            let new = new.ok_or_else(|| {
+                ClientError::Other(format!(
+                    "cannot shift {partition}: the group has no offset in that partition"
+                ))
+            })?;
+            rows.push(Row {
+                partition,
+                old,
+                new: new.clamp(start, end),
+                start,
+                end,
+            });
+        }
+    }
+    match (target, rows.iter().map(|row| row.end).max()) {
+        (Target::At(Moment::Offset(offset)), Some(end)) if offset > end => {
+            Err(ClientError::Other(format!(
+                "offset {offset} is past the end of every selected partition (at most {end}). If it is a timestamp in milliseconds, use the time \
+             @{offset}. To skip all records, reset to latest"
+            )))
+        }
+        _ => Ok(rows),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_preview_counts_the_completed_records_of_a_share_group() {
+        // The log contains the offsets 10 to 29.
+        for (offset, position, new, expected) in [
+            (20, 20, 15, (5, 0)),
+            (20, 20, 30, (0, 10)),
+            (0, 0, 10, (0, 0)),
+            (10, 30, 10, (20, 0)),
+            (10, 30, 27, (3, 0)),
+            (10, 30, 30, (0, 0)),
+            (15, 20, 10, (10, 0)),
+            (15, 20, 20, (5, 5)),
+        ] {
+            let row = Row {
+                partition: TopicPartition::new("t", 0),
+                old: Some(Progress { offset, position }),
+                new,
+                start: 10,
+                end: 30,
+            };
+            assert_eq!(row.counts(), Some(expected), "{offset} {position} {new}");
+        }
+    }
+}

@@ -1,0 +1,267 @@
+//! Copies committed records, byte for byte, to another topic or back to their own.
+//!
+//! The preview pins a range of offsets and its number of matches. Permissions are checked and quotas are charged for every page. A copy is not
+//! a transaction: after a failure, the records that were already copied remain.
+
+use std::time::{Duration, Instant};
+
+use maud::{Markup, html};
+
+use super::apply::{Change, Effect};
+use super::fields::{OFFSETS, VERSION, stale_preview, version_of};
+use super::forms::{Form, preview_or_error, warning};
+use super::topics;
+use crate::admission::quota;
+use crate::records::cursor::Cursor;
+use crate::records::produce::require_writable;
+use crate::records::record::StoredRecord;
+use crate::records::record_query::RecordQuery;
+use crate::records::record_source::{Page, RecordSource};
+use crate::records::scan::Scan;
+use crate::render::layout::{Tone, bytes, grouped, tile};
+use crate::render::response::PageError;
+use dohle_base::internal_topics;
+use dohle_client::log_position::{Moment, Zone};
+use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, Range};
+use dohle_net::http_audit;
+use dohle_protocol::record::Header;
+use dohle_security::Operation;
+use dohle_security::quota::QuotaKey;
+
+const MAX_RECORDS: usize = 1_000_000;
+const PREVIEW_TIME: Duration = Duration::from_secs(30);
+/// Limits both the recount before a copy and the copy itself.
+const COPY_TIME: Duration = Duration::from_secs(300);
+
+pub(super) struct Plan {
+    query: RecordQuery,
+    target: String,
+    target_partitions: i32,
+    keeps_partitions: bool,
+    keeps_timestamps: bool,
+    /// The versions of both topics.
+    topics: [String; 2],
+}
+
+#[derive(Default, Hash)]
+struct Totals {
+    records: usize,
+    bytes: usize,
+    has_undecoded: bool,
+}
+
+impl Plan {
+    fn parse(form: Form<'_>) -> Result<Self, PageError> {
+        let name = form.fields.required("target", "target topic")?;
+        require_writable(form.viewer.state(), form.viewer, name)?;
+        if internal_topics::find(name).is_some() {
+            return Err(PageError::Disabled(
+                "the console does not copy records to an internal topic".to_owned(),
+            ));
+        }
+        let (image, source) = (form.image()?, topics::find(form)?);
+        let target = image.topic(name).ok_or_else(stale_preview)?;
+        let keeps_partitions = form.fields.exact("partitioning") == "keep";
+        if keeps_partitions && target.partition_count() < source.partition_count() {
+            return Err(PageError::BadRequest(format!(
+                "topic {name} has fewer partitions than the source; partition by key"
+            )));
+        }
+        let query = RecordQuery::parse(&form.fields.values).map_err(PageError::BadRequest)?;
+        Ok(Self {
+            query: RecordQuery {
+                is_read_committed: true,
+                ..query
+            },
+            target: name.to_owned(),
+            target_partitions: i32::try_from(target.partition_count())
+                .unwrap_or(i32::MAX)
+                .max(1),
+            keeps_partitions,
+            keeps_timestamps: form.fields.exact("timestamps") == "keep",
+            topics: [topics::version(&source), topics::version(target)],
+        })
+    }
+
+    fn scan(&self, form: Form<'_>) -> Scan {
+        Scan::new(RecordSource::new(
+            form.viewer.state(),
+            form.viewer,
+            form.name(),
+            self.query.clone(),
+        ))
+    }
+
+    /// Releases the page's memory, and then waits as long as the user's quotas require.
+    async fn throttle(&self, form: Form<'_>, page: Page, is_written: bool) {
+        let size = page.records.iter().map(|record| record.stored.size()).sum();
+        drop(page);
+        // A search has already been charged for everything that it has read.
+        for (key, applies) in [
+            (QuotaKey::ConsumerByteRate, !self.query.is_search()),
+            (QuotaKey::ProducerByteRate, is_written),
+        ] {
+            if applies {
+                tokio::time::sleep(quota::charge(form.viewer, key, size)).await;
+            }
+        }
+    }
+
+    /// Counts the matches. Also returns a version that changes if they or the topics do.
+    async fn count(&self, form: Form<'_>, time: Duration) -> Result<(Totals, String), PageError> {
+        let (mut scan, mut totals, started) = (self.scan(form), Totals::default(), Instant::now());
+        while let Some(page) = scan.next_page().await? {
+            totals.records += page.records.len();
+            totals.bytes += page
+                .records
+                .iter()
+                .map(|record| record.stored.size())
+                .sum::<usize>();
+            totals.has_undecoded |= page.undecoded > 0;
+            if totals.records > MAX_RECORDS || (page.remaining > 0 && started.elapsed() > time) {
+                return Err(PageError::BadRequest(format!(
+                    "a copy is limited to {} records, and to a range that can be read in {} s; select a smaller range, or pipe `dohle consume --json` into `dohle produce --json`",
+                    grouped(MAX_RECORDS),
+                    time.as_secs()
+                )));
+            }
+            self.throttle(form, page, false).await;
+        }
+        let version = version_of(&(&self.topics, &totals));
+        Ok((totals, version))
+    }
+
+    fn add(&self, producer: &mut Producer<'_>, record: &StoredRecord) -> Result<bool, PageError> {
+        let headers: Vec<Header<'_>> = record
+            .headers()
+            .map(|(key, value)| Header { key, value })
+            .collect();
+        Ok(producer.add(&NewRecord {
+            key: record.key.as_deref(),
+            value: record.value.as_deref(),
+            headers: &headers,
+            timestamp: self.keeps_timestamps.then_some(record.timestamp),
+            // Records without a key stay together, so that they keep their order.
+            partition: (self.keeps_partitions || record.key.is_none())
+                .then_some(record.partition % self.target_partitions),
+        })?)
+    }
+
+    async fn write(&self, form: Form<'_>, placed: &mut Vec<Placed>) -> Result<(), PageError> {
+        let (client, mut scan) = (form.client()?, self.scan(form));
+        let mut producer = Producer::new(&client, &self.target, ProducerOptions::default()).await?;
+        while let Some(page) = scan.next_page().await? {
+            require_writable(form.viewer.state(), form.viewer, &self.target)?;
+            for record in &page.records {
+                if self.add(&mut producer, &record.stored)? {
+                    producer.flush(placed).await?;
+                }
+            }
+            producer.flush(placed).await?;
+            self.throttle(form, page, true).await;
+        }
+        Ok(())
+    }
+}
+
+async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
+    let (mut plan, client) = (Plan::parse(form)?, form.client()?);
+    let zone = Zone::parse(form.fields.trimmed("zone")).map_err(PageError::BadRequest)?;
+    let bound = |field: &str, default| match form.fields.trimmed(field) {
+        "" | "newest" => Ok(default),
+        text => Moment::parse(text, &zone)
+            .and_then(Moment::for_change)
+            .map_err(|error| PageError::BadRequest(format!("{field}: {error}"))),
+    };
+    let (from, to) = (bound("from", Moment::Start)?, bound("to", Moment::End)?);
+    let range = Range {
+        from,
+        to: Some(to),
+        partitions: Vec::from_iter(plan.query.partition),
+        committed: true,
+    };
+    let positions =
+        tokio::time::timeout(PREVIEW_TIME, client.exact_positions(&[form.name()], &range)).await;
+    let positions = positions.map_err(|_| {
+        PageError::Conflict(
+            "timed out while finding the range; retry with offsets or times".to_owned(),
+        )
+    })??;
+    let (mut after, mut before) = (Cursor::default(), Cursor::default());
+    for (partition, position) in positions {
+        after.0.insert(partition.partition.0, position.next);
+        before.0.insert(partition.partition.0, position.until);
+    }
+    let offsets = format!("{after} {before}");
+    (plan.query.after, plan.query.before) = (Some(after), Some(before));
+    let (totals, version) = plan.count(form, PREVIEW_TIME).await?;
+    if totals.records == 0 {
+        return Err(PageError::BadRequest(
+            "no committed record matches".to_owned(),
+        ));
+    }
+    let content = html! {
+        dl.tiles {
+            (tile("records to copy", &grouped(totals.records), Tone::Plain, ""))
+            (tile("approximate size", &bytes(totals.bytes as f64), Tone::Plain, ""))
+        }
+        @for (label, moment) in [("From ", from), ("Before ", to)] { @if let Moment::Time(ms) = moment { p { (label) strong { (zone.show(ms)) } } } }
+        p { "Keys, values and headers are written unchanged to " strong { (plan.target) } ". Its consumers receive them as new records." }
+        @if plan.keeps_timestamps { (warning("The target's retention may soon delete records with old timestamps.")) }
+        @if totals.has_undecoded { (warning("Some records could not be decoded with their schema and were searched as bytes.")) }
+    };
+    Ok(form.confirmation(&[(VERSION, &version), (OFFSETS, &offsets)], content))
+}
+
+pub(super) async fn page(form: Form<'_>) -> Markup {
+    let preview = match form.wants_preview() {
+        true => preview_or_error(Box::pin(preview(form)).await),
+        false => html! {},
+    };
+    let inputs = html! {
+        (form.input("target", "Target topic", "It may be this topic"))
+        (form.select("partitioning", "Target partition", &[("key", "By key"), ("keep", "Same as the original")]))
+        (form.select("timestamps", "Timestamps", &[("now", "Time of the copy"), ("keep", "Same as the original")]))
+        (form.input("from", "From", "An offset, 15m or 9:00. Default: start"))
+        (form.input("to", "Before", "Default: end"))
+        (form.zone_input())
+        (form.input("value", "Value contains", ""))
+        (form.input("key", "Key contains", ""))
+        (form.select("case", "Case", &[("ignore", "Ignore"), ("match", "Match")]))
+        (form.input("filter", "Filter", "For example value.status == \"FAILED\""))
+        (form.input("partition", "Source partition", "Default: all"))
+        @for field in ["as", "key_as"] { input type="hidden" name=(field) value=(form.fields.exact(field)); }
+    };
+    html! { (form.preview_form(inputs)) (preview) }
+}
+
+pub(super) async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
+    let mut plan = Plan::parse(form)?;
+    let (after, before) = form
+        .fields
+        .exact(OFFSETS)
+        .split_once(' ')
+        .ok_or_else(stale_preview)?;
+    let cursor = |text: &str| text.parse().map(Some).map_err(|_| stale_preview());
+    (plan.query.after, plan.query.before) = (cursor(after)?, cursor(before)?);
+    let (totals, version) = plan.count(form, COPY_TIME).await?;
+    form.fields.require_version(&version)?;
+    Ok(Change {
+        details: format!("target={} records={}", plan.target, totals.records),
+        effect: Effect::Copy(Box::new(plan)),
+    })
+}
+
+pub(super) async fn run(form: Form<'_>, plan: &Plan) -> Result<(), PageError> {
+    http_audit::note_topic_access(Operation::Write, &plan.target);
+    let mut placed = Vec::new();
+    let cause = match tokio::time::timeout(COPY_TIME, plan.write(form, &mut placed)).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => error.status_and_message().1,
+        Err(_) => format!("the limit of {} s was reached", COPY_TIME.as_secs()),
+    };
+    let count: i32 = placed.iter().map(|batch| batch.count).sum();
+    Err(PageError::Conflict(format!(
+        "the copy failed after {count} acknowledged records, which a retry would copy again: {cause}"
+    )))
+}

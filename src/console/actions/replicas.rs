@@ -1,0 +1,236 @@
+//! Changes a topic's replication factor, or moves its replicas to chosen brokers, with as little copying as possible.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use super::apply::{Change, Effect, rejected};
+use super::fields::{VERSION, version_of};
+use super::forms::{Form, preview_or_error, warning};
+use super::topics;
+use crate::render::layout::{Tone, grouped, tile};
+use crate::render::response::PageError;
+use crate::topics::topic_pages::ids;
+use dohle_base::types::TopicPartition;
+use dohle_client::Client;
+use dohle_client::reassignments::{self, Assignments};
+
+/// The brokers that may have replicas of the topic.
+type Candidates = BTreeMap<i32, Candidate>;
+
+struct Candidate {
+    rack: Option<String>,
+    accepts_replicas: bool,
+    /// The number of the topic's replicas that the plan has placed here so far.
+    replicas: usize,
+}
+
+#[derive(Hash)]
+struct Move {
+    partition: i32,
+    old: Vec<i32>,
+    new: Vec<i32>,
+}
+
+/// Prefers, in this order: in-sync replicas, other existing replicas, the preferred leader, another rack, and a broker with few replicas.
+/// Returns `None` if there are too few brokers.
+fn place(old: &[i32], isr: &[i32], factor: usize, candidates: &mut Candidates) -> Option<Vec<i32>> {
+    for (id, candidate) in candidates.iter_mut() {
+        candidate.replicas -= usize::from(old.contains(id));
+    }
+    let (mut new, mut racks) = (Vec::new(), Vec::new());
+    while new.len() < factor {
+        let open = candidates.iter_mut().filter(|(id, candidate)| {
+            !new.contains(*id) && (candidate.accepts_replicas || old.contains(id))
+        });
+        let (id, chosen) = open.min_by_key(|(id, candidate)| {
+            let in_rack = racks.iter().filter(|rack| **rack == candidate.rack).count();
+            (
+                !isr.contains(id),
+                !old.contains(id),
+                old.first() != Some(id),
+                in_rack,
+                candidate.replicas,
+            )
+        })?;
+        chosen.replicas += 1;
+        new.push(*id);
+        racks.push(chosen.rack.clone());
+    }
+    new.sort_by_key(|id| old.iter().position(|kept| kept == id).unwrap_or(usize::MAX));
+    Some(new)
+}
+
+fn candidates(form: Form<'_>) -> Result<Candidates, PageError> {
+    let (image, topic) = (form.image()?, topics::find(form)?);
+    let mut all = Candidates::new();
+    for broker in image.brokers() {
+        let replicas = topic
+            .partitions()
+            .filter(|(_, state)| state.replicas.contains(&broker.id))
+            .count();
+        let candidate = Candidate {
+            rack: broker.rack.clone(),
+            accepts_replicas: broker.is_active() && broker.takes_replicas(),
+            replicas,
+        };
+        all.insert(broker.id.0, candidate);
+    }
+    let mut named = Candidates::new();
+    for word in form
+        .fields
+        .trimmed("brokers")
+        .split([',', ' '])
+        .filter(|word| !word.is_empty())
+    {
+        let found = word.parse().ok().and_then(|id: i32| all.remove_entry(&id));
+        named.extend([found.ok_or_else(|| {
+            PageError::BadRequest(format!("broker {word} does not exist, or is listed twice"))
+        })?]);
+    }
+    Ok(if named.is_empty() { all } else { named })
+}
+
+/// The partitions that change, and the version of this plan.
+fn plan(form: Form<'_>) -> Result<(Vec<Move>, String), PageError> {
+    let (topic, mut candidates) = (topics::find(form)?, candidates(form)?);
+    let factor = form
+        .fields
+        .number::<usize>("replicas", "replication factor")?
+        .filter(|factor| *factor > 0);
+    let factor = factor.ok_or_else(|| {
+        PageError::BadRequest("the replication factor must be at least 1".to_owned())
+    })?;
+    let mut moves = Vec::new();
+    for (index, state) in topic.partitions() {
+        if state.is_reassigned() {
+            return Err(PageError::Conflict(format!(
+                "partition {index} is being reassigned; wait, or run `dohle reassign cancel`"
+            )));
+        }
+        if state.leader.0 < 0 {
+            return Err(PageError::Conflict(format!(
+                "partition {index} has no leader; run `dohle explain` to find the cause"
+            )));
+        }
+        let [old, isr]: [Vec<i32>; 2] =
+            [&state.replicas, &state.isr].map(|nodes| nodes.iter().map(|node| node.0).collect());
+        let new = place(&old, &isr, factor, &mut candidates).ok_or_else(|| {
+            PageError::BadRequest(format!("too few brokers for {factor} replicas; a fenced or draining broker accepts no new ones"))
+        })?;
+        if new != old {
+            moves.push(Move {
+                partition: index.0,
+                old,
+                new,
+            });
+        }
+    }
+    if moves.is_empty() {
+        return Err(PageError::BadRequest(
+            "the topic already has these replicas".to_owned(),
+        ));
+    }
+    let version = version_of(&(topics::version(&topic), &moves));
+    Ok((moves, version))
+}
+
+fn preview(form: Form<'_>) -> Result<Markup, PageError> {
+    let (moves, version) = plan(form)?;
+    let only_in = |one: &[i32], other: &[i32]| one.iter().filter(|id| !other.contains(id)).count();
+    let added: usize = moves
+        .iter()
+        .map(|change| only_in(&change.new, &change.old))
+        .sum();
+    let removed: usize = moves
+        .iter()
+        .map(|change| only_in(&change.old, &change.new))
+        .sum();
+    let content = html! {
+        dl.tiles {
+            (tile("replicas to copy", &grouped(added), Tone::Plain, ""))
+            (tile("replicas to delete", &grouped(removed), Tone::Plain, ""))
+        }
+        div.wide.scroll { table {
+            thead { tr { th.number { "Partition" } th { "Current replicas" } th { "New replicas" } } }
+            tbody { @for change in &moves { tr { td.number { (change.partition) } td { (ids(&change.old)) } td { strong { (ids(&change.new)) } } } } }
+        } }
+        p { "The partitions remain available. Automatic balancing may move their replicas again later." }
+        @if added > 0 { (warning("Copying the replicas uses network bandwidth and disk space.")) }
+        @if removed > added { (warning("With fewer replicas, the topic survives fewer broker failures. Check its min.insync.replicas.")) }
+    };
+    Ok(form.confirmation(&[(VERSION, &version)], content))
+}
+
+pub(super) fn page(form: Form<'_>) -> Result<Markup, PageError> {
+    let factor = topics::find(form)?.replication_factor().to_string();
+    let inputs = html! {
+        (form.input_with("replicas", "Replication factor", &format!("Currently {factor}"), &factor))
+        (form.input("brokers", "Brokers", "For example 1,2,4. Default: all"))
+    };
+    Ok(
+        html! { (form.preview_form(inputs)) @if form.wants_preview() { (preview_or_error(preview(form))) } },
+    )
+}
+
+pub(super) fn prepare(form: Form<'_>) -> Result<Change, PageError> {
+    let (moves, version) = plan(form)?;
+    form.fields.require_version(&version)?;
+    let details = format!(
+        "replicas={} brokers={:?} partitions={}",
+        form.fields.trimmed("replicas"),
+        form.fields.trimmed("brokers"),
+        moves.len()
+    );
+    let assignments = moves.into_iter().map(|change| {
+        (
+            TopicPartition::new(form.name(), change.partition),
+            Some(change.new),
+        )
+    });
+    Ok(Change {
+        effect: Effect::Reassignments(assignments.collect()),
+        details,
+    })
+}
+
+pub(super) async fn start(client: &Client, assignments: &Assignments) -> Result<(), PageError> {
+    let refused = reassignments::alter(client, assignments, true)
+        .await
+        .map_err(rejected)?;
+    match refused.first_key_value() {
+        None => Ok(()),
+        Some((partition, refusal)) => Err(PageError::Conflict(format!(
+            "{} of {} reassignments were rejected. {partition}: {refusal}",
+            refused.len(),
+            assignments.len()
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn placement_keeps_in_sync_replicas_and_spans_racks() {
+        let placed = |old: &[i32], isr: &[i32], factor| {
+            let brokers = [(1, "a"), (2, "a"), (3, "b"), (4, "c")].map(|(id, rack)| {
+                (
+                    id,
+                    Candidate {
+                        rack: Some(rack.to_owned()),
+                        accepts_replicas: id != 4,
+                        replicas: 1,
+                    },
+                )
+            });
+            place(old, isr, factor, &mut brokers.into()).unwrap_or_default()
+        };
+        assert_eq!(placed(&[1], &[1], 2), [1, 3]);
+        assert_eq!(placed(&[2, 1, 3], &[1, 2, 3], 2), [2, 3]);
+        assert_eq!(placed(&[1, 2, 3], &[3], 1), [3]);
+        assert_eq!(placed(&[4, 2, 1], &[1, 2], 3), [4, 2, 1]);
+        assert!(placed(&[1], &[1], 4).is_empty());
+    }
+}

@@ -1,0 +1,165 @@
+//! `http.external.url`: the URLs under which browsers reach the HTTP port through a DNS name or a reverse proxy.
+//!
+//! `normalize` runs before routing, so authorization, auditing and the handlers see the same request with any kind of proxy. `X-Forwarded-*`
+//! headers are ignored, because any client can send them.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Uri, header};
+
+use crate::http_access::Access;
+use dohle_security::oidc::is_safe_origin;
+
+/// The first segments of the HTTP port's routes. A base path that starts with one would hide the route.
+const ROUTES: &str = "access balance brokers bucket clients compatibility config console contexts ensemble explain groups health links loggers logs memory \
+                      metrics mode overview rates retention schemas subjects topics traffic v1";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExternalUrls {
+    /// As in a browser's `Origin` header: in lower case, and without a default port.
+    origins: Vec<String>,
+    base_path: String,
+}
+
+impl ExternalUrls {
+    pub(crate) fn parse(list: &str) -> Result<Self, &'static str> {
+        let mut urls = Self::default();
+        for url in list.split(',').map(str::trim).filter(|url| !url.is_empty()) {
+            let (origin, path) = split(url)
+                .ok_or("expected http://HOST[:PORT][/PATH] or https://HOST[:PORT][/PATH]")?;
+            if ROUTES
+                .split(' ')
+                .any(|route| path.split('/').nth(1) == Some(route))
+            {
+                return Err(
+                    "the path starts with the name of an HTTP route; choose another path, such as /kafka",
+                );
+            }
+            if !urls.origins.is_empty() && urls.base_path != path {
+                return Err("all URLs must have the same path");
+            }
+            urls.origins.push(origin);
+            urls.base_path = path.to_owned();
+        }
+        Ok(urls)
+    }
+
+    /// Empty, or a path without a trailing slash. It needs no escaping in HTML or in a header.
+    pub fn base_path(&self) -> &str {
+        &self.base_path
+    }
+
+    pub(crate) fn first_origin(&self) -> Option<&str> {
+        self.origins.first().map(String::as_str)
+    }
+
+    /// Whether a `Host` header names one of the URLs. Ports are ignored, because proxies add and remove them.
+    pub fn has_host(&self, host: &str) -> bool {
+        let name = crate::same_site::host_name;
+        let mut authorities = self
+            .origins
+            .iter()
+            .filter_map(|origin| origin.split_once("://"));
+        authorities.any(|(_, authority)| name(authority).eq_ignore_ascii_case(name(host)))
+    }
+
+    /// The `Host` header that the browser sent, if `origin` is one of the URLs.
+    fn host_of(&self, origin: &HeaderValue) -> Option<HeaderValue> {
+        let own = self
+            .origins
+            .iter()
+            .find(|own| own.as_bytes() == origin.as_bytes())?;
+        HeaderValue::from_str(own.split_once("://")?.1).ok()
+    }
+
+    fn without_base_path(&self, uri: &Uri) -> Option<Uri> {
+        let rest = uri
+            .path_and_query()?
+            .as_str()
+            .strip_prefix(&self.base_path)?;
+        match rest {
+            _ if self.base_path.is_empty() => None,
+            // The index page has relative links, which need the trailing slash.
+            "" => Some(Uri::from_static("/console/")),
+            _ if rest.starts_with('/') => rest.parse().ok(),
+            _ => None,
+        }
+    }
+}
+
+/// Splits a URL into its origin and its base path. The URL of the console's home page is accepted too.
+fn split(url: &str) -> Option<(String, &str)> {
+    let (scheme, rest) = url.split_once("://")?;
+    let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+    let default_port = match scheme {
+        "http" => ":80",
+        "https" => ":443",
+        _ => return None,
+    };
+    let authority = authority
+        .strip_suffix(default_port)
+        .unwrap_or(authority)
+        .to_ascii_lowercase();
+    let path = path.trim_end_matches('/');
+    let path = path.strip_suffix("/console").unwrap_or(path);
+    let is_plain = |segment: &str| {
+        !matches!(segment, "" | "." | "..")
+            && segment
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte))
+    };
+    let is_valid =
+        is_safe_origin(&format!("https://{authority}")) && path.split('/').skip(1).all(is_plain);
+    is_valid.then(|| (format!("{scheme}://{authority}"), path))
+}
+
+/// Removes the base path if the proxy has kept it, and restores the `Host` header of a request from one of the external URLs.
+pub(crate) async fn normalize(State(access): State<Arc<Access>>, mut request: Request) -> Request {
+    let urls = &access.external_urls;
+    if let Some(uri) = urls.without_base_path(request.uri()) {
+        *request.uri_mut() = uri;
+    }
+    if let Some(host) = request
+        .headers()
+        .get(header::ORIGIN)
+        .and_then(|origin| urls.host_of(origin))
+    {
+        request.headers_mut().insert(header::HOST, host);
+    }
+    request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_are_normalized() {
+        let urls = ExternalUrls::parse(
+            "https://Tools.example:443/kafka/console/, http://b.svc:9404/kafka",
+        )
+        .unwrap();
+        assert_eq!(urls.origins, ["https://tools.example", "http://b.svc:9404"]);
+        assert!(urls.has_host("b.svc") && !urls.has_host("a.b.svc"));
+        let strip = |path| urls.without_base_path(&Uri::from_static(path));
+        assert_eq!(strip("/kafka/topics?find=a").unwrap(), "/topics?find=a");
+        assert_eq!(strip("/kafkaesque"), None);
+    }
+
+    #[test]
+    fn invalid_urls_are_rejected() {
+        for list in [
+            "a.example",
+            "ftp://a",
+            "https://u:p@a",
+            "https://a//b",
+            "https://a/\"",
+            "https://a/..",
+            "https://a/topics",
+            "https://a/x,https://b/y",
+        ] {
+            assert!(ExternalUrls::parse(list).is_err(), "{list}");
+        }
+    }
+}

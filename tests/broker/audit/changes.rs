@@ -1,0 +1,222 @@
+//! Tests that events name the credential and the old and new values, and that requests without an effect yield no event.
+
+use super::*;
+use dohle_base::types::TopicPartition;
+
+/// One line for each successful change whose field `key` has this value.
+fn changes(events: &[Value], (key, value): (&str, &str)) -> Vec<String> {
+    let describe = |event: &Value| {
+        let changes = event["details"]["changes"].as_array().unwrap().iter();
+        let changes = changes
+            .filter(|change| change["field"] != "id" && change["resource"]["name"] != "_schemas");
+        let lines = changes.map(|c| format!("{}: {} -> {}", c["field"], c["before"], c["after"]));
+        lines.collect::<Vec<_>>().join("; ").replace('"', "")
+    };
+    let is_match =
+        |e: &&Value| e["event"] == "change" && e["outcome"] == "success" && e[key] == value;
+    events.iter().filter(is_match).map(describe).collect()
+}
+
+const ACL: &str = "User:new may READ TOPIC t from *";
+
+async fn grant(client: &Client) {
+    let acl = k::create_acls_request::AclCreation::default()
+        .with_resource_type(2)
+        .with_resource_name(text("t"))
+        .with_resource_pattern_type(3)
+        .with_principal(text("User:new"))
+        .with_host(text("*"))
+        .with_operation(3)
+        .with_permission_type(3);
+    let request = k::CreateAclsRequest::default().with_creations(vec![acl]);
+    client.ask(To::Any, &request).await.unwrap();
+}
+
+async fn revoke(client: &Client) {
+    let filter = k::delete_acls_request::DeleteAclsFilter::default()
+        .with_resource_type_filter(1)
+        .with_resource_name_filter(None)
+        .with_principal_filter(None)
+        .with_host_filter(None)
+        .with_operation(1)
+        .with_permission_type(1);
+    let request = k::DeleteAclsRequest::default().with_filters(vec![filter]);
+    client.ask(To::Any, &request).await.unwrap();
+}
+
+async fn set_quota(client: &Client, rate: f64) {
+    use k::alter_client_quotas_request::{EntityData, EntryData, OpData};
+    let user = EntityData::default()
+        .with_entity_type(text("user"))
+        .with_entity_name(Some(text("new")));
+    let op = OpData::default()
+        .with_key(text("producer_byte_rate"))
+        .with_value(rate);
+    let entry = EntryData::default()
+        .with_entity(vec![user])
+        .with_ops(vec![op]);
+    let request = k::AlterClientQuotasRequest::default().with_entries(vec![entry]);
+    client.ask(To::Any, &request).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kafka_changes_show_old_and_new_values_and_repetitions_are_left_out() {
+    let site = Site::start(&["offsets.topic.num.partitions=1"]);
+    let admin = site.client("admin");
+    create(&admin, To::Any, &["t"]).await;
+    assert!(produce(&admin, "t").await);
+    let partition = k::delete_records_request::DeleteRecordsPartition::default().with_offset(1);
+    let records = k::delete_records_request::DeleteRecordsTopic::default()
+        .with_name(TopicName(text("t")))
+        .with_partitions(vec![partition]);
+    let trim = k::DeleteRecordsRequest::default().with_topics(vec![records]);
+    for value in [5, 5, 7] {
+        set_config(&admin, (2, "t"), "flush.ms", &value.to_string()).await;
+        set_quota(&admin, f64::from(value)).await;
+        grant(&admin).await;
+        admin.ask(To::Any, &trim).await.unwrap();
+    }
+    for offset in [1, 0] {
+        revoke(&admin).await;
+        admin
+            .commit("g", &[(TopicPartition::new("t", 0), offset)].into())
+            .await
+            .unwrap();
+    }
+    let events = site.stop();
+    let of = |action| changes(&events, ("action", action));
+    assert_eq!(
+        of("IncrementalAlterConfigs"),
+        ["flush.ms: null -> 5", "flush.ms: 5 -> 7"]
+    );
+    assert_eq!(
+        of("AlterClientQuotas"),
+        [
+            "producer_byte_rate: null -> 5",
+            "producer_byte_rate: 5 -> 7"
+        ]
+    );
+    assert_eq!(of("CreateAcls"), [format!("acl: null -> {ACL}")]);
+    assert_eq!(of("DeleteAcls"), [format!("acl: {ACL} -> null")]);
+    assert_eq!(
+        of("DeleteRecords"),
+        ["partition 0 log start offset: 0 -> 1"]
+    );
+    assert_eq!(of("OffsetCommit"), ["t-0: null -> 1", "t-0: 1 -> 0"]);
+    for event in events.iter().filter(|event| event["via"] == "kafka") {
+        assert_eq!(event["credential"]["type"], "PLAIN", "{event}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn registry_and_console_changes_show_old_and_new_values() {
+    let site = Site::start(&["http.token=hush", "create.topics=declared"]);
+    for (request, body) in [
+        ("POST /subjects/s/versions", r#"{"schema":"\"string\""}"#),
+        ("PUT /config/s", r#"{"compatibility":"FULL"}"#),
+        ("PUT /config/s", r#"{"compatibility":"NONE"}"#),
+        (
+            "PUT /config/s",
+            r#"{"defaultMetadata":{"properties":{"key":"hush"}}}"#,
+        ),
+        ("PUT /mode", r#"{"mode":"READWRITE"}"#),
+    ] {
+        for _ in 0..2 {
+            assert_eq!(site.http("admin", request, body).await.0, 200, "{request}");
+        }
+    }
+    ask(
+        site.broker(),
+        "DELETE /subjects/s/versions/1",
+        "Authorization: Bearer hush\r\n",
+        "",
+    )
+    .await;
+    site.http("admin", "POST /console/actions/create-topic", "name=c")
+        .await;
+    let events = site.stop();
+    let registry = changes(&events, ("via", "registry"));
+    let expected = [
+        "version 1: null -> id 1",
+        "compatibilityLevel: null -> FULL",
+        "compatibilityLevel: FULL -> NONE",
+        "defaultMetadata: null -> [hidden]",
+        "mode: null -> READWRITE",
+    ];
+    assert_eq!(registry[..5], expected);
+    assert!(
+        registry[5].ends_with("version 1: id 1 -> id 1, soft-deleted"),
+        "{registry:?}"
+    );
+    assert_eq!(
+        changes(&events, ("via", "console")),
+        ["partitions: null -> 1"]
+    );
+    let expected = json!([
+        {"principal": "Config:create.topics", "resource": topic("declared")},
+        {"action": "DELETE", "credential": {"type": "http_token", "id": null}},
+        {"action": "create-topic", "credential": {"type": "password", "id": null}},
+    ]);
+    assert_each_once(&events, &expected);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_link_is_named_in_its_changes() {
+    let (name, authorizer) = AUTHORIZER.split_once('=').unwrap();
+    let source = Embedded::builder()
+        .set(name, authorizer)
+        .set("super.users", "User:ANONYMOUS");
+    let source = source.start().unwrap();
+    let pairs = [("bootstrap.servers".to_owned(), source.bootstrap_servers())];
+    let client = Client::new(ClientOptions::parse(&pairs).unwrap(), None);
+    create(&client, To::Any, &["t"]).await;
+    grant(&client).await;
+    set_quota(&client, 5.0).await;
+    let site = Site::start(&[]);
+    let request = format!("PUT /links/old?from={}", source.bootstrap_servers());
+    assert_eq!(site.http("admin", &request, "").await.0, 200);
+    let wait_for_events = async |count| {
+        let deadline = Instant::now() + DEADLINE;
+        while std::fs::read_to_string(&site.file)
+            .unwrap()
+            .matches("Link:old")
+            .count()
+            < count
+        {
+            assert!(Instant::now() < deadline, "fewer than {count} events");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    wait_for_events(3).await;
+    revoke(&client).await;
+    wait_for_events(4).await;
+    let events = site.stop();
+    let expected = [
+        format!("acl: null -> {ACL}"),
+        "producer_byte_rate: null -> 5".to_owned(),
+        format!("acl: {ACL} -> null"),
+    ];
+    assert_eq!(changes(&events, ("action", "copy-access")), expected);
+    assert_each_once(
+        &events,
+        &json!([{"principal": "Link:old", "via": "link", "resource": topic("t")}]),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_start_after_an_offline_command_records_its_result() {
+    let mut site = Site::start(&[]);
+    grant(&site.client("admin")).await;
+    let dirs = site.broker().node.config().log_dirs.clone();
+    dohle_broker::offline_audit::leave_note(&dirs, "restore", "a backup").unwrap();
+    for _ in 0..2 {
+        site.cluster.stop(1).unwrap();
+        site.cluster.restart(1).unwrap();
+    }
+    let events = site.stop();
+    assert!(changes(&events, ("via", "offline"))[0].contains("source: null -> a backup"));
+    assert_each_once(
+        &events,
+        &json!([{"action": "restore", "resource": {"type": "ACL", "name": ACL}}]),
+    );
+}
