@@ -290,7 +290,7 @@ impl Partition {
             });
         }
         // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
-        let is_buffered = wait && state.may_buffer();
+        let is_buffered = wait && state.may_buffer(records.len());
         let appended = state.log.buffering(is_buffered, |log| {
             log.append_as_leader(records, epoch, source, now)
         });

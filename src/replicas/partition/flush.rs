@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::{Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
-use crate::storage::flusher::Flusher;
+use crate::storage::flusher::{Flusher, JOURNAL_PART_BYTES};
 use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
@@ -27,9 +27,10 @@ pub(crate) enum FlushStep {
 
 impl State {
     /// Whether an append that is acknowledged only after its flush may stay in memory. On a nearly full disk, it is written at once, so that its producer
-    /// gets the error.
-    pub(super) fn may_buffer(&self) -> bool {
+    /// gets the error. An append that is too large for the journal is also written at once, which saves a copy and overlaps the previous sync.
+    pub(super) fn may_buffer(&self, bytes: usize) -> bool {
         self.config.durable_acks
+            && bytes <= JOURNAL_PART_BYTES as usize
             && !self.place.dir.space().is_near_floor()
             && !self.place.flusher.monitor().was_out_of_space()
     }

@@ -235,7 +235,7 @@ impl Partition {
             return Err(FollowError::Stale);
         }
         if !sent.records.is_empty() {
-            let is_buffered = state.may_buffer();
+            let is_buffered = state.may_buffer(sent.records.len());
             let appended = state.log.buffering(is_buffered, |log| {
                 log.append_as_follower(sent.records, sent.leader_epoch, now)
             });

@@ -28,7 +28,7 @@ use dohle_base::metrics::Metrics;
 use dohle_log::{Journal, JournalError, JournalPart};
 
 /// A larger write is flushed in its own segment: writing it twice would cost more than the sync that the journal saves.
-const JOURNAL_PART_BYTES: u32 = 128 << 10;
+pub(crate) const JOURNAL_PART_BYTES: u32 = 128 << 10;
 /// The size limit of a journal group, and so of the journal's buffer.
 const JOURNAL_GROUP_BYTES: usize = 4 << 20;
 /// The minimum time between the starts of rounds with several partitions. Disks limit the syncs per second, often by stalling for the rest of a 100
