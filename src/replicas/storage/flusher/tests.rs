@@ -181,6 +181,27 @@ fn rounds_wait_for_neither_large_writes_nor_first_flushes() {
 }
 
 #[test]
+fn an_append_that_is_too_large_for_the_journal_bypasses_the_tail() {
+    let world = World::new(2, 1 << 20, &[]);
+    assert!(world.try_append(0, 10, true));
+    assert!(world.try_append(1, JOURNAL_PART_BYTES as usize, true));
+    assert_eq!(world.ends_after(CrashOutcome::Everything), [1, 2]);
+    assert_eq!(world.high_watermarks(), [1, 1]);
+}
+
+#[test]
+fn a_busy_log_is_synced_before_its_journal_file_is_full() {
+    let mut world = World::new(1, 1 << 20, &[]);
+    for _ in 0..6 {
+        assert_eq!(world.recovery_points(), [1]);
+        world.append_to_all(100_000);
+        world.manual.journal_round();
+        while world.manual.step_segment_writer(Tick(0)) {}
+    }
+    assert_eq!(world.recovery_points(), [7]);
+}
+
+#[test]
 fn a_journal_is_created_for_many_partitions_or_one_that_flushes_often() {
     for (logs, flushes) in [(1, LONE_FLUSHES + 1), (2, 1)] {
         let disk = Arc::new(CrashStorage::default());
