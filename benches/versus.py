@@ -19,6 +19,7 @@ import group_work
 import idle_work
 import moving
 import operating
+import published
 import registry_work
 import replication_work
 import scaling
@@ -40,7 +41,12 @@ def main():
     parser = argument_parser(__doc__.splitlines()[0])
     replication_work.add_arguments(parser)
     write_path.add_arguments(parser)
+    parser.add_argument("--published", action="store_true", help="measure the tables of benches/README.md; takes only --this, --rounds and --result")
     options = parser.parse_args()
+    if options.published:
+        for option, value in vars(options).items():
+            if option not in ("published", "this", "rounds", "result") and value != parser.get_default(option):
+                parser.error(f"--{option.replace('_', '-')} does not apply to --published")
     write_path.check_arguments(parser, options)
     if options.write_path:
         sys.exit(write_path.compare(options))
@@ -60,6 +66,8 @@ def main():
     tiered = Suite("kafka", Dohle, Kafka, tiered_work.rows, lambda _: {}, prepare_tiered)
     ensembles = Suite("zookeeper", DohleEnsemble, ZooKeeper, ensemble_work.rows, ensemble_work.floor,
                       prepare_ensembles)
+    if options.published:
+        sys.exit(published.compare(options, [brokers, tiered, clusters, idle]))
     compare(options, [brokers, replicas, baseline, clusters, idle, moves, tiered, ensembles])
 
 
