@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use dohle_base::disk::private;
+use dohle_base::disk::storage::{RealStorage, write_privately};
 use dohle_log::ZAB_DIR;
 use dohle_runtime::clients::audit_trail::{self, Actor};
 use dohle_runtime::{Node, wall_clock};
@@ -33,7 +33,7 @@ pub fn leave_note(log_dirs: &[PathBuf], command: &str, source: &str) -> Result<(
     };
     let text =
         format!("{earlier}command={command}\nuid={uid}\ntimestamp_ms={now}\nsource={source}\n");
-    private::write(&path, text.as_bytes()).map_err(failed)
+    write_privately(&RealStorage, &path, text.as_bytes()).map_err(failed)
 }
 
 /// Deletes the note even if the audit log is off, because a later inventory would no longer show the command's result.
