@@ -13,7 +13,7 @@ use crate::request::{IdPart, Options, SchemaFilter, Submission, Target, VersionP
 use crate::{Change, Error, Query, Request};
 
 /// The root paths of the API. All paths below them belong to it too.
-pub const ROOTS: [&str; 9] = [
+pub const ROOTS: [&str; 11] = [
     "/subjects",
     "/schemas",
     "/config",
@@ -23,6 +23,8 @@ pub const ROOTS: [&str; 9] = [
     "/associations",
     "/v1/metadata",
     "/registry",
+    "/dek-registry",
+    "/exporters",
 ];
 
 /// Query parameters of Confluent's API for features that dohle lacks.
@@ -41,6 +43,9 @@ const UNSUPPORTED_FIELDS: [&str; 9] = [
     "domainRules",
     "encodingRules",
 ];
+
+const NO_DEK_REGISTRY: &str = "dohle has no DEK registry, in which ENCRYPT rules keep their keys. Route /dek-registry to a registry that has one.";
+const NO_EXPORTERS: &str = "Schema exporters are not supported. To copy schemas, register them in a destination registry that is in IMPORT mode.";
 
 struct Http<'a> {
     method: &'a str,
@@ -113,6 +118,8 @@ pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Reque
             "PUT" | "DELETE" => Ok(Request::Owner(Some(http.method == "PUT"))),
             _ => http.require_method("GET", Request::Owner(None)),
         },
+        ["dek-registry", ..] => Err(Error::new(404, NO_DEK_REGISTRY)),
+        ["exporters", ..] => Err(Error::new(404, NO_EXPORTERS)),
         [] => Ok(Request::Constant("{}")),
         _ => Err(not_found()),
     }
@@ -366,13 +373,29 @@ fn config_change(scope: String, mut body: Map<String, Value>) -> Result<Change, 
     );
     let config = Box::new(Config {
         compatibility_level: choice(body.remove(LEVEL), invalid)?,
-        ..serde_json::from_value(Value::Object(body)).map_err(bad_body)?
+        ..parse_settings(body)?
     });
     Ok(Change::SetConfig {
         scope,
         config,
         unset,
     })
+}
+
+/// Parses one setting at a time, because serde's errors do not name the field.
+fn parse_settings(settings: Map<String, Value>) -> Result<Config, Error> {
+    let mut config = Config::default();
+    for (name, value) in settings {
+        let setting = Value::Object(Map::from_iter([(name.clone(), value)]));
+        let invalid = |cause: serde_json::Error| {
+            Error::new(
+                400,
+                format!("Invalid value for the setting '{name}': {cause}"),
+            )
+        };
+        config = config.or(serde_json::from_value(setting).map_err(invalid)?);
+    }
+    Ok(config)
 }
 
 /// Reads the name of an enum variant, in any case.

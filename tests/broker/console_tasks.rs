@@ -327,3 +327,16 @@ async fn an_export_reports_undecoded_records() {
     let csv = get(&broker, "/topics/t/messages.csv?all=true").await;
     assert!(csv.contains("Incomplete:"), "{csv}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unsupported_registry_api_is_named() {
+    let broker = start().await;
+    for (line, cause) in [
+        ("GET /dek-registry", "no DEK registry"),
+        ("POST /dek-registry/v1/keks", "no DEK registry"),
+        ("GET /exporters", "exporters are not supported"),
+    ] {
+        let (status, response) = request(&broker, line, "", "").await;
+        assert!(status == 404 && response.contains(cause), "{response}");
+    }
+}

@@ -211,3 +211,22 @@ fn parameters_and_contexts_select_the_results() {
         ("GET /mode/s", NONE, "READONLY"),
     ]);
 }
+
+#[test]
+fn an_invalid_value_is_rejected_with_the_name_of_its_setting() {
+    for (name, value) in [
+        ("validateFields", json!("yes")),
+        ("alias", json!(1)),
+        ("defaultMetadata", json!(true)),
+    ] {
+        let mut body = json!({"normalize": true});
+        body[name] = value;
+        let error = Registry::default()
+            .call("PUT /config/s", &body)
+            .unwrap_err();
+        assert!(
+            error.code == 400 && error.message.contains(name),
+            "{error:?}"
+        );
+    }
+}
