@@ -253,7 +253,7 @@ impl Entry<'_> {
         };
         let proof = end.prove(me, &nonce, &answer, theirs);
         let proof = proof.ok_or_else(|| {
-            message("the remote broker failed to prove that it is the expected node")
+            message("the remote broker's process key differs from its registered key, which is normal just after it restarts; if this persists, check its advertised.listeners")
         })?;
         self.token(proof).await?;
         Ok(true)
