@@ -16,6 +16,7 @@ use dohle_replication::link_lifecycle::owner;
 use dohle_replication::mirrored_commits::{self, Commit, Return, to_return};
 use dohle_replication::reverse_link::{Translation, Written, translation, would_rewind};
 use dohle_runtime::Node;
+use dohle_runtime::clients::audit_trail::record_source_offsets;
 
 pub(super) struct OffsetCopy<'a> {
     node: &'a Node,
@@ -211,16 +212,12 @@ impl<'a> OffsetCopy<'a> {
                 Return::Renew => renewed.push((partition, here)),
             }
         }
+        self.write_and_audit(&listed, &changed, &positions).await?;
         if !offset_lookup::is_share_group(&listed) {
-            commits::write_to_source(self.there, group, &changed).await?;
             match commits::write_to_source(self.there, group, &renewed).await {
                 Err(error) if error.is_retriable() => return Err(error),
                 Ok(()) | Err(_) => {}
             }
-        } else if !changed.is_empty() {
-            let starts = changed.iter().map(|(key, at)| (key.clone(), at.offset));
-            let starts: BTreeMap<TopicPartition, i64> = starts.collect();
-            self.there.set_share_offsets(group, &starts).await?;
         }
         let sent = changed.into_iter().chain(renewed);
         self.copied
@@ -228,6 +225,53 @@ impl<'a> OffsetCopy<'a> {
         self.verified.extend(is_last.then(|| group.to_owned()));
         Ok(kept)
     }
+
+    /// `before` has the group's current offsets on the source.
+    async fn write_and_audit(
+        &self,
+        listed: &ListedGroup,
+        changed: &[(TopicPartition, Commit)],
+        before: &Positions,
+    ) -> Result<(), ClientError> {
+        if changed.is_empty() {
+            return Ok(());
+        }
+        let group = listed.group.as_str();
+        let (mut starts, mut changes) = (BTreeMap::new(), Vec::new());
+        for (partition, commit) in changed {
+            starts.insert(partition.clone(), commit.offset);
+            changes.push((
+                partition.clone(),
+                offset_in(before, partition),
+                Some(commit.offset),
+            ));
+        }
+        let outcome = match offset_lookup::is_share_group(listed) {
+            true => self.there.set_share_offsets(group, &starts).await,
+            false => commits::write_to_source(self.there, group, changed).await,
+        };
+        let mut is_known = true;
+        if outcome.is_err() && self.node.hooks.wants_events() {
+            // The source may have stored some of the offsets, and a retry skips those.
+            match offset_lookup::position(self.there, listed, false).await {
+                Ok(after) => {
+                    changes.retain(|(partition, _, new)| offset_in(&after, partition) == *new)
+                }
+                Err(_) => is_known = false,
+            }
+        }
+        record_source_offsets(
+            self.node,
+            &self.link.name,
+            group,
+            is_known.then_some(changes.as_slice()),
+        );
+        outcome
+    }
+}
+
+fn offset_in(positions: &Positions, partition: &TopicPartition) -> Option<i64> {
+    Some(positions.get(partition)?.as_ref()?.offset)
 }
 
 /// Counts the committed records in a range of a local partition.

@@ -213,6 +213,50 @@ async fn a_cluster_link_is_named_in_its_changes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reverse_link_records_the_offsets_that_it_sets_on_the_source() {
+    const ACTION: &str = "copy-offsets-to-source";
+    let source = Embedded::builder().set("offsets.topic.num.partitions", "1");
+    let source = source.start().unwrap();
+    crate::http_names::create(source.broker(1).unwrap(), &["t"]).await;
+    let site = Site::start(&["offsets.topic.num.partitions=1"]);
+    let head = format!(
+        "Authorization: {}\r\nDohle-Authenticated-Reads: true\r\n",
+        basic("admin", SECRET)
+    );
+    let link = format!(
+        "PUT /links/old?access=false&from={}",
+        source.bootstrap_servers()
+    );
+    for (request, state) in [
+        (link.as_str(), r#""state":"mirrored""#),
+        ("PUT /links/old/promotion", r#""state":"own""#),
+    ] {
+        let (status, response) = ask(site.broker(), request, &head, "").await;
+        assert_eq!(status, 200, "{response}");
+        await_text(site.broker(), "/links", &head, state).await;
+    }
+    let offsets = [(TopicPartition::new("t", 0), 0)].into();
+    site.client("admin").commit("g", &offsets).await.unwrap();
+    let failback = "PUT /links/old/reverse?on=finish";
+    assert_eq!(site.http("admin", failback, "").await.0, 200);
+    let deadline = Instant::now() + DEADLINE;
+    while !std::fs::read_to_string(&site.file)
+        .unwrap()
+        .contains(ACTION)
+    {
+        assert!(Instant::now() < deadline, "no {ACTION} event");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let events = site.stop();
+    assert_eq!(changes(&events, ("action", ACTION)), ["t-0: null -> 0"]);
+    let group = json!({"type": "GROUP", "name": "g"});
+    assert_each_once(
+        &events,
+        &json!([{"action": ACTION, "principal": "Link:old", "resource": group}]),
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_first_start_after_an_offline_command_records_its_result() {
     let mut site = Site::start(&[]);
     grant(&site.client("admin")).await;
