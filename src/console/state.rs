@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::Console;
+use crate::admission::quota::ChargedPreviews;
 use crate::records::memory::ExternalSchemas;
 use crate::render::response::PageError;
 use crate::topics::record_counts::RecordCounts;
@@ -39,6 +40,7 @@ pub(crate) struct ConsoleState {
     pub(crate) external_schemas: Arc<ExternalSchemas>,
     pub(crate) traffic: Arc<crate::traffic::Caches>,
     pub(crate) record_counts: Arc<RecordCounts>,
+    pub(crate) charged_previews: Arc<ChargedPreviews>,
     client: Arc<Mutex<Option<CachedClient>>>,
 }
 
@@ -67,6 +69,7 @@ impl ConsoleState {
             external_schemas: Arc::default(),
             traffic: Arc::default(),
             record_counts: Arc::default(),
+            charged_previews: Arc::default(),
             client: Arc::default(),
         }
     }

@@ -7,14 +7,17 @@ use dohle_broker::Broker;
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::{Command, CreatableTopic, CreateTopics};
 use dohle_controller::security_changes::SecurityCommand;
+use dohle_runtime::clients::client_quotas::Used;
+use dohle_runtime::monotonic_clock;
 use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::http_login::basic;
-use dohle_security::quota::Limit;
-use dohle_security::{Operation, ResourceType};
+use dohle_security::quota::{Limit, QuotaKey};
+use dohle_security::{Operation, Principal, ResourceType};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::TestNode;
+use crate::console_actions::open;
 
 pub(crate) const LOGINS: [&str; 3] = [
     "listeners=SASL_PLAINTEXT://127.0.0.1:0",
@@ -227,6 +230,42 @@ async fn a_search_without_matches_counts_against_the_consume_quota() {
     let (status, _) = ask(&broker, "GET /topics/t/messages?value=y", &bob(), "").await;
     assert_eq!(status, 200);
     assert!(started.elapsed() > Duration::from_millis(900));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_counts_once_against_the_consume_quota() {
+    const QUOTA: &str = "consumer_byte_rate";
+    let broker = start(&[&LOGINS[..], &["quota.window.num=1000"]].concat()).await;
+    let record = format!(r#"{{"value":"{}"}}"#, "x".repeat(100_000));
+    let (status, _) = ask(&broker, "POST /topics/t/messages", &bob(), &record).await;
+    assert_eq!(status, 200);
+    let user = Principal::user("bob");
+    let probe = Used {
+        by: &user,
+        client_id: "console",
+        key: QuotaKey::ConsumerByteRate,
+        amount: 0.0,
+    };
+    let mut reads = Vec::new();
+    limit(&broker, QUOTA, 1e9).await;
+    // The search comes first, because its fetch could also return the copies.
+    for (search, confirmations) in [("&value=x", 1), ("", 2)] {
+        let action = format!("copy-records?name=t&target=t&to=1&preview=true{search}");
+        let (post, body) = open(&broker, &action, &bob(), "").await;
+        for _ in 0..confirmations {
+            assert_eq!(ask(&broker, &post, &bob(), &body).await.0, 303);
+            // At one byte per second, the throttle time shows the usage.
+            limit(&broker, QUOTA, 1.0).await;
+            let node = &broker.node;
+            let bytes = node
+                .quotas
+                .record(&node.metadata(), monotonic_clock(), probe)
+                / 1000;
+            reads.push((bytes + 50_000) / 100_000);
+            limit(&broker, QUOTA, 1e9).await;
+        }
+    }
+    assert_eq!(reads, [1, 2, 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

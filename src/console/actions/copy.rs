@@ -2,6 +2,8 @@
 //!
 //! The preview pins a range of offsets and its number of matches. Permissions are checked and quotas are charged for every page. A copy is not
 //! a transaction: after a failure, the records that were already copied remain.
+//!
+//! The range is read for the preview, for a recount and for the copy. Only the first read counts against the consume quota.
 
 use std::time::{Duration, Instant};
 
@@ -39,6 +41,8 @@ pub(super) struct Plan {
     target_partitions: i32,
     keeps_partitions: bool,
     keeps_timestamps: bool,
+    /// False once the range has been charged to the consume quota.
+    is_metered: bool,
     /// The versions of both topics.
     topics: [String; 2],
 }
@@ -79,16 +83,18 @@ impl Plan {
                 .max(1),
             keeps_partitions,
             keeps_timestamps: form.fields.exact("timestamps") == "keep",
+            is_metered: true,
             topics: [topics::version(&source), topics::version(target)],
         })
     }
 
     fn scan(&self, form: Form<'_>) -> Scan {
-        Scan::new(RecordSource::new(
+        Scan::new(RecordSource::with_metering(
             form.viewer.state(),
             form.viewer,
             form.name(),
             self.query.clone(),
+            self.is_metered,
         ))
     }
 
@@ -98,7 +104,10 @@ impl Plan {
         drop(page);
         // A search has already been charged for everything that it has read.
         for (key, applies) in [
-            (QuotaKey::ConsumerByteRate, !self.query.is_search()),
+            (
+                QuotaKey::ConsumerByteRate,
+                self.is_metered && !self.query.is_search(),
+            ),
             (QuotaKey::ProducerByteRate, is_written),
         ] {
             if applies {
@@ -164,6 +173,10 @@ impl Plan {
     }
 }
 
+fn preview_key(form: Form<'_>, offsets: &str) -> String {
+    version_of(&(form.viewer.name(), form.name(), offsets))
+}
+
 async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
     let (mut plan, client) = (Plan::parse(form)?, form.client()?);
     let zone = Zone::parse(form.fields.trimmed("zone")).map_err(PageError::BadRequest)?;
@@ -200,6 +213,8 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
             "no committed record matches".to_owned(),
         ));
     }
+    let previews = &form.viewer.state().charged_previews;
+    previews.add(preview_key(form, &offsets));
     let content = html! {
         dl.tiles {
             (tile("records to copy", &grouped(totals.records), Tone::Plain, ""))
@@ -244,7 +259,10 @@ pub(super) async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
         .ok_or_else(stale_preview)?;
     let cursor = |text: &str| text.parse().map(Some).map_err(|_| stale_preview());
     (plan.query.after, plan.query.before) = (cursor(after)?, cursor(before)?);
+    let key = preview_key(form, form.fields.exact(OFFSETS));
+    plan.is_metered = !form.viewer.state().charged_previews.remove(&key);
     let (totals, version) = plan.count(form, COPY_TIME).await?;
+    plan.is_metered = false;
     form.fields.require_version(&version)?;
     Ok(Change {
         details: format!("target={} records={}", plan.target, totals.records),

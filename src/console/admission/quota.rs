@@ -1,6 +1,7 @@
 //! Applies a user's produce and consume quotas to console traffic, under the client id `console`. The brokers cannot do this, because the
 //! console's requests reach them from a cluster node, which has no quota.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::StreamExt as _;
+use parking_lot::Mutex;
 
 use crate::admission::viewer::Viewer;
 use crate::state::ConsoleState;
@@ -19,6 +21,26 @@ use dohle_security::Principal;
 use dohle_security::quota::QuotaKey;
 
 const CLIENT_ID: &str = "console";
+const MAX_CHARGED_PREVIEWS: usize = 256;
+
+/// The latest previews of copies, by a hash of the user and the range. Each pays for one confirmation, so repeating a request does not evade the quota.
+#[derive(Default)]
+pub(crate) struct ChargedPreviews(Mutex<VecDeque<String>>);
+
+impl ChargedPreviews {
+    pub(crate) fn add(&self, key: String) {
+        let mut keys = self.0.lock();
+        keys.push_front(key);
+        keys.truncate(MAX_CHARGED_PREVIEWS);
+    }
+
+    /// Returns whether the preview was present.
+    pub(crate) fn remove(&self, key: &str) -> bool {
+        let mut keys = self.0.lock();
+        let index = keys.iter().position(|other| other == key);
+        index.and_then(|index| keys.remove(index)).is_some()
+    }
+}
 
 pub(crate) async fn meter(
     State(state): State<ConsoleState>,

@@ -119,6 +119,8 @@ pub(crate) struct RecordSource {
     viewer: Viewer,
     registry: OnceCell<Registry>,
     undecoded: AtomicUsize,
+    /// Whether a search counts against the consume quota.
+    is_metered: bool,
 }
 
 pub(crate) fn require_read(
@@ -142,6 +144,16 @@ impl RecordSource {
         topic: &str,
         query: RecordQuery,
     ) -> Arc<Self> {
+        Self::with_metering(state, viewer, topic, query, true)
+    }
+
+    pub(crate) fn with_metering(
+        state: &ConsoleState,
+        viewer: &Viewer,
+        topic: &str,
+        query: RecordQuery,
+        is_metered: bool,
+    ) -> Arc<Self> {
         Arc::new(Self {
             topic: topic.to_owned(),
             query,
@@ -149,6 +161,7 @@ impl RecordSource {
             viewer: viewer.clone(),
             registry: OnceCell::new(),
             undecoded: AtomicUsize::new(0),
+            is_metered,
         })
     }
 
@@ -205,7 +218,7 @@ impl RecordSource {
             &spans,
         );
         let fetched_bytes = self.fill(&client, &mut pager, &logs, budget).await?;
-        if self.query.is_search() {
+        if self.is_metered && self.query.is_search() {
             page.throttle = quota::charge(&self.viewer, QuotaKey::ConsumerByteRate, fetched_bytes);
         }
         page.is_interrupted = !pager.windows().is_empty();
