@@ -132,6 +132,8 @@ struct PlacedPartition {
     /// The most urgent reason for which the plan moves a replica.
     reason: Option<Reason>,
     leader_reason: Option<Reason>,
+    /// A move for counts was allowed because it evens out disk use.
+    evens_bytes: bool,
 }
 
 impl PlacedPartition {
@@ -440,8 +442,12 @@ impl<'a> Spread<'a> {
                         && self.count_move_cost(placed, from, *at).is_some()
                 });
                 if let Some((_, to)) = self.best(placed, position, allowed) {
+                    let evens_bytes = placed.bytes > 0 && self.evens_bytes(placed, from, to);
                     self.spare_bytes -= self.count_move_cost(placed, from, to).unwrap_or(0.0);
                     self.replace(index, position, to, Reason::ReplicaCount);
+                    if let Some(placed) = self.partitions.get_mut(index) {
+                        placed.evens_bytes |= evens_bytes;
+                    }
                     moved = true;
                 }
             }
@@ -505,11 +511,15 @@ impl<'a> Spread<'a> {
                 copies: replicas.iter().filter(|id| !before.contains(id)).count(),
                 replicas,
             };
-            Some((reason, planned_move))
+            let shown = match reason {
+                Reason::ReplicaCount if placed.evens_bytes => Reason::Bytes,
+                other => other,
+            };
+            Some((reason, (shown, planned_move)))
         });
-        let mut moves: Vec<(Reason, Move)> = moves.collect();
-        moves.sort_by_key(|(reason, _)| *reason);
-        moves
+        let mut moves: Vec<_> = moves.collect();
+        moves.sort_by_key(|(urgency, _)| *urgency);
+        moves.into_iter().map(|(_, listed)| listed).collect()
     }
 }
 

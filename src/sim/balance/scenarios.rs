@@ -294,7 +294,7 @@ fn a_paused_balancer_shows_its_plan_and_moves_nothing() {
     let plan = world.overview().plan.unwrap();
     assert_eq!(
         (plan.is_preview, plan.total_bytes, plan.moves[0].reason),
-        (true, 9 << 30, Reason::ReplicaCount)
+        (true, 9 << 30, Reason::Bytes)
     );
     world.set("auto.rebalance.enable", "true");
     world.step_ms = 10_000;

@@ -309,6 +309,21 @@ impl Spread<'_> {
         self.even_leaders(|placed| !placed.is_cooling_down() && !placed.keeps_leader);
     }
 
+    /// Whether a move brings both brokers' bytes closer to their shares.
+    pub(super) fn evens_bytes(
+        &self,
+        placed: &PlacedPartition,
+        from: BrokerIndex,
+        to: BrokerIndex,
+    ) -> bool {
+        let bytes = placed.bytes as f64;
+        let brokers = self.members.get(from).zip(self.members.get(to));
+        brokers.is_some_and(|(source, destination)| {
+            destination.bytes.load + bytes <= destination.bytes.share
+                && source.bytes.load - bytes >= (1.0 - TARGET) * source.bytes.share
+        })
+    }
+
     /// How much of `spare_bytes` a move for counts would use. `None` forbids the move.
     pub(super) fn count_move_cost(
         &self,
@@ -320,11 +335,8 @@ impl Spread<'_> {
         if moves_traffic || placed.outruns_copy || !self.has_room(placed, from, to) {
             return None;
         }
-        let (source, destination) = (self.members.get(from)?.bytes, self.members.get(to)?.bytes);
         let bytes = placed.bytes as f64;
-        let evens_bytes = destination.load + bytes <= destination.share
-            && source.load - bytes >= (1.0 - TARGET) * source.share;
-        match evens_bytes || destination.share == 0.0 {
+        match self.evens_bytes(placed, from, to) || self.members.get(to)?.bytes.share == 0.0 {
             true => Some(0.0),
             false => (bytes <= self.spare_bytes).then_some(bytes),
         }
