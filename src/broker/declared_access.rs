@@ -83,6 +83,7 @@ impl Reconciler {
     }
 
     async fn reconcile(&mut self) -> Result<(), String> {
+        let epoch = self.node.metadata.epoch();
         let image = self.node.metadata();
         let managed = image
             .service_record::<Managed>(&())
@@ -104,7 +105,8 @@ impl Reconciler {
             self.settled = Some(state);
         }
         for step in steps {
-            if !self.is_active_controller() {
+            // In a later epoch, another controller may have applied its declaration since this plan was computed.
+            if !self.is_active_controller() || self.node.metadata.epoch() != epoch {
                 break;
             }
             self.apply(step, &mut managed).await?;

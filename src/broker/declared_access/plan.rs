@@ -102,7 +102,8 @@ pub(super) fn steps(
         users: &before.users | &after.users,
         acls: &before.acls | &after.acls,
         quotas: &before.quotas | &after.quotas,
-        kept_passwords: &before.kept_passwords | &after.kept_passwords,
+        // A user leaves this set before the plan sets a password, which would otherwise be kept after an interruption.
+        kept_passwords: &(&before.kept_passwords - &after.users) | &after.kept_passwords,
     };
     let last = (after != during).then_some(Step::Record(after));
     let first = (during != *before).then_some(Step::Record(during));

@@ -103,6 +103,16 @@ fn an_existing_password_is_kept_until_it_has_been_declared() {
 }
 
 #[test]
+fn a_password_from_an_interrupted_plan_is_not_kept() {
+    let managed = Cluster::with_unmanaged(&["users=bob=old"])
+        .apply(&["users=bob=a"])
+        .1;
+    let deleted = Cluster(SecurityImage::default(), managed);
+    let interrupted = &deleted.states(&["users=bob=a"])[1];
+    assert!(interrupted.apply(&["users=bob=b"]).accepts("bob", "b"));
+}
+
+#[test]
 fn entries_may_be_quoted_and_joined_by_commas() {
     let declared = declare(&[
         "acls=allow \"User:CN=a b,O=c\" read,all group/*,deny User:b write topic/t* host=10.0.0.0/8",
