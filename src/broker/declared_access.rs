@@ -19,7 +19,7 @@ use dohle_controller::command::{Command, Reply};
 use dohle_controller::security_image::SecurityImage;
 use dohle_runtime::Node;
 use dohle_runtime::clients::audit_trail::{self, Actor};
-use plan::{Managed, Step};
+use plan::{Managed, Pbkdf2, Step};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const ROUND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -94,7 +94,7 @@ impl Reconciler {
         }
         let (declaration, (security, mut managed)) = (Arc::clone(&self.declaration), state.clone());
         let before = managed.clone();
-        let plan = move || plan::steps(&declaration, &security, &before, &mut rand::random);
+        let plan = move || plan::steps(&declaration, &security, &before, &Pbkdf2(rand::random));
         let steps = tokio::task::spawn_blocking(plan)
             .await
             .map_err(|error| error.to_string())?;

@@ -47,13 +47,33 @@ pub(super) enum Step {
     Change(&'static str, SecurityCommand),
 }
 
-type NewSalt<'a> = &'a mut dyn FnMut() -> [u8; 16];
+/// An input of the planner, because hashing needs randomness and is too slow for the simulation.
+pub(super) trait PasswordHasher {
+    fn hash(&self, mechanism: ScramMechanism, password: &str) -> ScramCredential;
+    fn verify(&self, mechanism: ScramMechanism, password: &str, stored: &ScramCredential) -> bool;
+}
+
+/// SCRAM's hash, with the function that generates salts.
+pub(super) struct Pbkdf2(pub(super) fn() -> [u8; 16]);
+
+impl PasswordHasher for Pbkdf2 {
+    fn hash(&self, mechanism: ScramMechanism, password: &str) -> ScramCredential {
+        let iterations = NonZeroU32::new(MIN_ITERATIONS.unsigned_abs()).unwrap_or(NonZeroU32::MIN);
+        let salt = (self.0)();
+        let salted = mechanism.salted_password(password, &salt, iterations);
+        ScramCredential::new(mechanism, &salted, salt.to_vec(), MIN_ITERATIONS)
+    }
+
+    fn verify(&self, mechanism: ScramMechanism, password: &str, stored: &ScramCredential) -> bool {
+        stored.is_of(mechanism, password)
+    }
+}
 
 pub(super) fn steps(
     declared: &Declaration,
     image: &SecurityImage,
     before: &Managed,
-    new_salt: NewSalt<'_>,
+    hasher: &dyn PasswordHasher,
 ) -> Vec<Step> {
     let (mut after, mut changes, mut passwords) = (before.clone(), Vec::new(), Vec::new());
     if let Some(users) = &declared.users {
@@ -65,7 +85,7 @@ pub(super) fn steps(
             stale.retain(|&mechanism| {
                 !image
                     .scram(user, mechanism)
-                    .is_some_and(|stored| stored.is_of(mechanism, password))
+                    .is_some_and(|stored| hasher.verify(mechanism, password, stored))
             });
             let may_replace = before.users.contains(user) && !before.kept_passwords.contains(user);
             if may_replace
@@ -73,11 +93,11 @@ pub(super) fn steps(
                     .iter()
                     .all(|&mechanism| image.scram(user, mechanism).is_none())
             {
-                passwords.extend(
-                    stale
-                        .into_iter()
-                        .map(|mechanism| set_password(user, mechanism, password, new_salt())),
-                );
+                passwords.extend(stale.into_iter().map(|mechanism| ScramChange {
+                    user: user.clone(),
+                    mechanism: mechanism.code(),
+                    credential: Some(hasher.hash(mechanism, password)),
+                }));
             } else {
                 after.kept_passwords.insert(user.clone());
             }
@@ -122,26 +142,6 @@ fn delete_users(image: &SecurityImage, users: &BTreeSet<String>) -> Vec<Step> {
     alter_scram(&Vec::from_iter(deletions))
 }
 
-fn set_password(
-    user: &str,
-    mechanism: ScramMechanism,
-    password: &str,
-    salt: [u8; 16],
-) -> ScramChange {
-    let iterations = NonZeroU32::new(MIN_ITERATIONS.unsigned_abs()).unwrap_or(NonZeroU32::MIN);
-    let salted = mechanism.salted_password(password, &salt, iterations);
-    ScramChange {
-        user: user.to_owned(),
-        mechanism: mechanism.code(),
-        credential: Some(ScramCredential::new(
-            mechanism,
-            &salted,
-            salt.to_vec(),
-            MIN_ITERATIONS,
-        )),
-    }
-}
-
 /// A command may change only one credential of each user.
 fn alter_scram(changes: &[ScramChange]) -> Vec<Step> {
     let of_mechanism = |mechanism: ScramMechanism| {
@@ -182,7 +182,7 @@ fn change_acls(
     steps
 }
 
-fn exact_filter(acl: &Acl) -> AclFilter {
+pub(super) fn exact_filter(acl: &Acl) -> AclFilter {
     AclFilter {
         resource: Some(acl.resource),
         pattern: match acl.pattern {

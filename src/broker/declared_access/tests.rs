@@ -1,5 +1,7 @@
 //! Applies declarations to the controller's security state.
 
+mod simulation;
+
 use super::*;
 use dohle_base::config::load;
 use dohle_controller::security_changes::decide;
@@ -37,9 +39,12 @@ impl Cluster {
 
     /// The state after each step.
     fn states(&self, options: &[&str]) -> Vec<Self> {
-        let steps = plan::steps(&declare(options).unwrap(), &self.0, &self.1, &mut || {
-            [7; 16]
-        });
+        let steps = plan::steps(
+            &declare(options).unwrap(),
+            &self.0,
+            &self.1,
+            &Pbkdf2(|| [7; 16]),
+        );
         let mut state = self.clone();
         let apply = |step| {
             match step {
