@@ -224,7 +224,8 @@ impl Partition {
                 state.log.abort_cleaning();
                 return Ok(Swap::InUse);
             }
-            if state.log.is_flushing() || state.check_settled().is_err() {
+            // If the move was canceled and restarted, flushes have resumed, and `durable` is stale.
+            if !state.flushes_held || state.log.is_flushing() || state.check_settled().is_err() {
                 return Ok(Swap::InUse);
             }
             if !state.copy_last_piece(&mut copy, durable, now)? {

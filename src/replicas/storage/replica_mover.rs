@@ -3,16 +3,18 @@
 //! `num.replica.alter.log.dirs.threads` threads share one queue. Each takes the next partition, performs one step of its move, and requeues
 //! it. Their combined rate is limited to `replica.alter.log.dirs.io.max.bytes.per.second`. A move that has caught up is reported to the
 //! controller before the swap (KIP-858); from then on, the log is expected in the new directory.
+//!
+//! Invariant: a partition has at most one `Move`, even if its move is canceled and started again. A second thread could resume flushes during a swap.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
+use std::collections::{HashMap, VecDeque};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
 use super::directory_assignments::NotAssigned;
 use crate::partition::Partition;
-use crate::partition::moving::{MoveError, Swap};
+use crate::partition::moving::{FutureLog, MoveError, Swap};
 use crate::partitions::Partitions;
 use dohle_base::disk::{Refused, is_disk_full, is_process_limit};
 use dohle_base::memory::{Purpose, budget};
@@ -31,13 +33,25 @@ const IN_USE_WAIT: Duration = Duration::from_millis(1);
 pub(super) struct Move {
     pub(super) partition: Arc<Partition>,
     due: Instant,
-    /// The controller knows the log's destination.
+    /// The copy that the last step worked on.
+    future: Weak<FutureLog>,
+    /// The controller knows the directory of `future`.
     assigned: bool,
+}
+
+impl Move {
+    /// False if the move has been canceled or restarted since the last step began.
+    fn is_current(&self) -> bool {
+        let future = self.partition.future();
+        future.is_some_and(|future| Arc::downgrade(&future).ptr_eq(&self.future))
+    }
 }
 
 #[derive(Debug, Default)]
 struct Queue {
     moves: VecDeque<Move>,
+    /// The addresses of the partitions with a queued or running `Move`, and whether each was added again since its last step began.
+    is_restarted: HashMap<usize, bool>,
     stopping: bool,
     /// When the throttle time for the bytes copied so far ends.
     paid: Option<Instant>,
@@ -65,8 +79,13 @@ enum StepOutcome {
 
 impl ReplicaMover {
     pub fn add(&self, partition: Arc<Partition>) {
-        self.queue.lock().moves.push_back(Move {
+        let (mut queue, key) = (self.queue.lock(), Arc::as_ptr(&partition).addr());
+        if queue.is_restarted.insert(key, true).is_some() {
+            return;
+        }
+        queue.moves.push_back(Move {
             partition,
+            future: Weak::new(),
             due: Instant::now(),
             assigned: false,
         });
@@ -107,11 +126,13 @@ impl ReplicaMover {
     }
 
     pub(super) fn step(&self, mut next: Move, context: &MoveContext<'_>) {
+        let key = Arc::as_ptr(&next.partition).addr();
+        self.queue.lock().is_restarted.insert(key, false);
         let wait = match self.try_step(&mut next, context) {
-            Ok(StepOutcome::Over) => return,
+            Ok(StepOutcome::Over) => return self.finish(next.partition),
             Err(MoveError::Over) => {
                 context.partitions.report_directory(&next.partition);
-                return;
+                return self.finish(next.partition);
             }
             Ok(StepOutcome::RetryAfter(wait)) => wait,
             Err(MoveError::Io(error)) if is_disk_full(&error) || is_process_limit(&error) => {
@@ -120,9 +141,11 @@ impl ReplicaMover {
             Err(MoveError::Io(error)) => {
                 // A directory failure is reported separately, by the directory.
                 dohle_base::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
-                next.partition.cancel_move();
+                if next.is_current() {
+                    next.partition.cancel_move();
+                }
                 context.partitions.report_directory(&next.partition);
-                return;
+                return self.finish(next.partition);
             }
         };
         if wait > IN_USE_WAIT {
@@ -133,15 +156,25 @@ impl ReplicaMover {
         self.changed.notify_one();
     }
 
+    /// Removes the partition, unless another move began during its last step.
+    fn finish(&self, partition: Arc<Partition>) {
+        let key = Arc::as_ptr(&partition).addr();
+        let is_restarted = self.queue.lock().is_restarted.remove(&key);
+        if is_restarted == Some(true) {
+            self.add(partition);
+        }
+    }
+
     fn try_step(
         &self,
         next: &mut Move,
         context: &MoveContext<'_>,
     ) -> Result<StepOutcome, MoveError> {
         let partition = &next.partition;
-        let Some(dir) = partition.future_dir() else {
-            return Err(MoveError::Over);
-        };
+        let future = partition.future().ok_or(MoveError::Over)?;
+        let previous = std::mem::replace(&mut next.future, Arc::downgrade(&future));
+        next.assigned &= previous.ptr_eq(&next.future);
+        let dir = &future.place.dir;
         if dir.space().refused() > Refused::Nobody {
             return Ok(StepOutcome::RetryAfter(BACKOFF));
         }
@@ -167,6 +200,9 @@ impl ReplicaMover {
                 return Ok(StepOutcome::RetryAfter(BACKOFF));
             }
             next.assigned = true;
+        }
+        if !next.is_current() {
+            return Err(MoveError::Over);
         }
         match partition.swap_with_future(context.partitions.logs(), context.now)? {
             Swap::Done => {

@@ -254,6 +254,47 @@ fn a_flush_that_is_under_way_is_waited_for() {
 }
 
 #[test]
+fn a_redirected_move_is_queued_once_and_reports_its_new_destination() {
+    let (_, node) = memory();
+    drop(node.append(1));
+    node.alter("/b").unwrap();
+    let partition = node.partition();
+    let work = partition.begin_file_flush().unwrap();
+    assert!(node.step() && node.step());
+    assert_eq!(node.reported.lock().len(), 1);
+    node.alter("/m").unwrap();
+    assert_eq!(node.partitions.mover().queue.lock().moves.len(), 1);
+    partition.finish_flush(work.up_to, work.run());
+    node.finish();
+    assert_eq!(node.dir(), Path::new("/m"));
+    assert_eq!(
+        node.reported.lock()[1].directory.0,
+        partition.dir().id().unwrap().0
+    );
+}
+
+#[test]
+fn a_move_that_is_redirected_during_a_step_continues() {
+    let (_, node) = memory();
+    drop(node.append(1));
+    node.alter("/b").unwrap();
+    assert!(node.step());
+    node.partitions.mover().step_next(&MoveContext {
+        partitions: &node.partitions,
+        now: NOW,
+        bytes_per_second: 0,
+        assign: &|_| {
+            node.alter("/m").unwrap();
+            Ok(())
+        },
+    });
+    assert_eq!(node.dir(), Path::new("/a"));
+    node.finish();
+    assert_eq!(node.dir(), Path::new("/m"));
+    assert_eq!(node.reported.lock().len(), 1);
+}
+
+#[test]
 fn a_log_that_is_being_cleaned_is_not_swapped() {
     let (_, node) = memory();
     let compact = dohle_base::config::topic::resolve(
