@@ -172,6 +172,11 @@ impl Partition {
         Ok(!state.log.is_flushing())
     }
 
+    /// Whether flushes are suspended for a swap.
+    pub(crate) fn is_swap_pending(&self) -> bool {
+        self.state.lock().flushes_held
+    }
+
     /// Flushes stay suspended after `Swap::InUse`. Call this unless the next attempt follows promptly.
     pub(crate) fn resume_flushes(self: &Arc<Self>) {
         let mut state = self.state.lock();

@@ -181,9 +181,11 @@ impl ReplicaMover {
         let _buffer = budget().charge(Purpose::Storage, PIECE_BYTES);
         let copied = partition.copy_to_future(PIECE_BYTES, context.now)?;
         if copied > 0 {
-            return Ok(StepOutcome::RetryAfter(
-                self.throttle_delay(copied, context.bytes_per_second),
-            ));
+            let delay = self.throttle_delay(copied, context.bytes_per_second);
+            // A pending swap blocks acknowledgments, so it must not wait for a pause in the appends.
+            if !partition.is_swap_pending() {
+                return Ok(StepOutcome::RetryAfter(delay));
+            }
         }
         partition.flush_future()?;
         if !next.assigned {

@@ -295,6 +295,22 @@ fn a_move_that_is_redirected_during_a_step_continues() {
 }
 
 #[test]
+fn appends_do_not_postpone_a_swap_that_has_suspended_flushes() {
+    let (_, node) = memory();
+    drop(node.append(1));
+    node.alter("/b").unwrap();
+    let partition = node.partition();
+    let work = partition.begin_file_flush().unwrap();
+    assert!(node.step() && node.step() && partition.is_swap_pending());
+    partition.finish_flush(work.up_to, work.run());
+    drop(node.append(1));
+    assert!(node.step());
+    assert_eq!(node.dir(), Path::new("/b"));
+    partition.flush();
+    assert_eq!(partition.offsets().high_watermark, Offset(2));
+}
+
+#[test]
 fn a_log_that_is_being_cleaned_is_not_swapped() {
     let (_, node) = memory();
     let compact = dohle_base::config::topic::resolve(
