@@ -288,6 +288,7 @@ impl LogManager {
         };
         let mut found = Vec::new();
         let load = || {
+            self.replay_relocated(&opening)?;
             self.for_each_online(|dir| {
                 let store = self
                     .store_of(dir.path())
@@ -304,6 +305,34 @@ impl LogManager {
         Ok(found)
     }
 
+    /// See `replica_store::relocated`. A failed replay stops the startup, which would otherwise empty the journal.
+    fn replay_relocated(&self, opening: &Opening<'_>) -> Result<(), OpenError> {
+        if self.stores.len() < 2 || !self.stores.iter().any(ReplicaStore::may_need_replay) {
+            return Ok(());
+        }
+        let (mut logs, mut journals) = (Vec::new(), Vec::new());
+        self.for_each_online(|dir| {
+            let unlisted = self
+                .store_of(dir.path())
+                .and_then(ReplicaStore::unlisted_logs);
+            logs.extend(unlisted.map_err(OpenError::at(dir.path()))?);
+            Ok(())
+        })?;
+        if logs.is_empty() {
+            return Ok(());
+        }
+        self.for_each_online(|dir| {
+            let at_dir = || OpenError::at(dir.path());
+            let store = self.store_of(dir.path()).map_err(at_dir())?;
+            journals.push((store, store.journal_for_relocated().map_err(at_dir())?));
+            Ok(())
+        })?;
+        for log in logs {
+            log.replay(&journals, opening)?;
+        }
+        Ok(())
+    }
+
     /// See `ReplicaStore::make`.
     pub fn create(
         &self,
@@ -313,6 +342,14 @@ impl LogManager {
         dir: &LogDir,
     ) -> io::Result<PartitionLog> {
         let store = self.store_of(dir.path())?;
+        // After a crash, the new log must not look like an earlier replica that was relocated. A failure of another disk must not prevent its creation.
+        for other in self
+            .stores
+            .iter()
+            .filter(|other| other.dir().is_online() && other.dir().path() != dir.path())
+        {
+            let _ = other.forget_journaled(topic_partition, topic_id);
+        }
         store.make(topic_partition, topic_id, config)
     }
 

@@ -155,6 +155,12 @@ impl LoadedCheckpoints {
         all.filter(|(name, offset)| offset.0 > 0 && !name.topic.starts_with(TOPIC_ID))
     }
 
+    /// Whether any log with this name has an entry.
+    pub(super) fn has_high_watermark(&self, name: &TopicPartition) -> bool {
+        let offsets = self.0.get(&CheckpointKind::HighWatermark);
+        offsets.is_some_and(|offsets| offsets.by_name.contains_key(name))
+    }
+
     pub(super) fn fingerprint(&self, topic: &str) -> Option<Offset> {
         let offsets = self.0.get(&CheckpointKind::HighWatermark)?;
         offsets.by_name.get(&fingerprint_key(topic)).copied()

@@ -18,6 +18,7 @@ mod cuts;
 mod folders;
 pub(crate) mod inventory;
 mod moves;
+mod relocated;
 mod start;
 mod strays;
 pub(crate) mod summary;
@@ -132,7 +133,11 @@ impl ReplicaStore {
         Ok(log)
     }
 
-    fn forget_journaled(&self, name: &TopicPartition, topic_id: TopicId) -> io::Result<()> {
+    pub(super) fn forget_journaled(
+        &self,
+        name: &TopicPartition,
+        topic_id: TopicId,
+    ) -> io::Result<()> {
         match self.journal.get() {
             Some(journal) => Ok(journal.log_comes((topic_id, name.partition))?),
             None => Ok(()),

@@ -3,7 +3,7 @@
 //! 1. Ensure that the log exists on disk, then create an empty copy in the target directory, named `<topic>-<partition>.<uuid>-future` as in
 //!    Kafka (`create_future`). Fill the copy, and flush it up to the log's durable offset (`future_log`).
 //! 2. Void any older entries for the partition in the target's journal, and rename the copy to the log's name (`promote`).
-//! 3. Sync the rename, then delete the old log and sync the deletion (`finish_promotion`).
+//! 3. Sync the rename, then delete the old log, sync the deletion and void its journal entries (`finish_promotion`).
 //!
 //! A crash before step 2 leaves the log and a copy that is resumed. A crash before the end of step 3 leaves two logs with the same name, and
 //! the copy has every durable record. Startup then uses the one in the assigned directory. The caller is responsible for locking.
@@ -63,6 +63,7 @@ impl ReplicaStore {
     ) -> io::Result<()> {
         self.storage.sync_dir(self.path())?;
         of.delete(old, now)?;
-        self.storage.sync_dir(of.path())
+        self.storage.sync_dir(of.path())?;
+        of.forget_journaled(old.topic_partition(), old.topic_id())
     }
 }

@@ -111,3 +111,67 @@ fn producers_survive_the_deletion_of_an_unflushed_segment() {
         Some(Offset(1))
     );
 }
+
+fn start_with(storage: &Arc<dyn Storage>, dirs: [&str; 2]) -> (LogManager, Vec<FoundLog>) {
+    let logs = LogManager::open(Arc::clone(storage), dirs.map(PathBuf::from).into()).unwrap();
+    let found = logs
+        .load(&|_| config(), 1, &RecoveryProgress::default())
+        .unwrap();
+    (logs, found)
+}
+
+#[test]
+fn a_directory_that_was_moved_after_a_crash_gets_its_records_from_the_journal() {
+    for dirs in [[DIR, "/other"], ["/other", DIR]] {
+        let storage = after_power_failure(0);
+        storage.create_dir_all(Path::new("/other")).unwrap();
+        storage
+            .rename(Path::new("/data/t-0"), Path::new("/other/t-0"))
+            .unwrap();
+        for _ in 0..2 {
+            let (_, found) = start_with(&storage, dirs);
+            assert_eq!(all_batches(&found[0].log, 0).len(), 4);
+            assert_eq!(
+                found[0].log.producers().first_undecided_offset(),
+                Some(Offset(1))
+            );
+        }
+    }
+}
+
+#[test]
+fn a_log_that_the_broker_placed_elsewhere_ignores_its_previous_journal() {
+    for is_recreated in [false, true] {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let (logs, _) = start_with(&storage, [DIR, "/other"]);
+        let (from, to) = (&logs.stores()[0], &logs.stores()[1]);
+        let journal = from.begin_journal(1 << 16);
+        journal.preparation(0, true)().unwrap();
+        let mut old = make(&logs, 1);
+        append_each(&mut old, 1);
+        flush(&mut old);
+        append_each(&mut old, 1);
+        let part = old.begin_journal(u32::MAX).unwrap().unwrap();
+        journal.write(&[&part]).unwrap();
+        old.finish_journal(part.up_to);
+        if is_recreated {
+            logs.delete(&mut old, TimestampMs(0)).unwrap();
+            let mut new = logs
+                .create(old.topic_partition(), old.topic_id(), config(), to.dir())
+                .unwrap();
+            append_each(&mut new, 1);
+        } else {
+            let mut new = to.create_future(&mut old).unwrap();
+            append_each(&mut new, 2);
+            to.promote(&mut new).unwrap();
+            // Like an earlier release, leave the old log's entries in the journal.
+            from.delete(&mut old, TimestampMs(0)).unwrap();
+            let cut = new.cut_to(Offset(1)).unwrap().unwrap();
+            to.settle_cuts(&[&cut], &|draft| draft.add(&new, Offset::ZERO))
+                .unwrap();
+        }
+        drop(logs);
+        let (_, found) = start_with(&storage, [DIR, "/other"]);
+        assert_eq!(found[0].log.log_end_offset(), Offset(1));
+    }
+}

@@ -271,7 +271,9 @@ impl Node {
         }
         let id = TopicId(Uuid::from_u128(self.ids[name]));
         let dir = (self.made % 2) as usize;
-        let log = self.logs.stores()[dir].make(&name_of(name), id, small());
+        let log = self
+            .logs
+            .create(&name_of(name), id, small(), &self.logs.dirs()[dir]);
         self.replicas[name] = Some(log.unwrap());
         self.model[name] = Some(Replica {
             id,
