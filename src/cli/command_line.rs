@@ -180,7 +180,7 @@ fn selectors(command: &mut Command) -> (Kind, NodeArgs) {
         Command::Client(_) => (Kind::Client, NodeArgs::default()),
         Command::Link(link) => (Kind::RunningNode, take(link.action.node())),
         Command::Bucket(bucket) => (Kind::RunningNode, take(bucket.node())),
-        Command::Health(node)
+        Command::Health { options: node, .. }
         | Command::Status(node)
         | Command::Balance { options: node, .. }
         | Command::Drain { options: node, .. } => (Kind::RunningNode, take(node)),

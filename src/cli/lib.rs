@@ -88,7 +88,13 @@ enum Command {
         options: OptionArgs,
     },
     /// Check whether the configured node is ready
-    Health(NodeArgs),
+    Health {
+        /// Also fail while one of the broker's replicas is lagging or awaiting repair
+        #[arg(long)]
+        in_sync: bool,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
     /// Show the state of the ensemble, as reported by the configured node and the ensemble leader
     Status(NodeArgs),
     /// Show the load of each broker, and the rebalance plan with its progress
@@ -232,7 +238,7 @@ fn confirm_node(command: &Command, config: &BrokerConfig) -> Result<(), String> 
     let node = serde_json::from_str(&response.body).unwrap_or_default();
     match (confirmation::check(config, &node, &Process), command) {
         // A health probe must not fail just because the configuration file was edited and the node has not been restarted yet.
-        (Err(mismatch), Command::Health(_)) => {
+        (Err(mismatch), Command::Health { .. }) => {
             print_error(&format!("warning: {mismatch}"));
             Ok(())
         }
@@ -242,7 +248,7 @@ fn confirm_node(command: &Command, config: &BrokerConfig) -> Result<(), String> 
 
 fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
     match command {
-        Command::Health(_) => health(config),
+        Command::Health { in_sync, .. } => health(config, in_sync),
         Command::Status(_) => status::show(config),
         Command::Balance {
             pause,
@@ -513,14 +519,18 @@ async fn wait_for_stop(broker: &Broker, signals: &mut StopSignals) -> Option<Str
     }
 }
 
-/// Requests `/health/ready` from the configured node.
-fn health(config: &BrokerConfig) -> Result<(), String> {
-    let response = admin_http::page(config, "/health/ready")?;
+/// Requests `/health/ready` or `/health/in-sync` from the configured node.
+fn health(config: &BrokerConfig, in_sync: bool) -> Result<(), String> {
+    let (path, failure) = match in_sync {
+        true => ("/health/in-sync", "not in sync"),
+        false => ("/health/ready", "not ready"),
+    };
+    let response = admin_http::page(config, path)?;
     println_line(response.body.trim());
     if response.status == 200 {
         Ok(())
     } else {
-        Err("not ready".to_owned())
+        Err(failure.to_owned())
     }
 }
 
@@ -565,7 +575,11 @@ mod tests {
 
     #[test]
     fn health_is_what_the_node_answers() {
-        for (status, expected) in [("200 OK", Ok(())), ("503 Service Unavailable", Err(()))] {
+        for (page, status, expected) in [
+            ("ready", "200 OK", Ok(())),
+            ("ready", "503 Service Unavailable", Err(())),
+            ("in-sync", "503 Service Unavailable", Err(())),
+        ] {
             let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
             let address = socket.local_addr().unwrap();
             let node = std::thread::spawn(move || {
@@ -582,16 +596,16 @@ mod tests {
             });
             let set = [format!("http.listen={address}")];
             let config = config::load(None, &set).unwrap();
-            assert_eq!(health(&config).map_err(drop), expected);
+            assert_eq!(health(&config, page == "in-sync").map_err(drop), expected);
             assert!(
                 node.join()
                     .unwrap()
-                    .starts_with("GET /health/ready HTTP/1.1\r\n")
+                    .starts_with(&format!("GET /health/{page} HTTP/1.1\r\n"))
             );
         }
         let config = config::load(None, &["http.listen=127.0.0.1:1".to_owned()]).unwrap();
         assert!(
-            health(&config)
+            health(&config, false)
                 .unwrap_err()
                 .starts_with("http.listen: 127.0.0.1:1: ")
         );
