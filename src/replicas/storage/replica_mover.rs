@@ -139,9 +139,10 @@ impl ReplicaMover {
                 BACKOFF
             }
             Err(MoveError::Io(error)) => {
-                // A directory failure is reported separately, by the directory.
-                dohle_base::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
+                // A cancellation deletes the copy, which can fail a step in progress.
                 if next.is_current() {
+                    // A directory failure is reported separately, by the directory.
+                    dohle_base::error!(partition = %next.partition, %error, "failed to move replica to another log directory");
                     next.partition.cancel_move();
                 }
                 context.partitions.report_directory(&next.partition);
