@@ -35,7 +35,8 @@ impl FutureLog {
     fn flush(&self) -> io::Result<()> {
         let work = self.log.lock().begin_flush_of_all()?;
         let point = work.up_to;
-        work.run()?;
+        work.run()
+            .inspect_err(|_| self.log.lock().abandon_flush())?;
         self.log.lock().finish_flush(point);
         Ok(())
     }
