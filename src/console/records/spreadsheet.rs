@@ -1,9 +1,11 @@
 //! Exports records as CSV, escaped so that a spreadsheet never evaluates record contents as a formula.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use futures_util::{StreamExt as _, stream};
+use futures_util::{Stream, StreamExt as _, stream};
+use tokio::sync::oneshot;
 
 use crate::records::memory::leased_body;
 use crate::records::record::ListedRecord;
@@ -15,6 +17,9 @@ use dohle_client::log_position;
 use dohle_client::record_filter::Column;
 
 const UNDECODED_ROW: &str = "Incomplete: some records could not be decoded with their schema and were searched or exported as bytes.\r\n";
+/// How long a failed export waits for a slow client to receive the last row.
+const LAST_ROW_TIMEOUT: Duration = Duration::from_secs(60);
+const FLUSH_TIME: Duration = Duration::from_millis(250);
 const FORMULA_PREFIXES: [char; 8] = [
     '=', '+', '-', '@', '\u{ff1d}', '\u{ff0b}', '\u{ff0d}', '\u{ff20}',
 ];
@@ -22,6 +27,9 @@ const FORMULA_PREFIXES: [char; 8] = [
 /// Escapes one cell. A spreadsheet that splits at semicolons or tabs ignores the quotes in a comma-separated file. A cell can then start after any
 /// semicolon, tab or line break, so formulas at those positions are escaped with an apostrophe too.
 fn cell(text: &str) -> String {
+    if text.starts_with('-') && text.parse::<serde_json::Number>().is_ok() {
+        return format!("\"{text}\"");
+    }
     let mut guarded = String::with_capacity(text.len());
     if text.starts_with(['\t', '\r', '\n']) {
         guarded.push('\'');
@@ -56,13 +64,44 @@ pub(crate) async fn all_matches(source: Arc<RecordSource>) -> Result<Body, PageE
             Err(error) => {
                 let (topic, error) = (&export.scan.source.topic, error.status_and_message().1);
                 dohle_base::info!(%topic, %error, "CSV export failed");
-                Err(std::io::Error::other(error))
+                Err(error)
             }
         }
+    });
+    let rest = rest.flat_map(|chunk| match chunk {
+        Ok(chunk) => stream::iter([Ok(chunk)]).left_stream(),
+        Err(cause) => abort(cause).right_stream(),
     });
     Ok(Body::from_stream(
         stream::iter([Ok(head), Ok(first)]).chain(rest),
     ))
+}
+
+/// Closes its channel when the connection has consumed the row.
+struct LastRow {
+    text: String,
+    _consumed: oneshot::Sender<()>,
+}
+
+impl AsRef<[u8]> for LastRow {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
+}
+
+/// Reports the failure in a last row, and then aborts the response. A proxy that uses HTTP/1.0 cannot distinguish an abort from the end of the file.
+fn abort(cause: String) -> impl Stream<Item = std::io::Result<Bytes>> {
+    let (sender, consumed) = oneshot::channel();
+    let row = Bytes::from_owner(LastRow {
+        text: cell(&format!("Incomplete: the export failed: {cause}")) + "\r\n",
+        _consumed: sender,
+    });
+    stream::iter([Ok(row)]).chain(stream::once(async move {
+        // The error discards any output that the connection still buffers.
+        let _ = tokio::time::timeout(LAST_ROW_TIMEOUT, consumed).await;
+        tokio::time::sleep(FLUSH_TIME).await;
+        Err(std::io::Error::other(cause))
+    }))
 }
 
 struct Export {
@@ -141,6 +180,9 @@ mod tests {
     fn no_text_becomes_a_formula() {
         let table = [
             ("plain; a-b", r#""plain; a-b""#),
+            ("-5", r#""-5""#),
+            ("-1.5e-3", r#""-1.5e-3""#),
+            ("-5+A1", r#""'-5+A1""#),
             ("=1+1", r#""'=1+1""#),
             (" @SUM(A1)", r#""' @SUM(A1)""#),
             ("\t-2", "\"'\t'-2\""),
@@ -157,5 +199,14 @@ mod tests {
         };
         let csv = csv(&[ListedRecord::plain(record)], &[]);
         assert!(csv.ends_with(",2,7,,\"\\xff\",\"'+a=b\"\r\n"), "{csv}");
+    }
+
+    #[tokio::test]
+    async fn a_failed_export_ends_with_a_row_and_an_error() {
+        let mut chunks = Box::pin(abort("no leader".to_owned()));
+        let row = chunks.next().await.unwrap().unwrap();
+        assert_eq!(row, "\"Incomplete: the export failed: no leader\"\r\n");
+        drop(row);
+        assert!(chunks.next().await.unwrap().is_err());
     }
 }
