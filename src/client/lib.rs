@@ -300,7 +300,7 @@ impl Client {
             let id = match to {
                 To::Any => None,
                 To::Broker(id) => Some(id),
-                To::Controller => self.controller().await?,
+                To::Controller => return self.controller_link().await,
             };
             let Some(id) = id else {
                 return self.any_link().await;
@@ -314,6 +314,21 @@ impl Client {
                     .map_err(|error| error.of_broker(id)),
             }
         })
+    }
+
+    /// Looks up the controller again if the cached one is unreachable. No request has been sent yet, so none is repeated.
+    async fn controller_link(&self) -> Result<Link, ClientError> {
+        let Some(cached) = self.controller().await? else {
+            return self.any_link().await;
+        };
+        match self.link(To::Broker(cached)).await {
+            Err(error) if error.is_retriable() => {}
+            outcome => return outcome,
+        }
+        self.brokers.lock().controller = None;
+        // Metadata can name a crashed broker for a few more seconds.
+        let current = self.controller().await?.filter(|id| *id != cached);
+        self.link(current.map_or(To::Any, To::Broker)).await
     }
 
     async fn any_link(&self) -> Result<Link, ClientError> {

@@ -52,7 +52,7 @@ struct CachedClient {
 }
 
 fn processes(image: &MetadataImage) -> Vec<(NodeId, Zxid)> {
-    let brokers = image.brokers();
+    let brokers = image.brokers().filter(|broker| broker.is_active());
     brokers.map(|broker| (broker.id, broker.epoch)).collect()
 }
 

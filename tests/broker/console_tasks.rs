@@ -7,6 +7,8 @@ use crate::console_actions::{await_state, commit, open, request, start_node};
 use crate::console_records::{get, list, start, write};
 use crate::http_names::create;
 use dohle_client::log_position::before_now;
+use dohle_client::{Client, ClientOptions, To};
+use dohle_protocol::messages::MetadataRequest;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn old_timestamps_do_not_hide_a_partition() {
@@ -339,4 +341,18 @@ async fn an_unsupported_registry_api_is_named() {
         let (status, response) = request(&broker, line, "", "").await;
         assert!(status == 404 && response.contains(cause), "{response}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_replaces_a_controller_that_is_down() {
+    let mut cluster = dohle::Embedded::builder().brokers(3).start().unwrap();
+    let options = [("bootstrap.servers".to_owned(), cluster.bootstrap_servers())];
+    let client = Client::new(ClientOptions::parse(&options).unwrap(), None);
+    let controller = client.metadata(None, false).await.unwrap().controller_id;
+    cluster.stop(controller.0).unwrap();
+    let client = client.with_own_connections();
+    client
+        .call(To::Controller, &MetadataRequest::default())
+        .await
+        .unwrap();
 }
