@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 
 use crate::http::Peer;
 use crate::http_access::Visitor;
+use dohle_audit_events::changes::Changes;
 use dohle_audit_events::http::{Description, Exchange};
-use dohle_audit_events::{Actor, Via};
+use dohle_audit_events::{Actor, Event, Via};
 use dohle_runtime::clients::audit_trail::Trail;
 use dohle_runtime::hooks::Hooks;
 use dohle_security::http_login::Shown;
@@ -32,6 +33,32 @@ struct PendingRequest {
     hooks: Arc<Hooks>,
     exchange: Mutex<Exchange>,
     trail: Trail,
+    parts: Mutex<Vec<Part>>,
+    /// Why the change failed.
+    reason: Mutex<Option<String>>,
+}
+
+/// One object of a bulk action, which gets its own event.
+struct Part {
+    description: Description,
+    changes: Changes,
+    /// Replaces the status of the response if this object was changed, because a later one may fail.
+    success: Option<StatusCode>,
+}
+
+/// Returns the change event separately from the events before it.
+fn split_events(mut exchange: Exchange, reason: Option<&str>) -> (Vec<Event>, Option<Event>) {
+    let mut events = exchange.events();
+    if exchange.description.is_none() {
+        return (events, None);
+    }
+    exchange.is_change = false;
+    let has_change = events.len() > exchange.events().len();
+    let change = events.pop_if(|_| has_change).map(|event| match reason {
+        Some(reason) => event.with_reason(reason),
+        None => event,
+    });
+    (events, change)
 }
 
 impl PendingRequest {
@@ -43,9 +70,22 @@ impl PendingRequest {
 
 impl Drop for PendingRequest {
     fn drop(&mut self) {
-        let exchange = self.exchange.get_mut();
+        let mut exchange = std::mem::take(self.exchange.get_mut());
         exchange.changes = self.trail.take();
-        for event in exchange.events() {
+        let reason = self.reason.get_mut().as_deref();
+        let parts = std::mem::take(self.parts.get_mut());
+        let is_single = parts.is_empty();
+        let mut changes = Vec::new();
+        for part in parts {
+            let mut single = exchange.clone();
+            single.description = Some(part.description);
+            single.changes = part.changes;
+            single.status = part.success.map(u16::from).or(exchange.status);
+            changes.extend(split_events(single, reason.filter(|_| part.success.is_none())).1);
+        }
+        let (events, change) = split_events(exchange, reason);
+        changes.extend(change.filter(|_| is_single));
+        for event in events.into_iter().chain(changes) {
             self.hooks.emit(|| event);
         }
     }
@@ -67,6 +107,8 @@ pub(crate) async fn record(
         hooks,
         exchange,
         trail: Trail::default(),
+        parts: Mutex::default(),
+        reason: Mutex::default(),
     });
     let served = async move {
         let response = pending.run(next.run(request)).await;
@@ -188,4 +230,38 @@ pub fn describe_change(describe: impl FnOnce() -> Description) {
         let description = describe();
         note(|exchange| exchange.description = Some(description));
     }
+}
+
+/// Replaces the event of `describe_change` with one event for each object of a bulk action.
+pub fn describe_parts(describe: impl FnOnce() -> Vec<Description>) {
+    let _ = CURRENT.try_with(|pending| {
+        let parts = describe().into_iter().map(|description| Part {
+            description,
+            changes: Changes::default(),
+            success: None,
+        });
+        *pending.parts.lock() = parts.collect();
+    });
+}
+
+/// Attributes the changes since the previous call to the object `name`. `success` is the status to record, or `None` if the object's change failed.
+pub fn finish_part(name: &str, success: Option<StatusCode>) {
+    let _ = CURRENT.try_with(|pending| {
+        let mut parts = pending.parts.lock();
+        let is_named = |part: &&mut Part| part.description.resource.1.as_deref() == Some(name);
+        if let Some(part) = parts.iter_mut().find(is_named) {
+            part.changes = pending.trail.take();
+            part.success = success;
+        }
+    });
+}
+
+/// Notes why a described change failed. The first reason is kept. It must contain no secret.
+pub fn note_failure(reason: &str) {
+    let _ = CURRENT.try_with(|pending| {
+        pending
+            .reason
+            .lock()
+            .get_or_insert_with(|| reason.to_owned());
+    });
 }

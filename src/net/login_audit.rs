@@ -33,7 +33,11 @@ pub(crate) fn closed(hooks: &Hooks, actor: impl FnOnce() -> Actor, closed: &Clos
             let mechanism = failure.mechanism.as_deref();
             let mechanism = mechanism.or(certificate.map(|_| CERTIFICATE));
             let user = failure.user.as_deref().or(certificate);
-            Event::failed_login(actor(), mechanism.unwrap_or("none"), user, failure.why)
+            let reason = match &failure.detail {
+                Some(detail) => format!("{}: {detail}", failure.why),
+                None => failure.why.to_owned(),
+            };
+            Event::failed_login(actor(), mechanism.unwrap_or("none"), user, &reason)
         }),
         Closed::Handshake(error) => handshake_failed(hooks, actor, error),
         _ => {}

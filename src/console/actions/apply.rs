@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use axum::http::StatusCode;
+
 use super::action::Action;
 use super::fields::Fields;
 use super::forms::Form;
@@ -70,11 +72,11 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
         action,
         fields: &fields,
     };
-    let _watch = audit::watch(form);
+    let _watch = audit::watch(&viewer, action, fields.name());
     let mut details = String::new();
     let attempt = async {
         audit::describe(form, None);
-        permissions::authorize(&viewer, action, fields.name())?;
+        permissions::enforce(&viewer, action, fields.name())?;
         let change = match action.is_bulk() {
             true => prepare_each(form).await?,
             false => prepare(form).await?,
@@ -95,8 +97,8 @@ pub(super) async fn apply(viewer: Viewer, action: Action, fields: Fields) -> Res
         let message = "the cluster did not respond in time; the change may still be applied, so check before you retry";
         Err(PageError::Cluster(ClientError::Other(message.to_owned())))
     });
-    if matches!(outcome, Err(PageError::Forbidden(_))) {
-        dohle_net::http_audit::note_denial();
+    if let Err(error) = &outcome {
+        audit::note_failure(error);
     }
     log_outcome(form, &details, outcome.as_ref().err());
     if let (true, Ok(ensemble)) = (outcome.is_ok(), viewer.state().ensemble()) {
@@ -115,7 +117,12 @@ fn log_outcome(form: Form<'_>, details: &str, error: Option<&PageError>) {
             dohle_base::info!(client = %client, user, %change, "console change applied");
         }
         Some(PageError::BadRequest(_)) => {}
-        Some(PageError::Forbidden(_) | PageError::Disabled(_) | PageError::NotFound(_)) => {
+        Some(
+            PageError::Forbidden(_)
+            | PageError::ForbiddenOnTopic(..)
+            | PageError::Disabled(_)
+            | PageError::NotFound(_),
+        ) => {
             let refusals = &form.viewer.state().access.refusals;
             if let Some(unlogged) = refusals.admit(&client.to_string(), Instant::now()) {
                 dohle_base::warn!(client = %client, user, %change, unlogged, "console change denied");
@@ -167,7 +174,7 @@ async fn prepare_each(form: Form<'_>) -> Result<Change, PageError> {
     let mut changes = Vec::new();
     for fields in bulk::confirmed_parts(form)? {
         let part = form.part(&fields);
-        permissions::authorize(part.viewer, part.action, part.name())?;
+        permissions::enforce(part.viewer, part.action, part.name())?;
         if !bulk::is_unchanged(part) {
             changes.push((part.name().to_owned(), prepare(part).await?));
         }
@@ -185,7 +192,16 @@ async fn prepare_each(form: Form<'_>) -> Result<Change, PageError> {
 async fn execute_each(form: Form<'_>, changes: Vec<(String, Change)>) -> Result<(), PageError> {
     let count = changes.len();
     for (done, (name, change)) in changes.into_iter().enumerate() {
-        if let Err(error) = execute(form, &name, change.effect).await {
+        let watch = audit::watch(form.viewer, form.action.single(), &name);
+        let outcome = execute(form, &name, change.effect).await;
+        if let (true, Ok(ensemble)) = (watch.is_some(), form.viewer.state().ensemble()) {
+            // The watch reads the new values from this node's metadata.
+            let _ = tokio::time::timeout(SYNC_TIMEOUT, ensemble.sync()).await;
+        }
+        drop(watch);
+        dohle_net::http_audit::finish_part(&name, outcome.is_ok().then_some(StatusCode::SEE_OTHER));
+        if let Err(error) = outcome {
+            audit::note_failure(&error);
             let cause = error.status_and_message().1;
             return Err(PageError::Conflict(format!(
                 "the first {done} of {count} changes were applied, and then {name} failed: {cause}"

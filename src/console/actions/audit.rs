@@ -6,6 +6,8 @@ use super::action::Action;
 use super::apply::{Change, Effect};
 use super::bulk::MAX_SELECTED;
 use super::forms::Form;
+use crate::admission::viewer::Viewer;
+use crate::render::response::PageError;
 use dohle_audit_events::changes::State;
 use dohle_audit_events::http::Description;
 use dohle_audit_events::{Value, redaction};
@@ -20,35 +22,56 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `change` is `None` until the form has been validated. The raw form fields are never recorded, because they can contain a password.
 pub(super) fn describe(form: Form<'_>, change: Option<&Change>) {
-    http_audit::describe_change(|| {
-        let names = form.object_names();
-        let name = Some(names.as_str()).filter(|name| !name.is_empty());
-        Description {
-            action: form.action.slug().to_owned(),
-            resource: (resource_type(form.action), name.map(str::to_owned)),
-            request: change.map_or(Value::Null, |change| request(form.action, change)),
-        }
+    let description = |name: &str, change: Option<&Change>| Description {
+        action: form.action.slug().to_owned(),
+        resource: (
+            resource_type(form.action),
+            (!name.is_empty()).then(|| name.to_owned()),
+        ),
+        request: change.map_or(Value::Null, |change| request(form.action, change)),
+    };
+    http_audit::describe_change(|| description(form.name(), change));
+    if form.action.is_bulk() {
+        let changes = match change.map(|change| &change.effect) {
+            Some(Effect::Each(changes)) => changes.as_slice(),
+            _ => &[],
+        };
+        let part = |name: &str| {
+            let found = changes.iter().find(|(changed, _)| changed == name);
+            description(name, found.map(|(_, change)| change))
+        };
+        let names = form.fields.selected().into_iter().take(MAX_SELECTED);
+        http_audit::describe_parts(|| names.map(part).collect());
+    }
+}
+
+/// Records the kind of error, but not its message, which can quote a form field or a record.
+pub(super) fn note_failure(error: &PageError) {
+    error.note_denial();
+    http_audit::note_failure(match error {
+        PageError::Forbidden(_) | PageError::ForbiddenOnTopic(..) => "permission denied",
+        PageError::NotReady => "the node is not ready",
+        PageError::NotFound(_) => "not found",
+        PageError::Disabled(_) => "the action is disabled",
+        PageError::BadRequest(_) => "invalid request",
+        PageError::Conflict(_) => "conflict with the state of the cluster",
+        PageError::Cluster(error) => match error.code() {
+            Some(code) => code.name(),
+            None => "a request to the cluster failed",
+        },
+        PageError::OutOfMemory => "out of memory",
+        PageError::Internal => "internal error",
     });
 }
 
 /// Notes the old and new configs or replicas of a topic. The console changes them as a Kafka client, so this request's trail does not see the command.
-pub(super) fn watch(form: Form<'_>) -> Vec<Watch<'_>> {
-    let topics = match form.action {
-        Action::ConfigureTopic => vec![form.name()],
-        Action::ConfigureTopics => form.fields.selected(),
-        Action::ChangeReplicas => {
-            let metadata = form.viewer.state().ensemble().ok();
-            return Vec::from_iter(
-                metadata.and_then(|metadata| Watch::replicas(metadata, form.name())),
-            );
-        }
-        _ => Vec::new(),
-    };
-    topics
-        .into_iter()
-        .take(MAX_SELECTED)
-        .filter_map(|topic| Watch::topic(form.viewer.state().ensemble().ok()?, topic))
-        .collect()
+pub(super) fn watch<'a>(viewer: &'a Viewer, action: Action, name: &str) -> Option<Watch<'a>> {
+    let metadata = viewer.state().ensemble().ok()?;
+    match action {
+        Action::ConfigureTopic => Watch::topic(metadata, name),
+        Action::ChangeReplicas => Watch::replicas(metadata, name),
+        _ => None,
+    }
 }
 
 /// The offsets that an action changes as a Kafka client.
@@ -171,15 +194,6 @@ fn resource_type(action: Action) -> &'static str {
 }
 
 fn request(action: Action, change: &Change) -> Value {
-    if let Effect::Each(changes) = &change.effect {
-        let each = changes.iter().map(|(name, change)| {
-            Value::Object(vec![
-                ("name", Value::Text(name.clone())),
-                ("request", request(action.single(), change)),
-            ])
-        });
-        return Value::Object(vec![("changes", Value::List(each.collect()))]);
-    }
     if let Effect::TopicOptions(options) = &change.effect {
         let configs = options.iter().map(|(name, value)| {
             let shown = |value: &str| Value::Text(redaction::config_value(name, value));

@@ -65,7 +65,7 @@ pub(super) fn is_unchanged(part: Form<'_>) -> bool {
 }
 
 async fn preview_part(part: Form<'_>) -> Result<Markup, PageError> {
-    permissions::authorize(part.viewer, part.action, part.name())?;
+    permissions::enforce(part.viewer, part.action, part.name())?;
     match part.action {
         _ if is_unchanged(part) => Ok(html! { p.quiet { "The topic already has these values." } }),
         Action::ConfigureTopic => topic_options::preview_only(part).await,

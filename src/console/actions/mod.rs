@@ -126,7 +126,7 @@ async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         Action::CreateTopic => "",
         _ => form.name(),
     };
-    permissions::authorize(form.viewer, form.action, name)?;
+    permissions::enforce(form.viewer, form.action, name)?;
     match form.action {
         Action::CreateTopic => topics::create_page(form),
         Action::ConfigureTopic => topic_options::page(form).await,

@@ -6,6 +6,7 @@
 use super::action::Action;
 use crate::admission::read_only;
 use crate::admission::viewer::Viewer;
+use crate::render::layout::Section;
 use crate::render::response::PageError;
 use crate::topics::topic_routes::require_topic;
 use dohle_controller::topics::is_internal;
@@ -28,6 +29,19 @@ fn disable_if(is_disabled: bool, reason: &str) -> Result<(), PageError> {
 
 fn may_on_cluster(viewer: &Viewer, operation: Operation) -> bool {
     viewer.may(operation, ResourceType::Cluster, CLUSTER)
+}
+
+/// Like `authorize`, for an action that the user has requested. Audits the denial behind an object that is reported as missing.
+pub(super) fn enforce(viewer: &Viewer, action: Action, name: &str) -> Result<(), PageError> {
+    let outcome = authorize(viewer, action, name);
+    let is_visible = || match action.section() {
+        Section::Groups => viewer.may_describe_group(name),
+        _ => viewer.may_describe(name),
+    };
+    if matches!(outcome, Err(PageError::NotFound(_))) && !is_visible() {
+        dohle_net::http_audit::note_denial();
+    }
+    outcome
 }
 
 /// For `CreateTopic`, an empty `name` asks whether the viewer may create any topic.

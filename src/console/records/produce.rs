@@ -48,7 +48,7 @@ pub(crate) fn require_writable(
 ) -> Result<(), PageError> {
     require_topic(state, viewer, topic)?;
     if !viewer.may_write(topic) {
-        return Err(PageError::Forbidden("Write"));
+        return Err(PageError::ForbiddenOnTopic("Write", topic.to_owned()));
     }
     // Reject a mirror topic here. The brokers would return a retriable error, and the producer would retry until it times out.
     let image = state.node()?.metadata();

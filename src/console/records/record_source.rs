@@ -131,7 +131,7 @@ pub(crate) fn require_read(
     require_topic(state, viewer, topic)?;
     if !viewer.may_read(topic) {
         http_audit::note_denial();
-        return Err(PageError::Forbidden("Read"));
+        return Err(PageError::ForbiddenOnTopic("Read", topic.to_owned()));
     }
     http_audit::note_topic_access(Operation::Read, topic);
     Ok(())

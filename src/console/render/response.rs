@@ -24,6 +24,8 @@ pub(crate) enum PageError {
     NotFound(String),
     /// The user lacks the named permission.
     Forbidden(&'static str),
+    /// The user lacks the named operation on the named topic.
+    ForbiddenOnTopic(&'static str, String),
     /// The action is disabled for the given reason, whatever the ACLs allow.
     Disabled(String),
     BadRequest(String),
@@ -37,7 +39,16 @@ pub(crate) enum PageError {
 }
 
 impl PageError {
+    /// Records a missing permission in the audit log, even if the response has a status other than 403.
+    pub(crate) fn note_denial(&self) {
+        if matches!(self, Self::Forbidden(_) | Self::ForbiddenOnTopic(..)) {
+            dohle_net::http_audit::note_denial();
+        }
+    }
+
+    /// Also calls `note_denial`, so that every denial that a user sees is audited.
     pub(crate) fn status_and_message(self) -> (StatusCode, String) {
+        self.note_denial();
         match self {
             Self::NotReady => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -50,6 +61,10 @@ impl PageError {
             Self::Forbidden(operation) => (
                 StatusCode::FORBIDDEN,
                 format!("permission denied: you need {operation}"),
+            ),
+            Self::ForbiddenOnTopic(operation, topic) => (
+                StatusCode::FORBIDDEN,
+                format!("permission denied: you need {operation} on topic {topic}"),
             ),
             Self::BadRequest(error) => (StatusCode::BAD_REQUEST, error),
             Self::Disabled(reason) => (StatusCode::FORBIDDEN, reason),

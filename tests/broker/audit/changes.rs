@@ -332,3 +332,29 @@ async fn console_resets_and_deletions_show_the_old_offsets() {
         ]
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bulk_actions_and_denied_previews_name_each_topic() {
+    let site = Site::start(&[]);
+    create(&site.client("admin"), To::Any, &["a", "b"]).await;
+    let action = "configure-topics?select.a=on&select.b=on&preview=true&option.flush.ms=5";
+    site.http("bob", &format!("GET /console/actions/{action}"), "")
+        .await;
+    let head = format!("Authorization: {}\r\n", basic("admin", SECRET));
+    let (post, body) = crate::console_actions::open(site.broker(), action, &head, "").await;
+    assert_eq!(site.http("admin", &post, &body).await.0, 303);
+    site.http("admin", "POST /console/actions/copy-records", "name=a")
+        .await;
+    let events = site.stop();
+    assert_eq!(
+        changes(&events, ("action", "configure-topics")),
+        ["flush.ms: null -> 5"; 2]
+    );
+    let expected = json!([
+        {"event": "denial", "principal": "User:bob", "resource": topic("a")},
+        {"action": "configure-topics", "resource": topic("a")},
+        {"action": "configure-topics", "resource": topic("b")},
+        {"action": "copy-records", "reason": "invalid request"},
+    ]);
+    assert_each_once(&events, &expected);
+}
