@@ -8,6 +8,7 @@ use tokio::sync::Semaphore;
 
 use crate::Console;
 use crate::admission::quota::ChargedPreviews;
+use crate::records::copy_history::CopyHistory;
 use crate::records::memory::ExternalSchemas;
 use crate::render::response::PageError;
 use crate::topics::record_counts::RecordCounts;
@@ -41,6 +42,7 @@ pub(crate) struct ConsoleState {
     pub(crate) traffic: Arc<crate::traffic::Caches>,
     pub(crate) record_counts: Arc<RecordCounts>,
     pub(crate) charged_previews: Arc<ChargedPreviews>,
+    pub(crate) copies: Arc<CopyHistory>,
     client: Arc<Mutex<Option<CachedClient>>>,
 }
 
@@ -70,6 +72,7 @@ impl ConsoleState {
             traffic: Arc::default(),
             record_counts: Arc::default(),
             charged_previews: Arc::default(),
+            copies: Arc::default(),
             client: Arc::default(),
         }
     }

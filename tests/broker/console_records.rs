@@ -133,6 +133,15 @@ async fn transactions_are_marked_and_do_not_shorten_the_last_records() {
     drop(begin(&client, "open").await);
     let aborted = r#""transaction":"aborted""#;
     await_text(&broker, "/topics/t/messages", "", aborted).await;
+    for (to, is_held_back) in [("", true), ("1", false)] {
+        let path = format!("/console/actions/copy-records?name=t&target=t&preview=true&to={to}");
+        let page = get(&broker, &path).await;
+        assert_eq!(
+            page.contains("An open transaction stops"),
+            is_held_back,
+            "{page}"
+        );
+    }
 
     let summary = |records: Vec<Value>| {
         let pairs = records

@@ -133,13 +133,20 @@ async fn a_replay_copies_the_previewed_records_unchanged() {
     .await;
     write(&broker, line).await;
     assert_eq!(request(&broker, &post, "", &body).await.0, 303);
+    assert_response(&broker, &post, &body, "already submitted and has completed").await;
     let mut records = list(&broker, "from=start").await;
     records[0]["offset"] = json!(3);
     assert_eq!(records[3..], records[..1]);
 
     let (empty, confirmed) = open(&broker, "empty-topic?name=t", "", "confirm=t").await;
     assert_eq!(request(&broker, &empty, "", &confirmed).await.0, 303);
-    assert_eq!(request(&broker, &post, "", &body).await.0, 409);
+    assert_response(
+        &broker,
+        &post,
+        &format!("{body}nonce=new"),
+        "changed since the preview",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

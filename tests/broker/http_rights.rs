@@ -252,7 +252,8 @@ async fn a_copy_counts_once_against_the_consume_quota() {
     for (search, confirmations) in [("&value=x", 1), ("", 2)] {
         let action = format!("copy-records?name=t&target=t&to=1&preview=true{search}");
         let (post, body) = open(&broker, &action, &bob(), "").await;
-        for _ in 0..confirmations {
+        for nonce in 0..confirmations {
+            let body = format!("{body}nonce={nonce}");
             assert_eq!(ask(&broker, &post, &bob(), &body).await.0, 303);
             // At one byte per second, the throttle time shows the usage.
             limit(&broker, QUOTA, 1.0).await;

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect};
-use super::fields::{OFFSETS, VERSION, stale_preview, version_of};
+use super::fields::{NONCE, OFFSETS, VERSION, stale_preview, version_of};
 use super::forms::{Form, preview_or_error, warning};
-use super::topics;
+use super::{audit, topics};
 use crate::admission::quota;
+use crate::records::copy_history::CopyState;
 use crate::records::cursor::Cursor;
 use crate::records::produce::require_writable;
 use crate::records::record::StoredRecord;
@@ -22,6 +23,7 @@ use crate::records::record_source::{Page, RecordSource};
 use crate::records::scan::Scan;
 use crate::render::layout::{Tone, bytes, grouped, tile};
 use crate::render::response::PageError;
+use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics;
 use dohle_client::log_position::{Moment, Zone};
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, Range};
@@ -54,9 +56,82 @@ struct Totals {
     has_undecoded: bool,
 }
 
+#[derive(Default)]
+struct Progress {
+    acknowledged: i32,
+    /// The target partition of each buffered record, with its source partition and offset.
+    buffered: Vec<(i32, (i32, i64))>,
+    /// The batches of the current flush that were acknowledged.
+    placed: Vec<Placed>,
+    /// The source partition and offset of the record that the target rejected.
+    rejected: Option<(i32, i64)>,
+}
+
+impl Progress {
+    fn count(&self) -> i32 {
+        self.acknowledged + self.placed.iter().map(|batch| batch.count).sum::<i32>()
+    }
+
+    async fn flush(&mut self, producer: &mut Producer<'_>) -> Result<(), PageError> {
+        if let Err(error) = producer.flush(&mut self.placed).await {
+            if matches!(
+                error.code(),
+                Some(
+                    ErrorCode::InvalidRecord
+                        | ErrorCode::InvalidTimestamp
+                        | ErrorCode::MessageTooLarge
+                )
+            ) {
+                self.rejected = self.find_rejected(producer);
+            }
+            return Err(error.into());
+        }
+        *self = Self {
+            acknowledged: self.count(),
+            ..Self::default()
+        };
+        Ok(())
+    }
+
+    fn find_rejected(&self, producer: &Producer<'_>) -> Option<(i32, i64)> {
+        let partition = producer.refused_partition()?;
+        let batches = self
+            .placed
+            .iter()
+            .filter(|batch| batch.partition == partition);
+        let written = usize::try_from(batches.map(|batch| batch.count).sum::<i32>()).ok()?;
+        let mut records = self
+            .buffered
+            .iter()
+            .filter(|(target, _)| *target == partition);
+        records
+            .nth(written + producer.refused_record())
+            .map(|(_, source)| *source)
+    }
+
+    fn describe_failure(&self, cause: &str) -> String {
+        let position = self
+            .rejected
+            .map_or_else(String::new, |(partition, offset)| {
+                format!(" at offset {offset} of source partition {partition}")
+            });
+        let written = match self.count() {
+            0 => "No records were acknowledged".to_owned(),
+            1 => "1 record was acknowledged, and a retry would copy it again".to_owned(),
+            count => {
+                format!("{count} records were acknowledged, and a retry would copy them again")
+            }
+        };
+        format!("The copy failed{position}. {written}. Cause: {cause}")
+    }
+}
+
 impl Plan {
     fn parse(form: Form<'_>) -> Result<Self, PageError> {
         let name = form.fields.required("target", "target topic")?;
+        if !form.viewer.may_describe(name) {
+            http_audit::note_denial();
+        }
         require_writable(form.viewer.state(), form.viewer, name)?;
         if internal_topics::find(name).is_some() {
             return Err(PageError::Disabled(
@@ -140,12 +215,17 @@ impl Plan {
         Ok((totals, version))
     }
 
-    fn add(&self, producer: &mut Producer<'_>, record: &StoredRecord) -> Result<bool, PageError> {
+    fn add(
+        &self,
+        producer: &mut Producer<'_>,
+        record: &StoredRecord,
+        progress: &mut Progress,
+    ) -> Result<bool, PageError> {
         let headers: Vec<Header<'_>> = record
             .headers()
             .map(|(key, value)| Header { key, value })
             .collect();
-        Ok(producer.add(&NewRecord {
+        let copy = NewRecord {
             key: record.key.as_deref(),
             value: record.value.as_deref(),
             headers: &headers,
@@ -153,20 +233,25 @@ impl Plan {
             // Records without a key stay together, so that they keep their order.
             partition: (self.keeps_partitions || record.key.is_none())
                 .then_some(record.partition % self.target_partitions),
-        })?)
+        };
+        progress.buffered.push((
+            producer.partition_of(&copy)?,
+            (record.partition, record.offset),
+        ));
+        Ok(producer.add(&copy)?)
     }
 
-    async fn write(&self, form: Form<'_>, placed: &mut Vec<Placed>) -> Result<(), PageError> {
+    async fn write(&self, form: Form<'_>, progress: &mut Progress) -> Result<(), PageError> {
         let (client, mut scan) = (form.client()?, self.scan(form));
         let mut producer = Producer::new(&client, &self.target, ProducerOptions::default()).await?;
         while let Some(page) = scan.next_page().await? {
             require_writable(form.viewer.state(), form.viewer, &self.target)?;
             for record in &page.records {
-                if self.add(&mut producer, &record.stored)? {
-                    producer.flush(placed).await?;
+                if self.add(&mut producer, &record.stored, progress)? {
+                    progress.flush(&mut producer).await?;
                 }
             }
-            producer.flush(placed).await?;
+            progress.flush(&mut producer).await?;
             self.throttle(form, page, true).await;
         }
         Ok(())
@@ -175,6 +260,42 @@ impl Plan {
 
 fn preview_key(form: Form<'_>, offsets: &str) -> String {
     version_of(&(form.viewer.name(), form.name(), offsets))
+}
+
+fn confirmation_key(form: Form<'_>) -> String {
+    version_of(&(form.viewer.name(), &form.fields.values))
+}
+
+/// Returns a warning if open transactions hide a part of the range.
+async fn transaction_warning(form: Form<'_>, range: &Range) -> Result<Option<String>, PageError> {
+    let (client, topics) = (form.client()?, [form.name()]);
+    let uncommitted = Range {
+        committed: false,
+        partitions: range.partitions.clone(),
+        ..*range
+    };
+    let whole = Range {
+        to: Some(Moment::End),
+        partitions: range.partitions.clone(),
+        ..*range
+    };
+    // In this order, a concurrent write cannot be mistaken for an open transaction.
+    let wanted = client.positions(&topics, &uncommitted).await?;
+    let stable = client.positions(&topics, &whole).await?;
+    let mut stops = Vec::new();
+    for (key, position) in stable {
+        if wanted
+            .get(&key)
+            .is_some_and(|wanted| wanted.until > wanted.next.max(position.until))
+        {
+            stops.push(format!(
+                "offset {} of partition {}",
+                position.until, key.partition
+            ));
+        }
+    }
+    let stops = stops.join(", ");
+    Ok((!stops.is_empty()).then(|| format!("An open transaction stops the copy at {stops}. Later records, even non-transactional ones, can be copied only after it ends.")))
 }
 
 async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
@@ -193,9 +314,13 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
         partitions: Vec::from_iter(plan.query.partition),
         committed: true,
     };
-    let positions =
-        tokio::time::timeout(PREVIEW_TIME, client.exact_positions(&[form.name()], &range)).await;
-    let positions = positions.map_err(|_| {
+    let lookup = async {
+        let held_back = transaction_warning(form, &range).await?;
+        let positions = client.exact_positions(&[form.name()], &range).await?;
+        Ok::<_, PageError>((held_back, positions))
+    };
+    let found = tokio::time::timeout(PREVIEW_TIME, lookup).await;
+    let (held_back, positions) = found.map_err(|_| {
         PageError::Conflict(
             "timed out while finding the range; retry with offsets or times".to_owned(),
         )
@@ -209,9 +334,10 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
     (plan.query.after, plan.query.before) = (Some(after), Some(before));
     let (totals, version) = plan.count(form, PREVIEW_TIME).await?;
     if totals.records == 0 {
-        return Err(PageError::BadRequest(
-            "no committed record matches".to_owned(),
-        ));
+        return Err(PageError::BadRequest(held_back.map_or_else(
+            || "no committed record matches".to_owned(),
+            |text| format!("No committed record matches. {text}"),
+        )));
     }
     let previews = &form.viewer.state().charged_previews;
     previews.add(preview_key(form, &offsets));
@@ -222,10 +348,15 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
         }
         @for (label, moment) in [("From ", from), ("Before ", to)] { @if let Moment::Time(ms) = moment { p { (label) strong { (zone.show(ms)) } } } }
         p { "Keys, values and headers are written unchanged to " strong { (plan.target) } ". Its consumers receive them as new records." }
+        @if let Some(text) = &held_back { (warning(text)) }
         @if plan.keeps_timestamps { (warning("The target's retention may soon delete records with old timestamps.")) }
         @if totals.has_undecoded { (warning("Some records could not be decoded with their schema and were searched as bytes.")) }
     };
-    Ok(form.confirmation(&[(VERSION, &version), (OFFSETS, &offsets)], content))
+    let nonce = rand::random::<u64>().to_string();
+    Ok(form.confirmation(
+        &[(VERSION, &version), (OFFSETS, &offsets), (NONCE, &nonce)],
+        content,
+    ))
 }
 
 pub(super) async fn page(form: Form<'_>) -> Markup {
@@ -252,6 +383,10 @@ pub(super) async fn page(form: Form<'_>) -> Markup {
 
 pub(super) async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
     let mut plan = Plan::parse(form)?;
+    form.viewer
+        .state()
+        .copies
+        .require_new(&confirmation_key(form))?;
     let (after, before) = form
         .fields
         .exact(OFFSETS)
@@ -265,21 +400,33 @@ pub(super) async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
     plan.is_metered = false;
     form.fields.require_version(&version)?;
     Ok(Change {
-        details: format!("target={} records={}", plan.target, totals.records),
+        details: format!(
+            "target={} records={} from={after} before={before}",
+            plan.target, totals.records
+        ),
         effect: Effect::Copy(Box::new(plan)),
     })
 }
 
 pub(super) async fn run(form: Form<'_>, plan: &Plan) -> Result<(), PageError> {
+    let (copies, key) = (&form.viewer.state().copies, confirmation_key(form));
+    copies.start(&key)?;
     http_audit::note_topic_access(Operation::Write, &plan.target);
-    let mut placed = Vec::new();
-    let cause = match tokio::time::timeout(COPY_TIME, plan.write(form, &mut placed)).await {
-        Ok(Ok(())) => return Ok(()),
-        Ok(Err(error)) => error.status_and_message().1,
-        Err(_) => format!("the limit of {} s was reached", COPY_TIME.as_secs()),
+    let mut progress = Progress::default();
+    let cause = match tokio::time::timeout(COPY_TIME, plan.write(form, &mut progress)).await {
+        Ok(Ok(())) => {
+            copies.finish(&key, CopyState::Completed);
+            return Ok(());
+        }
+        Ok(Err(error)) => {
+            audit::note_failure(&error);
+            error.status_and_message().1
+        }
+        Err(_) => {
+            http_audit::note_failure("timed out");
+            format!("the limit of {} s was reached", COPY_TIME.as_secs())
+        }
     };
-    let count: i32 = placed.iter().map(|batch| batch.count).sum();
-    Err(PageError::Conflict(format!(
-        "the copy failed after {count} acknowledged records, which a retry would copy again: {cause}"
-    )))
+    copies.finish(&key, CopyState::Failed);
+    Err(PageError::Conflict(progress.describe_failure(&cause)))
 }

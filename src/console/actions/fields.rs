@@ -10,6 +10,8 @@ use crate::render::response::PageError;
 pub(super) const VERSION: &str = "version";
 /// The field with the previewed offsets.
 pub(super) const OFFSETS: &str = "offsets";
+/// The field that distinguishes two previews of the same copy.
+pub(super) const NONCE: &str = "nonce";
 /// The field in which the user types the object's name.
 pub(super) const CONFIRM: &str = "confirm";
 /// The field `select.NAME` selects an object for a bulk action.
@@ -131,7 +133,10 @@ impl Fields {
 
 /// Whether the field belongs to one confirmation, and so must not be copied to the next.
 pub(super) fn is_pin(field: &str) -> bool {
-    matches!(field.split('.').next(), Some(VERSION | OFFSETS | CONFIRM))
+    matches!(
+        field.split('.').next(),
+        Some(VERSION | OFFSETS | NONCE | CONFIRM)
+    )
 }
 
 pub(super) fn stale_preview() -> PageError {
