@@ -21,11 +21,19 @@ pub struct Krb5Conf {
     kdcs_by_realm: BTreeMap<String, Vec<String>>,
     realms_by_domain: BTreeMap<String, String>,
     files: usize,
+    /// The top-level files, for errors.
+    paths: Vec<String>,
 }
 
 impl Krb5Conf {
     pub fn read(paths: &[PathBuf]) -> Result<Self, String> {
-        let mut conf = Self::default();
+        let mut conf = Self {
+            paths: paths
+                .iter()
+                .map(|path| path.display().to_string())
+                .collect(),
+            ..Self::default()
+        };
         paths.iter().try_for_each(|path| conf.include(path))?;
         Ok(conf)
     }
@@ -95,8 +103,12 @@ impl Krb5Conf {
             }
         }
         if kdcs.is_empty() {
+            let path = match self.paths.is_empty() {
+                true => SYSTEM_KRB5_CONF.to_owned(),
+                false => self.paths.join(":"),
+            };
             return Err(format!(
-                "krb5.conf lists no KDC for the realm {realm}; add kdc = HOST to that realm in [realms], because DNS SRV records are not used"
+                "{path} lists no KDC for the realm {realm}; add kdc = HOST to that realm in [realms], because DNS SRV records are not used"
             ));
         }
         Ok(kdcs)
@@ -174,5 +186,11 @@ mod tests {
         assert_eq!(realms, [Some("A"), Some("B"), Some("B"), None]);
         assert_eq!(conf.ticket_cache(Some("FILE:/a")), Ok("/a".into()));
         assert!(conf.ticket_cache(None).unwrap_err().contains("KRB5CCNAME"));
+    }
+
+    #[test]
+    fn a_missing_kdc_names_the_file() {
+        let conf = Krb5Conf::read(&["/dev/null".into()]).unwrap();
+        assert!(conf.kdcs("A").unwrap_err().starts_with("/dev/null lists"));
     }
 }

@@ -136,7 +136,7 @@ async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         Action::DeleteGroup => groups::delete_page(form).await,
         Action::DeleteOffsets => offset_removal::page(form).await,
         Action::CopyRecords => Ok(copy::page(form).await),
-        Action::ChangeReplicas => replicas::page(form),
+        Action::ChangeReplicas => replicas::page(form).await,
         Action::PauseBalancing | Action::ResumeBalancing => Ok(form.post_form(html! {})),
         Action::ConfigureTopics
         | Action::EmptyTopics

@@ -46,7 +46,7 @@ fn preview(form: Form<'_>, group: &GroupState) -> Result<Markup, PageError> {
                 td { (&*partition.topic) } td.number { (partition.partition.0) } td.number { (offset) }
             } } }
         } }
-        (warning("No member may be subscribed to the topic. If the group reads the topic again, its offset reset policy decides where it begins."))
+        (warning("First stop the members that subscribe to this topic. If the group reads the topic again, its offset reset policy decides where it begins."))
     };
     Ok(form.confirmation(&[(VERSION, &version)], content))
 }

@@ -7,7 +7,7 @@ use maud::{Markup, html};
 use super::apply::{Change, Effect, rejected};
 use super::fields::{VERSION, version_of};
 use super::forms::{Form, preview_or_error, warning};
-use super::topics;
+use super::{topic_options, topics};
 use crate::render::layout::{Tone, grouped, tile};
 use crate::render::response::PageError;
 use crate::topics::topic_pages::ids;
@@ -20,7 +20,8 @@ type Candidates = BTreeMap<i32, Candidate>;
 
 struct Candidate {
     rack: Option<String>,
-    accepts_replicas: bool,
+    /// Why the broker accepts no new replicas.
+    obstacle: Option<&'static str>,
     /// The number of the topic's replicas that the plan has placed here so far.
     replicas: usize,
 }
@@ -41,7 +42,7 @@ fn place(old: &[i32], isr: &[i32], factor: usize, candidates: &mut Candidates) -
     let (mut new, mut racks) = (Vec::new(), Vec::new());
     while new.len() < factor {
         let open = candidates.iter_mut().filter(|(id, candidate)| {
-            !new.contains(*id) && (candidate.accepts_replicas || old.contains(id))
+            !new.contains(*id) && (candidate.obstacle.is_none() || old.contains(id))
         });
         let (id, chosen) = open.min_by_key(|(id, candidate)| {
             let in_rack = racks.iter().filter(|rack| **rack == candidate.rack).count();
@@ -71,7 +72,13 @@ fn candidates(form: Form<'_>) -> Result<Candidates, PageError> {
             .count();
         let candidate = Candidate {
             rack: broker.rack.clone(),
-            accepts_replicas: broker.is_active() && broker.takes_replicas(),
+            obstacle: if !broker.is_active() {
+                Some("is down")
+            } else if broker.draining {
+                Some("is draining")
+            } else {
+                (!broker.takes_replicas()).then_some("accepts no new replicas")
+            },
             replicas,
         };
         all.insert(broker.id.0, candidate);
@@ -83,12 +90,53 @@ fn candidates(form: Form<'_>) -> Result<Candidates, PageError> {
         .split([',', ' '])
         .filter(|word| !word.is_empty())
     {
+        if word.parse::<i32>().is_ok_and(|id| named.contains_key(&id)) {
+            return Err(PageError::BadRequest(format!(
+                "broker {word} is listed twice"
+            )));
+        }
         let found = word.parse().ok().and_then(|id: i32| all.remove_entry(&id));
-        named.extend([found.ok_or_else(|| {
-            PageError::BadRequest(format!("broker {word} does not exist, or is listed twice"))
-        })?]);
+        named
+            .extend([found
+                .ok_or_else(|| PageError::BadRequest(format!("broker {word} does not exist")))?]);
     }
     Ok(if named.is_empty() { all } else { named })
+}
+
+/// Explains why `place` failed.
+fn shortage(factor: usize, old: &[i32], candidates: &Candidates) -> String {
+    let cause = match candidates.len() {
+        count if count >= factor => {
+            let others = candidates.iter().filter(|(id, _)| !old.contains(id));
+            let causes = others.filter_map(|(id, candidate)| {
+                candidate
+                    .obstacle
+                    .map(|obstacle| format!("broker {id} {obstacle}"))
+            });
+            causes.collect::<Vec<_>>().join(" and ")
+        }
+        1 => "there is only 1 to choose from".to_owned(),
+        count => format!("there are only {count} to choose from"),
+    };
+    match factor {
+        1 => format!("1 replica needs an available broker, but {cause}"),
+        _ => format!("{factor} replicas need {factor} available brokers, but {cause}"),
+    }
+}
+
+async fn min_isr_warning(form: Form<'_>, factor: usize) -> Option<String> {
+    if !form.viewer.may_describe_configs(form.name()) {
+        return None;
+    }
+    let client = form.client().ok()?;
+    let options = topic_options::effective(&client, form.name()).await.ok()?;
+    let minimum: usize = options.get("min.insync.replicas")?.parse().ok()?;
+    let subject = if factor == 1 {
+        "replica is"
+    } else {
+        "replicas are"
+    };
+    (factor < minimum).then(|| format!("{factor} {subject} below min.insync.replicas={minimum}."))
 }
 
 /// The partitions that change, and the version of this plan.
@@ -115,9 +163,8 @@ fn plan(form: Form<'_>) -> Result<(Vec<Move>, String), PageError> {
         }
         let [old, isr]: [Vec<i32>; 2] =
             [&state.replicas, &state.isr].map(|nodes| nodes.iter().map(|node| node.0).collect());
-        let new = place(&old, &isr, factor, &mut candidates).ok_or_else(|| {
-            PageError::BadRequest(format!("too few brokers for {factor} replicas; a fenced or draining broker accepts no new ones"))
-        })?;
+        let new = place(&old, &isr, factor, &mut candidates)
+            .ok_or_else(|| PageError::BadRequest(shortage(factor, &old, &candidates)))?;
         if new != old {
             moves.push(Move {
                 partition: index.0,
@@ -135,8 +182,10 @@ fn plan(form: Form<'_>) -> Result<(Vec<Move>, String), PageError> {
     Ok((moves, version))
 }
 
-fn preview(form: Form<'_>) -> Result<Markup, PageError> {
+async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
     let (moves, version) = plan(form)?;
+    let factor = moves.first().map_or(0, |change| change.new.len());
+    let below_minimum = min_isr_warning(form, factor).await;
     let only_in = |one: &[i32], other: &[i32]| one.iter().filter(|id| !other.contains(id)).count();
     let added: usize = moves
         .iter()
@@ -157,20 +206,23 @@ fn preview(form: Form<'_>) -> Result<Markup, PageError> {
         } }
         p { "The partitions remain available. Automatic balancing may move their replicas again later." }
         @if added > 0 { (warning("Copying the replicas uses network bandwidth and disk space.")) }
-        @if removed > added { (warning("With fewer replicas, the topic survives fewer broker failures. Check its min.insync.replicas.")) }
+        @if removed > added { (warning("With fewer replicas, the topic survives fewer broker failures.")) }
+        @if let Some(text) = &below_minimum { (warning(text)) }
     };
     Ok(form.confirmation(&[(VERSION, &version)], content))
 }
 
-pub(super) fn page(form: Form<'_>) -> Result<Markup, PageError> {
+pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     let factor = topics::find(form)?.replication_factor().to_string();
     let inputs = html! {
         (form.input_with("replicas", "Replication factor", &format!("Currently {factor}"), &factor))
         (form.input("brokers", "Brokers", "For example 1,2,4. Default: all"))
     };
-    Ok(
-        html! { (form.preview_form(inputs)) @if form.wants_preview() { (preview_or_error(preview(form))) } },
-    )
+    let preview = match form.wants_preview() {
+        true => preview_or_error(preview(form).await),
+        false => html! {},
+    };
+    Ok(html! { (form.preview_form(inputs)) (preview) })
 }
 
 pub(super) fn prepare(form: Form<'_>) -> Result<Change, PageError> {
@@ -220,7 +272,7 @@ mod tests {
                     id,
                     Candidate {
                         rack: Some(rack.to_owned()),
-                        accepts_replicas: id != 4,
+                        obstacle: (id == 4).then_some("is down"),
                         replicas: 1,
                     },
                 )
@@ -232,5 +284,20 @@ mod tests {
         assert_eq!(placed(&[1, 2, 3], &[3], 1), [3]);
         assert_eq!(placed(&[4, 2, 1], &[1, 2], 3), [4, 2, 1]);
         assert!(placed(&[1], &[1], 4).is_empty());
+    }
+
+    #[test]
+    fn a_shortage_names_its_cause() {
+        let down = Candidate {
+            rack: None,
+            obstacle: Some("is down"),
+            replicas: 0,
+        };
+        let candidates = Candidates::from([(3, down)]);
+        assert_eq!(
+            shortage(1, &[1], &candidates),
+            "1 replica needs an available broker, but broker 3 is down"
+        );
+        assert!(shortage(2, &[1], &candidates).contains("only 1"));
     }
 }

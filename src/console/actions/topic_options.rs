@@ -41,7 +41,11 @@ type Edits = Vec<(String, Option<String>)>;
 pub(super) fn more_options(form: Form<'_>) -> Markup {
     form.textarea(
         "more",
-        "Other options",
+        if form.action.is_bulk() {
+            "Options"
+        } else {
+            "Other options"
+        },
         "One name=value per line, for example segment.bytes=512MiB",
     )
 }

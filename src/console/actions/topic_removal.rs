@@ -16,6 +16,7 @@ use crate::admission::viewer::Viewer;
 use crate::render::layout::{Tone, bytes, grouped, tile};
 use crate::render::response::PageError;
 use crate::topics::log_offsets::{self, Leaders, leaders_of};
+use crate::topics::topic_pages::no_leader;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::{self, soon};
 use dohle_client::{Client, ListedGroup};
@@ -235,8 +236,11 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
             return Err(PageError::Conflict(message));
         }
         if unknown > 0 {
+            let missing = leaders.keys().filter(|key| !ranges.contains_key(*key));
+            let missing: Vec<i32> = missing.map(|key| key.partition.0).collect();
             let message = format!(
-                "topic {name} cannot be emptied now: {unknown} of its partitions have no available leader"
+                "topic {name} cannot be emptied now: {}",
+                no_leader(&missing)
             );
             return Err(PageError::Conflict(message));
         }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::records::pager::Direction;
 use crate::records::record_source::{Page, PageRequest, RecordSource};
 use crate::render::response::PageError;
-use crate::topics::topic_pages::ids;
+use crate::topics::topic_pages::no_leader;
 use dohle_client::ClientError;
 
 /// After each page, other users get a turn at the broker's reader slots.
@@ -39,8 +39,8 @@ impl Scan {
         let page = self.source.read(&request, PAGE_TIME).await?;
         if !page.unavailable.is_empty() {
             let message = format!(
-                "partitions without an available leader: {}; retry, or select another partition",
-                ids(&page.unavailable)
+                "{}; retry, or select another partition",
+                no_leader(&page.unavailable)
             );
             return Err(ClientError::Other(message).into());
         }

@@ -52,6 +52,13 @@ pub(crate) fn ids(nodes: &[i32]) -> String {
     nodes.join(", ")
 }
 
+pub(crate) fn no_leader(partitions: &[i32]) -> String {
+    match partitions {
+        [partition] => format!("partition {partition} has no available leader"),
+        _ => format!("partitions {} have no available leader", ids(partitions)),
+    }
+}
+
 /// The number of offsets in the topic; `None` if a leader did not respond.
 fn records(partitions: &[Partition]) -> Option<i64> {
     partitions
