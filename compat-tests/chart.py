@@ -150,6 +150,13 @@ def test_invalid_values_are_rejected():
     rejects("tls.combinedKey=tls-combined.pem", "TLS stays off")
 
 
+def test_zones_turn_on_follower_fetching() -> None:
+    option = "replica.selector.class"
+    assert option not in options_of(render())
+    assert options_of(render("racks.fromZones=true"))[option].endswith(".RackAwareReplicaSelector")
+    assert options_of(render(r"racks.fromZones=true,options.replica\.selector\.class="))[option] == ""
+
+
 def test_a_keytab_can_be_mounted():
     objects = render(rf"{SECURE},auth.mechanisms={{GSSAPI,PLAIN}},secretMounts={{keytab}},options.create\.topics={{a:1,b:2}}")
     pods.validate(objects, pods.OLDEST_AND_NEWEST)

@@ -110,6 +110,7 @@ external:
 
 racks:
   # Sets broker.rack to the zone of the Kubernetes node. Requires Kubernetes 1.35 or later. Set it at installation.
+  # Also turns on follower fetching, unless `options` sets replica.selector.class.
   fromZones: false
 
 tieredStorage:

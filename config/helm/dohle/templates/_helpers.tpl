@@ -86,6 +86,9 @@ INTERNAL://:9092{{ if .Values.external.type }},EXTERNAL://:9094{{ end }}
   {{- $fixed = merge $fixed (dict "remote.log.storage.system.enable" true "remote.log.storage.url" .) -}}
 {{- end -}}
 {{- $options := dict "default.replication.factor" (min 3 .Values.voters) "min.insync.replicas" (min 2 .Values.voters) -}}
+{{- if .Values.racks.fromZones -}}
+  {{- $_ := set $options "replica.selector.class" "org.apache.kafka.common.replica.RackAwareReplicaSelector" -}}
+{{- end -}}
 {{- range $name, $value := .Values.options -}}
   {{- if or (hasKey $fixed $name) (has $name (list "node.id" "advertised.listeners" "ensemble.secret" "sasl.enabled.mechanisms" "console.password" "declared.users" "declared.acls" "declared.quotas")) -}}
     {{- fail (printf "options: the chart sets %s; remove the option and use the chart's values" $name) -}}
