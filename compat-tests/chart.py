@@ -150,6 +150,16 @@ def test_invalid_values_are_rejected():
     rejects("tls.combinedKey=tls-combined.pem", "TLS stays off")
 
 
+def test_the_stop_hook_is_the_default_without_sidecars() -> None:
+    sidecar, init = "extraContainers[0].name=c", "initContainers[0].name=i"
+    cases = {"rollout=null": 86400, init: 86400, "rollout.stopWaitSeconds=0": 0, f"{init},initContainers[0].restartPolicy=Always": 0}
+    for values, seconds in (cases | {sidecar: 0, f"{sidecar},rollout.stopWaitSeconds=60": 60}).items():
+        pod = one(render(values), "StatefulSet")["spec"]["template"]["spec"]
+        broker = pod["containers"][0]
+        assert (pod["terminationGracePeriodSeconds"], "lifecycle" in broker) == (30 + seconds, seconds > 0), values
+        assert (pod | broker["livenessProbe"])["terminationGracePeriodSeconds"] == 30
+
+
 def test_zones_turn_on_follower_fetching() -> None:
     option = "replica.selector.class"
     assert option not in options_of(render())

@@ -3,22 +3,26 @@
 
     compat-tests/chart_rollouts.py BINARY [FILTER...]
 
-Needs git, openssl, etcd, kube-apiserver, kube-controller-manager, kubectl and helm. conda-forge has the last five in the packages etcd,
-kubernetes-server, kubernetes-client and kubernetes-helm. There is no kubelet: where a test needs a container, it runs as a local process.
+Needs git, openssl, busybox, etcd, kube-apiserver, kube-controller-manager, kubectl and helm. conda-forge has the last five in the packages
+etcd, kubernetes-server, kubernetes-client and kubernetes-helm. There is no kubelet: containers and hooks run as local processes.
 """
 
 import base64
 import json
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
+import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
 from clients.kubernetes.control_plane import ControlPlane, free_ports, until
+from clients.kubernetes.kubelet import Kubelet
 
 ROOT = Path(__file__).resolve().parent.parent
 CHART = str(ROOT / "config/helm/dohle")
@@ -46,7 +50,7 @@ class Release:
         return json.loads(self.kubectl(f"get {what} --ignore-not-found -o json") or "{}")
 
     def pods(self) -> dict[int, Any]:
-        return {int(pod["metadata"]["name"][-1]): pod for pod in self.get("pods").get("items", [])}
+        return {int(pod["metadata"]["name"][-1]): pod for pod in plane.get(f"/api/v1/namespaces/{self.namespace}/pods")["items"]}
 
     def uids(self) -> dict[int, str]:
         return {index: pod["metadata"]["uid"] for index, pod in self.pods().items()}
@@ -57,6 +61,11 @@ class Release:
     def helm(self, verb: str, values: str = "", chart: str = CHART) -> list[str]:
         flags = self.helm_flags + ["--reuse-values"] * (verb == "upgrade")
         return ["helm", verb, "dohle", chart, "-n", self.namespace, f"--set={values}", *flags]
+
+    def act_as_namespace_admin(self) -> None:
+        until("the role's rules", lambda: "statefulsets" in json.dumps(self.get("clusterrole admin")))
+        self.kubectl("create rolebinding team --clusterrole=admin --user=team")
+        self.helm_flags = ["--kube-as-user=team"]
 
     def install(self, values: str = "", chart: str = CHART) -> None:
         plane.check(*self.helm("install", values, chart))
@@ -103,12 +112,16 @@ class Release:
         denial = rf'dohle-{index}\\?" is forbidden.*dohle\.{self.namespace}\..*the rollout is waiting'
         until(f"a denied deletion of dohle-{index}", lambda: re.search(denial, plane.log("controllers")))
 
-    def run_container(self, pod: Any, index: int) -> subprocess.Popen[bytes]:
-        """Runs the pod's first container with local paths and loopback addresses."""
+    def run_container(
+        self, pod: Any, index: int, localize: Callable[[str, int], str] | None = None, hook: list[str] | None = None
+    ) -> subprocess.Popen[bytes]:
+        """Runs the pod's first container, or a hook in it, with local paths and loopback addresses."""
         root = plane.work / f"{self.namespace}-{index}"
 
         def local(text: str) -> str:
             text = text.replace("/etc/kafka/docker/run", binary).replace("/etc/dohle", f"{root}/dohle").replace('"/data"', f'"{root}/data"')
+            if localize:
+                return localize(text, index)
             text = re.sub(r"@dohle-(\d)[\w.-]+:9192", lambda voter: f"@localhost:{self.ports[3 + int(voter[1])]}", text)
             text = re.sub(r"\$POD[\w.-]+", "", text)
             for port, own in zip([9092, 9192, 9404], self.ports[index::3], strict=True):
@@ -120,7 +133,7 @@ class Release:
             return pod["metadata"][found[1]][found[2]] if found else "localhost"
 
         container, volumes = pod["spec"]["containers"][0], {volume["name"]: volume for volume in pod["spec"]["volumes"]}
-        for mount in container["volumeMounts"]:
+        for mount in [] if hook else container["volumeMounts"]:
             volume = volumes[mount["name"]]
             files = self.secret(volume["secret"]["secretName"]) if "secret" in volume else {}
             files |= {item["path"]: local(field(item)) for item in volume.get("downwardAPI", {}).get("items", [])}
@@ -128,20 +141,151 @@ class Release:
                 path = root / Path(mount["mountPath"]).name / name
                 path.parent.mkdir(parents=True, exist_ok=True)
                 path.write_text(content)
-        environment, secret = {"PATH": plane.environment["PATH"], "KAFKA_WORKER_THREADS": "1"}, self.secret()
+        environment, secret = {"PATH": str(plane.work / "image"), "KAFKA_WORKER_THREADS": "1"}, self.secret()
         for variable in container["env"]:
             if source := variable.get("valueFrom"):
                 value = secret[source["secretKeyRef"]["key"]] if "secretKeyRef" in source else field(source)
             else:
                 value = re.sub(r"\$\((\w+)\)", lambda name: environment[name[1]], local(variable["value"]))
             environment[variable["name"]] = value
-        return plane.start(root.name, [local(word) for word in container["args"]], environment)
+        return plane.start(f"{root.name}-hook" if hook else root.name, [local(word) for word in hook or container["args"]], environment)
+
+
+class Cluster(Kubelet):
+    """A release with running brokers, installed by a namespace administrator."""
+
+    def __init__(self, release: Release, values: str = "") -> None:
+        super().__init__(release)
+        plane.cleanup.callback(self.close)
+        if "tls.generate" in values:
+            values += "".join(f",tls.extraHosts[{index}]={self.prefix}{index}" for index in range(3))
+        release.act_as_namespace_admin()
+        plane.check(*release.helm("install", f"rollout.preflight=false,{values}"))
+        self.await_rollout()
+
+    def until(self, what: str, condition: Callable[[], Any]) -> None:
+        until(what, lambda: self.step() or condition())
+
+    def ready_count(self) -> int:
+        return sum(bool(container.is_ready) for container in self.containers.values())
+
+    def await_rollout(self, min_running: int = 0) -> None:
+        def is_complete() -> bool:
+            assert sum(container.broker.poll() is None for container in self.containers.values()) >= min_running
+            if self.ready_count() < len(self.pods):
+                return False
+            stateful = plane.get(f"/apis/apps/v1/namespaces/{self.release.namespace}/statefulsets/dohle")
+            revisions = [pod["metadata"]["labels"]["controller-revision-hash"] for pod in self.pods.values()]
+            is_observed = stateful["status"].get("observedGeneration") == stateful["metadata"]["generation"]
+            return is_observed and revisions == [stateful["status"]["updateRevision"]] * stateful["spec"]["replicas"]
+
+        self.until("the rollout", is_complete)
+
+    def await_hold(self, index: int, awaited: int, seconds: int = 5) -> None:
+        """Checks that the broker of a deleted pod waits for another broker, and that the cluster keeps its quorum."""
+        container = self.containers[index]
+
+        def is_waiting() -> bool:
+            assert container.broker.poll() is None, f"dohle-{index} stopped while dohle-{awaited} was down"
+            return bool(container.hook) and f"waiting for dohle-{awaited} " in plane.log(f"{self.release.namespace}-{index}-hook")
+
+        self.until("the hook", is_waiting)
+        time.sleep(seconds)
+        assert container.hook and container.hook.poll() is None
+        until("the quorum", lambda: self.probe(index))
+
+    def dohle(self, words: str, stdin: str = "") -> str:
+        return plane.check(binary, *words.split(), f"--bootstrap-server={self.prefix}1:9092", stdin=stdin)
+
+    def helm(self, verb: str, *more: str) -> None:
+        plane.check("helm", verb, "dohle", *more, "-n", self.release.namespace, *self.release.helm_flags)
+
+    def uninstall(self) -> None:
+        self.helm("uninstall")
+        self.until("no pods", lambda: not self.pods)
+
+
+def test_the_hook_pauses_a_restart_and_a_failure_in_a_rollout(release: Release) -> None:
+    cluster = Cluster(release)
+    cluster.dohle("topics create orders --partitions 3")
+    cluster.containers[0].kill()
+    release.kubectl("rollout restart statefulset/dohle")
+    # Longer than the hook waits without a quorum.
+    cluster.await_hold(2, awaited=0, seconds=25)
+    cluster.dohle("produce orders", "first\n")
+    old = cluster.containers[2]
+    cluster.restart(0)
+    cluster.until("the new dohle-2", lambda: cluster.containers.get(2, old).is_ready)
+
+    cluster.containers[0].kill()
+    cluster.await_hold(1, awaited=0)
+    cluster.dohle("produce orders", "second\n")
+    cluster.restart(0)
+    cluster.await_rollout(min_running=2)
+    assert {"first", "second"} <= set(cluster.dohle("consume orders").split())
+    cluster.uninstall()
+
+
+def test_the_hook_allows_a_rollback(release: Release) -> None:
+    cluster = Cluster(release)
+    before = release.uids()
+    release.upgrade(r"options.log\.retention\.hours=misspelled")
+    cluster.until("the failed broker", lambda: 2 in cluster.containers and cluster.containers[2].broker.poll())
+    cluster.helm("rollback", "1")
+    cluster.await_rollout(min_running=2)
+    assert all(release.uids()[index] == before[index] for index in (0, 1))
+
+    # The second pod of a rollout fails. Kubernetes rolls back the healthy dohle-2 first.
+    old = cluster.containers[1]
+    release.upgrade(OPTION)
+    cluster.until("the new dohle-1", lambda: cluster.containers.get(1, old) is not old)
+    cluster.containers[1].kill()
+    cluster.helm("rollback", "1")
+    cluster.await_hold(2, awaited=1)
+    release.kubectl("delete pod dohle-1 --wait=false")
+    cluster.await_rollout(min_running=2)
+    cluster.containers[0].kill()
+    cluster.uninstall()
+
+
+def test_the_hook_protects_replicas_and_allows_a_scale_down(release: Release) -> None:
+    cluster = Cluster(release, "brokers=4")
+    cluster.dohle("topics create orders --partitions 4")
+    cluster.containers[3].kill()
+    release.kubectl("delete pod dohle-2 --wait=false")
+    cluster.await_hold(2, awaited=3)
+    cluster.restart(3)
+    cluster.await_rollout(min_running=3)
+
+    plane.check(binary, "drain", "3", f"--set=http.listen={cluster.prefix}3:9404")
+    cluster.containers[0].kill()
+    release.upgrade("brokers=3,drained={3}")
+    cluster.until("three pods", lambda: len(cluster.pods) == 3)
+    cluster.restart(0)
+    release.kubectl("delete pod dohle-1 dohle-2 --wait=false")
+    cluster.await_rollout(min_running=2)
+
+    release.kubectl("patch secret dohle -p", json.dumps({"stringData": {"ensemble": "another-secret-of-the-test"}}))
+    release.kubectl("delete pods --all --wait=false")
+    cluster.await_rollout()
+    release.kubectl("scale statefulset/dohle --replicas=0")
+    cluster.until("no pods", lambda: not cluster.pods)
+
+
+def test_the_hook_works_with_https_and_users(release: Release) -> None:
+    cluster = Cluster(release, f"{SCRAM},tls.generate=true")
+    release.upgrade(r"options.http\.tls=true")
+    cluster.await_rollout(min_running=2)
+    assert all("are in sync" in plane.log(f"{release.namespace}-{index}-hook") for index in range(3))
+    cluster.containers[0].kill()
+    cluster.helm("rollback", "1")
+    cluster.await_hold(2, awaited=0, seconds=25)
+    assert "balance failed" not in plane.log(f"{release.namespace}-2-hook")
+    cluster.uninstall()
 
 
 def test_namespace_permissions_are_enough(release: Release) -> None:
-    until("the role's rules", lambda: "statefulsets" in json.dumps(release.get("clusterrole admin")))
-    release.kubectl("create rolebinding team --clusterrole=admin --user=team")
-    release.helm_flags = ["--kube-as-user=team"]
+    release.act_as_namespace_admin()
     release.install()
     before = release.uids()
     release.set_ready(0, False)
@@ -296,9 +440,9 @@ def test_the_preflight_rejects_a_bad_option(release: Release) -> None:
         helm = plane.start("helm", release.helm("upgrade", values))
         job = until("the Job", lambda: release.get("job dohle-preflight"))
         assert (release.run_container(job["spec"]["template"], 0).wait() == 0) == is_valid, plane.log(f"{release.namespace}-0")
-        kinds, time = ["SuccessCriteriaMet", "Complete"] if is_valid else ["FailureTarget", "Failed"], "2020-01-01T00:00:00Z"
-        status = {"conditions": [{"type": kind, "status": "True"} for kind in kinds], "completionTime": time if is_valid else None}
-        release.set_status("job dohle-preflight", status | {"startTime": time})
+        kinds, now = ["SuccessCriteriaMet", "Complete"] if is_valid else ["FailureTarget", "Failed"], "2020-01-01T00:00:00Z"
+        status = {"conditions": [{"type": kind, "status": "True"} for kind in kinds], "completionTime": now if is_valid else None}
+        release.set_status("job dohle-preflight", status | {"startTime": now})
         assert (helm.wait() == 0) == is_valid, plane.log("helm")
         assert release.get("statefulset dohle")["metadata"]["generation"] == 1 + is_valid
 
@@ -342,6 +486,10 @@ if len(sys.argv) < 2:
 binary = str(Path(sys.argv[1]).resolve())
 with ExitStack() as cleanup:
     plane = ControlPlane(Path(cleanup.enter_context(tempfile.TemporaryDirectory())), cleanup)
+    # Containers get only the programs that the image has.
+    (plane.work / "image").mkdir()
+    (plane.work / "image/dohle").symlink_to(binary)
+    plane.check(shutil.which("busybox") or "busybox", "--install", "-s", "image")
     for number, (name, test) in enumerate(list(globals().items())):
         if name.startswith("test_") and any(word in name for word in sys.argv[2:] or [""]):
             try:

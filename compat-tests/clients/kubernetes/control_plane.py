@@ -4,10 +4,12 @@ import json
 import os
 import secrets
 import socket
+import ssl
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
+from http.client import HTTPSConnection
 from pathlib import Path
 from typing import Any
 
@@ -33,6 +35,7 @@ class ControlPlane:
         self.environment = {"PATH": os.environ["PATH"], "HOME": str(work), "KUBECONFIG": str(work / "kubeconfig")}
         port, client_port, peer_port = free_ports(3)
         self.url, etcd, token = f"https://127.0.0.1:{port}", f"http://127.0.0.1:{client_port}", secrets.token_hex()
+        self.port, self.token = port, token
         certificate = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1 -keyout key -out ca.crt"
         self.check(*certificate.split())
         (work / "tokens").write_text(f"{token},admin,1,system:masters\n")
@@ -59,10 +62,17 @@ class ControlPlane:
 
     def start(self, name: str, command: list[str], environment: dict[str, str] | None = None) -> subprocess.Popen[bytes]:
         with (self.work / f"{name}.log").open("w") as log:
-            process = subprocess.Popen(command, cwd=self.work, env=environment or self.environment, stdout=log, stderr=log)
+            process = subprocess.Popen(command, cwd=self.work, env=environment or self.environment, stdout=log, stderr=log, process_group=0)
         self.cleanup.callback(process.wait)
         self.cleanup.callback(process.kill)
         return process
+
+    def get(self, path: str) -> Any:
+        """Much cheaper than kubectl, for polling."""
+        context = ssl.create_default_context(cafile=self.work / "ca.crt")
+        with closing(HTTPSConnection("127.0.0.1", self.port, context=context)) as connection:
+            connection.request("GET", path, headers={"Authorization": f"Bearer {self.token}"})
+            return json.load(connection.getresponse())
 
     def log(self, name: str) -> str:
         return (self.work / f"{name}.log").read_text()

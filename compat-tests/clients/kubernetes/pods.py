@@ -89,9 +89,10 @@ def volume_source(volume, annotations, out):
     if "secret" in volume:
         return out / "secrets" / volume["secret"]["secretName"]
     directory = out / "configs" / annotations["dohle/config-checksum"]
-    directory.mkdir(parents=True, exist_ok=True)
     for item in volume["downwardAPI"]["items"]:
-        (directory / item["path"]).write_text(annotations[item["fieldRef"]["fieldPath"].split("'")[1]])
+        path, field = directory / item["path"], item["fieldRef"]["fieldPath"]
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text("" if field == "metadata.name" else annotations[field.split("'")[1]])
     return directory
 
 

@@ -40,6 +40,14 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 ensemble{{ range .Values.auth.users }} password-{{ . }}{{ end }}{{ if include "dohle.hasConsolePassword" . }} console-password{{ end }}
 {{- end -}}
 
+{{/* The limit of pre-stop.sh. Off by default with sidecars, because one that ignores SIGTERM would run for the whole grace period. */}}
+{{- define "dohle.stopWaitSeconds" -}}
+{{- $default := ternary 86400 0 (empty .Values.extraContainers) -}}
+{{- range .Values.initContainers }}{{ if .restartPolicy }}{{ $default = 0 }}{{ end }}{{ end -}}
+{{- $value := (.Values.rollout).stopWaitSeconds -}}
+{{ if kindIs "invalid" $value }}{{ $default }}{{ else }}{{ int $value }}{{ end }}
+{{- end -}}
+
 {{/* The DNS domain of the brokers. */}}
 {{- define "dohle.domain" -}}
 {{ include "dohle.name" . }}-brokers.{{ .Release.Namespace }}.svc

@@ -3,10 +3,15 @@
 {{- $name := include "dohle.name" . }}
 {{- $secret := .Values.existingSecret | default $name }}
 {{- $https := eq (get .Values.options "http.tls" | toString) "true" }}
+{{- $shutdownSeconds := add 22 (div (get .Values.options "shutdown.timeout.ms" | default 8000) 1000) }}
+{{- $waitSeconds := include "dohle.stopWaitSeconds" . | int }}
 metadata:
   {{- /* The ServerDown alert recognizes pods that are scraped through annotations by the label `app`. */}}
   labels: {{ merge (include "dohle.selector" . | fromYaml) (dict "app" "dohle") .Values.podLabels (.Values.commonLabels | default dict) | toJson }}
   {{- $annotations := dict "dohle/options" (include "dohle.options" . | trim) "dohle/start" (include "dohle.start" .) "kubectl.kubernetes.io/default-container" "dohle" }}
+  {{- if $waitSeconds }}
+  {{- $_ := set $annotations "dohle/pre-stop" (.Files.Get "pre-stop.sh" | replace "\r" "") }}
+  {{- end }}
   {{- if not .Values.monitoring.serviceMonitor }}
   {{- $annotations = merge $annotations (dict "prometheus.io/scrape" "true" "prometheus.io/port" "9404" "prometheus.io/scheme" (ternary "https" "http" $https)) }}
   {{- end }}
@@ -16,7 +21,7 @@ spec:
   automountServiceAccountToken: false
   {{- include "dohle.podSettings" . | nindent 2 }}
   # Kubernetes must not kill a broker during a clean shutdown.
-  terminationGracePeriodSeconds: {{ add 22 (div (get .Values.options "shutdown.timeout.ms" | default 8000) 1000) }}
+  terminationGracePeriodSeconds: {{ add $shutdownSeconds $waitSeconds }}
   {{- if .Values.affinity }}
   affinity: {{ toJson .Values.affinity }}
   {{- else }}
@@ -118,6 +123,14 @@ spec:
         httpGet: {path: /health/live, port: http, scheme: {{ ternary "HTTPS" "HTTP" $https }}}
         timeoutSeconds: 5
         failureThreshold: 6
+      {{- if $waitSeconds }}
+        # The restart of a hung broker must not wait for the pod's grace period.
+        terminationGracePeriodSeconds: {{ $shutdownSeconds }}
+      lifecycle:
+        preStop:
+          exec:
+            command: {{ list "sh" "/etc/dohle/pre-stop" $name (include "dohle.domain" .) (toString .Values.voters) | toJson }}
+      {{- end }}
       volumeMounts:
         - {name: data, mountPath: /data}
         - {name: config, mountPath: /etc/dohle, readOnly: true}
@@ -139,6 +152,10 @@ spec:
         items:
           - {path: dohle.toml, fieldRef: {fieldPath: "metadata.annotations['dohle/options']"}}
           - {path: start, fieldRef: {fieldPath: "metadata.annotations['dohle/start']"}}
+          {{- if $waitSeconds }}
+          - {path: pre-stop, fieldRef: {fieldPath: "metadata.annotations['dohle/pre-stop']"}}
+          - {path: stopping/pod, fieldRef: {fieldPath: metadata.name}}
+          {{- end }}
     {{- with include "dohle.tlsSecret" . }}
     - name: tls
       secret: {secretName: {{ quote . }}, defaultMode: 288}  # 0440

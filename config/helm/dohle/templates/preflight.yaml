@@ -36,7 +36,7 @@ spec:
   template:
     metadata:
       labels: {{ include "dohle.jobLabels" . }}
-      annotations: {{ set (pick $pod.metadata.annotations "dohle/options" "dohle/start") "linkerd.io/inject" "disabled" | toJson }}
+      annotations: {{ set (pick $pod.metadata.annotations "dohle/options" "dohle/start" "dohle/pre-stop") "linkerd.io/inject" "disabled" | toJson }}
     spec:
       restartPolicy: Never
       automountServiceAccountToken: false

@@ -15,7 +15,7 @@ metadata:
 spec:
   replicas: {{ int .Values.brokers }}
   serviceName: {{ $name }}-brokers
-  # A new cluster forms only when all voters are running. rollout-checks.yaml and rollout-guard.yaml keep updates safe under this policy.
+  # A new cluster forms only when all voters are running. pre-stop.sh, rollout-checks.yaml and rollout-guard.yaml keep updates safe under this policy.
   podManagementPolicy: Parallel
   updateStrategy: {type: {{ if (.Values.rollout).manual }}OnDelete{{ else }}RollingUpdate{{ end }}}
   minReadySeconds: 5
