@@ -272,6 +272,24 @@ def test_the_hook_protects_replicas_and_allows_a_scale_down(release: Release) ->
     cluster.until("no pods", lambda: not cluster.pods)
 
 
+def test_the_hook_explains_a_scale_down_without_a_drain(release: Release) -> None:
+    cluster = Cluster(release, "brokers=5")
+    cluster.dohle("topics create orders --partitions 10")
+    release.kubectl("scale statefulset/dohle --replicas=3")
+    cluster.until("the removal of dohle-3", lambda: 3 not in cluster.pods)
+    cluster.await_hold(4, awaited=3)
+    assert "scale back up" in plane.log(f"{release.namespace}-4-hook")
+    release.kubectl("scale statefulset/dohle --replicas=4")
+    cluster.await_rollout(min_running=4)
+
+    release.kubectl("delete pod dohle-2 --wait=false")
+    cluster.await_hold(2, awaited=4)
+    assert "dohle drain ID" in plane.log(f"{release.namespace}-2-hook")
+    plane.check(binary, "drain", "4", f"--set=http.listen={cluster.prefix}0:9404")
+    cluster.await_rollout(min_running=3)
+    cluster.uninstall()
+
+
 def test_the_hook_works_with_https_and_users(release: Release) -> None:
     cluster = Cluster(release, f"{SCRAM},tls.generate=true")
     release.upgrade(r"options.http\.tls=true")

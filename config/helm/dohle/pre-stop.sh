@@ -74,11 +74,14 @@ while sleep 2 && find_others; do
     elif $is_needed; then
         needed_at=$(date +%s)
     elif [ $(($(date +%s) - needed_at)) -ge $no_quorum_seconds ]; then
-        log "no remaining broker has a quorum with this broker; stopping"
+        log "the quorum is lost, or all of its members are being deleted; stopping"
         break
     fi
-    [ "$awaited" = "$logged" ] ||
-        log "waiting for$awaited to be in sync; repair or delete the failed pod, or stop this broker anyway: kubectl exec $name-$self -- kill 1"
+    if [ "$awaited" != "$logged" ]; then
+        log "waiting for$awaited to be in sync; if a pod has failed, repair or delete it"
+        log "if a scale-down removed the pod, scale back up; for a non-voter, you can instead run: dohle drain ID /etc/dohle/dohle.toml"
+        log "to stop this broker now, which can make partitions unavailable, run: kubectl exec $name-$self -- kill 1"
+    fi
     logged=$awaited
 done
 exit 0

@@ -21,7 +21,7 @@ drained: []
 
 rollout:
   # How long the broker of a deleted pod keeps running while another broker is down or catching up. 0 turns the wait off.
-  # Defaults to 86400, or to 0 if extraContainers or initContainers add a sidecar. Set it then if your sidecars exit on SIGTERM.
+  # Defaults to 86400, or to 0 if extraContainers or initContainers add a sidecar. If all your sidecars exit on SIGTERM, set 86400.
   stopWaitSeconds: null
   # Keeps a rollout from deleting a pod while another broker is not ready. Needs Kubernetes 1.30 and permission to create cluster-wide admission policies.
   # Off by default, except for new installations with Argo CD or `helm template`.
