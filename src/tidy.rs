@@ -26,6 +26,7 @@ const PURE_CRATES: &[&str] = &[
     "schema",
     "subjects",
     "tiering",
+    "transport",
 ];
 
 /// A pure state machine must not use these: it receives time, randomness and I/O results as inputs.

@@ -29,6 +29,7 @@ const SLOW: &[&str] = &[
     "registry::commands",
     "swarm::",
     "transactions::two_million_aborted_records_are_passed_over",
+    "zones::switching_and_failover",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

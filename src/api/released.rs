@@ -16,3 +16,9 @@ impl BrokerHosts {
         Self::for_connection(config, endpoint, networks)
     }
 }
+
+impl dohle_protocol::fetch::HasLength for crate::FileRange {
+    fn length(&self) -> usize {
+        self.len
+    }
+}

@@ -19,6 +19,7 @@ use dohle_runtime::replicas::{handover, isolation, isr_sender};
 use dohle_runtime::storage::directory_reports;
 use dohle_service::{Context, Service, Services, Stop, Task};
 use dohle_tiered::TieredStorage;
+use dohle_zones::Zones;
 
 /// Services start from top to bottom, and stop from bottom to top.
 pub(crate) fn list(
@@ -53,6 +54,7 @@ pub(crate) fn list(
             handover::run(node.replicas.clone(), stop)
         })),
         Arc::new(TieredStorage::default()),
+        Arc::new(Zones::default()),
         Arc::new(links.clone()),
         Arc::new(Task(|node, stop| {
             txn_markers::run(node.txn_context.clone(), stop)

@@ -27,6 +27,7 @@ use client_command::ClientCommand;
 use command_line::Process;
 use completion::{name_completion, shell};
 use connection::admin_http;
+use dohle_base::config::transport_options::BUCKET_URL;
 use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
@@ -309,10 +310,11 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     // Test the object store only if all options are valid. Otherwise the test could reach the wrong store.
     if refused.is_empty() {
         faults.extend(check_bucket(&config).err());
+        faults.extend(check_zone_bucket(&config).err());
     }
     if faults.is_empty() {
         println_line(&format!("{}: ok", file.display()));
-        if config.remote_log_storage_system_enable {
+        if config.remote_log_storage_system_enable || config.get(BUCKET_URL).is_some() {
             println_line("object store: a test object was written, read, listed and deleted");
         }
     }
@@ -334,19 +336,38 @@ fn check_bucket(config: &BrokerConfig) -> Result<(), String> {
     let Some(bucket) = opened.map_err(|error| error.to_string())? else {
         return Ok(());
     };
+    let outcome = run_store_test(async {
+        broker::check_bucket_location(config).await?;
+        bucket.check().await.map_err(|error| error.to_string())
+    });
+    outcome.map_err(|error| format!("remote.log.storage.url: {error}"))
+}
+
+/// Tests the object store of the bucket transport, if it has its own.
+fn check_zone_bucket(config: &BrokerConfig) -> Result<(), String> {
+    let Some(url) = config.get(BUCKET_URL) else {
+        return Ok(());
+    };
+    // The store's errors name the option of tiered storage.
+    let reword = |error: dohle_bucket::BucketError| {
+        error
+            .to_string()
+            .replace("remote.log.storage.url", BUCKET_URL)
+    };
+    let bucket = dohle_bucket::Bucket::open_url(&url, config).map_err(reword)?;
+    let outcome = run_store_test(async { bucket.check().await.map_err(reword) });
+    outcome.map_err(|error| format!("{BUCKET_URL}: {error}"))
+}
+
+fn run_store_test(test: impl Future<Output = Result<(), String>>) -> Result<(), String> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build();
     let runtime = runtime.map_err(|error| error.to_string())?;
-    let located = runtime.block_on(broker::check_bucket_location(config));
-    let outcome = located.and_then(|()| {
-        runtime
-            .block_on(bucket.check())
-            .map_err(|error| error.to_string())
-    });
+    let outcome = runtime.block_on(test);
     // Do not wait for the runtime's threads, because one may still be blocked on an unresponsive store.
     runtime.shutdown_background();
-    outcome.map_err(|error| format!("remote.log.storage.url: {error}"))
+    outcome
 }
 
 /// The environment variables that are valid UTF-8.

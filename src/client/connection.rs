@@ -1,4 +1,4 @@
-//! A connection to a broker with one request in flight at a time: framing, headers, and validation of each response before decoding.
+//! A connection to a broker with one call in flight at a time: framing, headers, and validation of each response before decoding.
 //!
 //! A caller that abandons a request must also drop the connection. Otherwise the late response would be mistaken for the response to the next
 //! request.
@@ -88,7 +88,7 @@ impl Stream {
     }
 }
 
-/// Frames that get no response, and that are sent while a request is waiting for its response.
+/// Frames that are sent while a request is waiting for its response.
 #[derive(Debug, Default)]
 struct Notices {
     queued: Option<UnboundedReceiver<Bytes>>,
@@ -241,7 +241,7 @@ impl Connection {
     }
 
     /// Whether an idle connection can be reused: the broker has not closed it, and is not about to.
-    pub(crate) fn is_usable(&mut self) -> bool {
+    pub fn is_usable(&mut self) -> bool {
         let socket = match &mut self.stream {
             Stream::Plain(stream) => &*stream,
             Stream::Tls(stream) => stream.get_ref().0,
@@ -287,6 +287,34 @@ impl Connection {
             ..Notices::default()
         };
         decode::<R>(self.exchange_with(request, notices).await?, version)
+    }
+
+    /// Sends the requests, each in its version, without waiting between them. After a failure, `responses` has those that had arrived.
+    pub async fn call_pipelined<R: Request>(
+        &mut self,
+        requests: &[(R, i16)],
+        responses: &mut Vec<R::Response>,
+    ) -> Result<(), ConnectionError> {
+        let (mut frames, mut expected) = (Notices::default(), Vec::new());
+        for (request, version) in requests {
+            let EncodedRequest {
+                api,
+                version,
+                frame,
+            } = self.encode(request, *version)?;
+            frames.unsent.unsplit(frame);
+            frames.is_unflushed = true;
+            expected.push((api, version, self.correlation_id));
+        }
+        let _memory = budget().charge(Purpose::Replication, frames.unsent.len());
+        for (api, version, correlation_id) in expected {
+            let frame = self.read_frame(&mut frames).await?;
+            responses.push(decode::<R>(
+                response_body(frame, api, version, correlation_id)?,
+                version,
+            )?);
+        }
+        Ok(())
     }
 
     /// Sends a request that has no response: Produce with `acks=0`.
@@ -360,25 +388,11 @@ impl Connection {
         } = request;
         Box::pin(async move {
             self.send(frame).await?;
-            let mut response = self.read_frame(&mut notices).await?;
+            let response = self.read_frame(&mut notices).await?;
             if notices.is_unflushed {
                 self.send(notices.unsent).await?;
             }
-            let is_to_this = response.starts_with(&self.correlation_id.to_be_bytes());
-            if !is_to_this && is_ensemble_rejection(&response) {
-                return Err(ConnectionError::Speaks(ENSEMBLE));
-            }
-            if response.len() < LENGTH_BYTES || response.get_i32() != self.correlation_id {
-                return Err(ConnectionError::NotToThis);
-            }
-            // Response headers define no tagged fields.
-            if api.response_header_version(version) > 0
-                && (response.is_empty() || response.get_u8() != 0)
-            {
-                return Err(ConnectionError::NotToThis);
-            }
-            guard::check(&api.response, version, &response)?;
-            Ok(response)
+            response_body(response, api, version, self.correlation_id)
         })
     }
 
@@ -418,6 +432,28 @@ impl Connection {
         }
         Ok(())
     }
+}
+
+/// Validates a response, and removes its header.
+fn response_body(
+    mut response: Bytes,
+    api: &'static schema::Api,
+    version: i16,
+    correlation_id: i32,
+) -> Result<Bytes, ConnectionError> {
+    let is_to_this = response.starts_with(&correlation_id.to_be_bytes());
+    if !is_to_this && is_ensemble_rejection(&response) {
+        return Err(ConnectionError::Speaks(ENSEMBLE));
+    }
+    if response.len() < LENGTH_BYTES || response.get_i32() != correlation_id {
+        return Err(ConnectionError::NotToThis);
+    }
+    // Response headers define no tagged fields.
+    if api.response_header_version(version) > 0 && (response.is_empty() || response.get_u8() != 0) {
+        return Err(ConnectionError::NotToThis);
+    }
+    guard::check(&api.response, version, &response)?;
+    Ok(response)
 }
 
 /// A request frame. Only encoding and decoding are generic over the request type; the I/O between them is compiled once.

@@ -70,6 +70,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(access::routes())
         .merge(clients::routes())
         .merge(cluster::memory::routes())
+        .merge(cluster::zones::routes())
         .merge(findings::routes())
         .merge(traffic::routes())
         .merge(actions::routes())

@@ -21,6 +21,7 @@ pub mod retention_hold;
 pub mod stalled_disk;
 pub mod tiers;
 pub mod traffic;
+pub mod zones;
 
 use std::fmt;
 

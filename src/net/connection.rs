@@ -6,6 +6,7 @@
 mod sending;
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -290,6 +291,9 @@ impl Connection {
     /// The client has closed its side. Its complete requests are still executed, which is all that `acks=0` needs, but get no responses.
     async fn finish_after_client_closed(&mut self) -> Result<Closed, Closed> {
         self.muted_until = None;
+        if let Some(zones) = self.node.hooks.zones() {
+            zones.on_closed(&self.node, &self.activity.zones);
+        }
         loop {
             self.start_buffered_requests().await;
             if let Some(refused) = self.refused.take() {
@@ -314,6 +318,11 @@ impl Connection {
             return false;
         }
         let key = self.inbox.next_key();
+        if self.activity.zones.is_forwarding() {
+            let must_wait =
+                self.unsettled.is_any() || self.activity.zones.must_drain.load(Ordering::Relaxed);
+            return key == produce::KEY && !must_wait && self.pipeline.admits_behind_forwarded();
+        }
         // A flush report overtakes the follower's waiting fetch, because producers are waiting for the report.
         key == REPORT_KEY || (!self.unsettled.is_any() && self.pipeline.admits(key))
     }

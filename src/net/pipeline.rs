@@ -18,6 +18,8 @@ use dohle_base::metrics::Stages;
 const ALIKE_BYTES: usize = 1024 * 1024;
 /// This many requests may always overlap. It is the Java producer's default.
 const MIN_DEPTH: usize = 5;
+/// Forwarded produce requests wait for an object store, so this many times more of them may overlap.
+const FORWARDED_DEPTH_FACTOR: usize = 128;
 /// The lease for each further request.
 const REQUEST_BYTES: usize = 2048;
 
@@ -108,6 +110,14 @@ impl Pipeline {
                     }
                 },
             })
+    }
+
+    /// Like `admits`, for a produce request behind a forwarded one. Only produce requests are waiting then, and their leases cover their responses.
+    pub(crate) fn admits_behind_forwarded(&self) -> bool {
+        let has_failed = |last: &InFlight| matches!(last.state, State::Finished(Err(_)));
+        self.most > 1
+            && self.in_flight.len() < (self.most * FORWARDED_DEPTH_FACTOR).min(self.leased_depth())
+            && !self.in_flight.back().is_some_and(has_failed)
     }
 
     /// Polls the request once, which orders its effects relative to the connection's other requests.

@@ -21,6 +21,7 @@ pub mod replica_fetcher;
 pub mod replication_quotas;
 pub mod session_watch;
 pub mod storage;
+pub mod stub_resolver;
 
 pub use dohle_ensemble::lease;
 pub use handle::Replicas;

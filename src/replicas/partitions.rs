@@ -21,6 +21,7 @@ use self::lost_replicas::RecreatedReplicas;
 use super::isr_changes::IsrChanges;
 use super::partition::{Partition, TopicCounters};
 use super::remote_log::RemoteLogSlot;
+use super::stub_resolver::StubResolverSlot;
 use crate::storage::directory_assignments::DirectoryAssignments;
 use crate::storage::log_creator::LogMaker;
 use crate::storage::log_dirs::LogDirs;
@@ -93,6 +94,7 @@ pub struct Partitions {
     load: load::LoadState,
     repairs: Arc<RepairSignals>,
     remote_log: RemoteLogSlot,
+    stub_resolver: StubResolverSlot,
     /// Prevents two requests from both starting a move of the same log.
     altering: Mutex<()>,
     /// Unfinished copies that a previous process left.
@@ -139,6 +141,7 @@ impl Partitions {
             load: load::LoadState::default(),
             repairs: Arc::default(),
             remote_log: Arc::default(),
+            stub_resolver: StubResolverSlot::new(),
             altering: Mutex::default(),
             futures: Mutex::new(futures),
             recreated: RecreatedReplicas::default(),
@@ -185,6 +188,10 @@ impl Partitions {
 
     pub fn remote_log(&self) -> &RemoteLogSlot {
         &self.remote_log
+    }
+
+    pub fn stub_resolver(&self) -> &StubResolverSlot {
+        &self.stub_resolver
     }
 
     pub fn maker(&self) -> &LogMaker {

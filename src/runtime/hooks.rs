@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use crate::Node;
 use crate::monitoring::tiers::TierMonitor;
 use crate::peer_requests::{PeerHandler, PeerHandlers};
+use crate::zones::ZoneHook;
 use dohle_audit_events::Event;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
@@ -93,6 +94,7 @@ pub struct Hooks {
     access: Vec<Arc<dyn AccessHook>>,
     pub(crate) peers: PeerHandlers,
     tier_monitor: Option<Box<dyn TierMonitor>>,
+    zones: Option<Arc<dyn ZoneHook>>,
 }
 
 /// Registration by the services.
@@ -129,6 +131,10 @@ impl Hooks {
     pub fn on_tier_query(&mut self, monitor: Box<dyn TierMonitor>) {
         self.tier_monitor = Some(monitor);
     }
+
+    pub fn set_zones(&mut self, zones: Arc<dyn ZoneHook>) {
+        self.zones = Some(zones);
+    }
 }
 
 /// Calls by the core.
@@ -162,6 +168,10 @@ impl Hooks {
     pub fn requires_acl(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
         let mut hooks = self.access.iter();
         hooks.any(|hook| hook.requires_acl(operation, kind, name))
+    }
+
+    pub fn zones(&self) -> Option<&Arc<dyn ZoneHook>> {
+        self.zones.as_ref()
     }
 
     pub fn tier_monitor(&self) -> Option<&dyn TierMonitor> {

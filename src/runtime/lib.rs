@@ -13,6 +13,7 @@ mod released;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod topic_lists;
+pub mod zones;
 
 pub use dohle_coordinators as coordinators;
 pub use dohle_ensemble::peers;

@@ -1,6 +1,7 @@
 //! The handles that every API needs, and the few queries that span several of them. Most methods forward to the handle of a part.
 
 mod coordinators;
+mod topic_list;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -42,6 +42,7 @@ mod trace_format;
 #[cfg(test)]
 mod transactions;
 mod world;
+mod zones;
 
 #[cfg(test)]
 mod model;

@@ -7,6 +7,8 @@ use std::thread;
 use std::time::Duration;
 
 const SLOW_DOWN: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 36\r\n\r\n<Error><Code>SlowDown</Code></Error>";
+/// A longer read ends in the body of its response.
+const MAX_HEADER_BYTES: usize = 2048;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Mode {
@@ -17,6 +19,10 @@ pub enum Mode {
     /// Closes each connection when a request arrives.
     Refuse,
     SlowDown,
+    /// Like `Refuse`, but only for DELETE and POST requests. S3 deletes several objects with a POST.
+    RefuseDeletions,
+    /// Flips bits in large responses.
+    Damage,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -98,6 +104,9 @@ fn serve(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> 
         scope.spawn(|| {
             let _ = copy(&server, client, |data| {
                 lock(state).counts.downloaded_bytes += data.len() as u64;
+                if lock(state).mode == Mode::Damage && data.len() > MAX_HEADER_BYTES {
+                    data[data.len() - 1] ^= 1;
+                }
                 true
             });
             let _ = client.shutdown(Shutdown::Both);
@@ -108,11 +117,15 @@ fn serve(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> 
     })
 }
 
-fn copy(mut from: &TcpStream, mut to: &TcpStream, admit: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+fn copy(
+    mut from: &TcpStream,
+    mut to: &TcpStream,
+    admit: impl Fn(&mut [u8]) -> bool,
+) -> io::Result<()> {
     let mut buffer = vec![0; 256 << 10];
     loop {
         let length = from.read(&mut buffer)?;
-        let (data, _) = buffer.split_at(length);
+        let (data, _) = buffer.split_at_mut(length);
         if length == 0 || !admit(data) {
             return Ok(());
         }
@@ -141,5 +154,9 @@ fn admit(mut client: &TcpStream, data: &[u8], state: &Mutex<State>) -> bool {
         // The client reads the response only after it has sent its body.
         let _ = io::copy(&mut client, &mut io::sink());
     }
-    mode == Mode::Forward
+    match mode {
+        Mode::Forward | Mode::Damage => true,
+        Mode::RefuseDeletions => !data.starts_with(b"DELETE") && !data.starts_with(b"POST"),
+        Mode::Hang | Mode::Refuse | Mode::SlowDown => false,
+    }
 }

@@ -235,6 +235,7 @@ fn console(broker: &Broker) -> Result<()> {
         ("/explain/retention/orders", 403),
         ("/clients", 403),
         ("/memory", 403),
+        ("/zones", 403),
         ("/explain/group/readers", 404),
         ("/explain/partition/__consumer_offsets-0", 404),
         ("/topics/__consumer_offsets/messages.csv", 404),

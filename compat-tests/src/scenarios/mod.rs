@@ -73,6 +73,7 @@ pub mod transactions_cluster;
 pub mod transactions_trouble;
 mod transcripts;
 mod unfit_brokers;
+mod zones;
 
 use anyhow::{Context as _, Result};
 use serde_json::json;
@@ -317,6 +318,7 @@ pub fn listed() -> Vec<Test> {
         }
     }
     tests.extend(swarm::listed());
+    tests.extend(zones::listed());
     tests.extend(transactions::listed());
     tests.extend(transactions_cluster::listed());
     tests.extend(transactions_trouble::listed());

@@ -21,14 +21,21 @@ pub fn listed() -> Vec<Test> {
     let mut upgrade = Test::new("rolling::from_an_older_release", from_older).ours_only();
     let mut tiering =
         Test::new("rolling::tiered_storage_waits_for_the_last_node", tiering).ours_only();
+    let mut transport = Test::new(
+        "rolling::bucket_transport_waits_for_the_last_node",
+        transport,
+    )
+    .ours_only();
     if std::env::var_os(OLDER).is_none() {
         upgrade.forbidden = Some(format!("{OLDER}=path names the older binary"));
         tiering.forbidden.clone_from(&upgrade.forbidden);
+        transport.forbidden.clone_from(&upgrade.forbidden);
     }
     vec![
         Test::new("rolling::restart_of_every_node", restart).ours_only(),
         upgrade,
         tiering,
+        transport,
     ]
 }
 
@@ -61,6 +68,17 @@ fn from_older(_shared: &str) -> Result<()> {
 }
 
 fn tiering(_shared: &str) -> Result<()> {
+    waits_for_the_last_node("remote.storage.enable", "true", &[])
+}
+
+/// The transport uses the bucket of tiered storage.
+fn transport(_shared: &str) -> Result<()> {
+    const OPTION: &str = "replication.transport";
+    waits_for_the_last_node(OPTION, "bucket", &[OPTION])
+}
+
+/// A topic option is refused until all nodes are upgraded. The error names the last old node, and contains `words`.
+fn waits_for_the_last_node(option: &str, value: &str, words: &[&str]) -> Result<()> {
     let older = PathBuf::from(std::env::var_os(OLDER).context(OLDER)?);
     let cluster = Cluster::start_of(&older, 3, &[])?;
     cluster.wait_until_whole()?;
@@ -69,7 +87,7 @@ fn tiering(_shared: &str) -> Result<()> {
     let upgrade = |node: u16| -> Result<()> {
         let file = cluster.node_dir(node).join("dohle.toml");
         let options = format!(
-            "\"remote.log.storage.system.enable\" = true\n\"remote.log.storage.url\" = \"file://{}\"\n{}",
+            "\"broker.rack\" = \"zone-{node}\"\n\"remote.log.storage.system.enable\" = true\n\"remote.log.storage.url\" = \"file://{}\"\n{}",
             bucket.path().display(),
             fs::read_to_string(&file)?
         );
@@ -77,19 +95,21 @@ fn tiering(_shared: &str) -> Result<()> {
         cluster.restart(node)?;
         cluster.wait_until_whole()
     };
-    let option = "remote.storage.enable";
     let enable =
-        || requests::set_topic_option(&cluster.address(1), TOPIC, option, "true", wait::SOON);
+        || requests::set_topic_option(&cluster.address(1), TOPIC, option, value, wait::SOON);
     upgrade(1)?;
     upgrade(2)?;
     wait::until("the error names the last old node", wait::SOON, || {
         let (code, message) = enable()?;
-        ensure!(code != 0, "tiered storage was enabled beside an old node");
+        ensure!(code != 0, "{option} was accepted beside an old node");
         let message = message.unwrap_or_default().to_lowercase();
-        Ok(message.contains("node 3 ").then_some(()))
+        let has_words = words.iter().all(|word| message.contains(word));
+        // If the old node is the active controller, it rejects an option that it does not know.
+        let has_cause = message.contains("node 3 ") || message.contains("unknown topic config");
+        Ok((has_words && has_cause).then_some(()))
     })?;
     upgrade(3)?;
-    wait::until("tiered storage is enabled", wait::SOON, || {
+    wait::until("the option is accepted", wait::SOON, || {
         Ok((enable()?.0 == 0).then_some(()))
     })
 }

@@ -7,7 +7,7 @@ use crate::swarm::plan::{Choice, Plan};
 use crate::swarm::{self, campaign};
 
 /// The name and seed of each run, and its features and actions. Each action is performed once.
-const RUNS: [(&str, u64, &str); 4] = [
+const RUNS: [(&str, u64, &str); 5] = [
     (
         "repairs_under_compaction",
         1,
@@ -28,6 +28,7 @@ const RUNS: [(&str, u64, &str); 4] = [
         5,
         "compacted,broker-retention,old-timestamps,schemas,offset-commits,rehearse,restore-bucket",
     ),
+    ("zones_and_a_killed_broker", 7, "zones,transactions,kill"),
 ];
 
 pub fn listed() -> Vec<Test> {

@@ -4,7 +4,7 @@ mod backup_repair;
 mod cache;
 mod copies;
 mod faults;
-mod fixture;
+pub(super) mod fixture;
 mod kill_loop;
 mod losses;
 mod ownership;

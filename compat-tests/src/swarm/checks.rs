@@ -18,7 +18,7 @@ use super::now_ms;
 use super::plan::Feature;
 use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
-use super::workloads::{GROUPS, Producer, Shared};
+use super::workloads::{GROUPS, Producer, Shared, zones};
 use crate::ensemble::Nodes as _;
 use crate::spoken::each;
 use crate::wait;
@@ -300,6 +300,9 @@ pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
             !output.succeeded,
             Violation::new("invalid record accepted", output.text)
         );
+    }
+    if shared.has(Feature::Zones) {
+        zones::check(shared)?;
     }
     wait_for_consumers(shared, client)?;
     // Stop the cloned cluster only now, so that it has had time to cause any damage that it can.

@@ -58,6 +58,7 @@ impl Metadata {
 }
 
 pub struct Client {
+    pub id: String,
     bootstrap: Vec<String>,
     connections: BTreeMap<String, TcpStream>,
     metadata: Option<Metadata>,
@@ -79,6 +80,7 @@ pub fn succeeded(code: i16) -> Result<()> {
 impl Client {
     pub fn new(bootstrap: Vec<String>) -> Self {
         Self {
+            id: "swarm".to_owned(),
             bootstrap,
             connections: BTreeMap::new(),
             metadata: None,
@@ -101,7 +103,7 @@ impl Client {
             .with_request_api_key(R::KEY)
             .with_request_api_version(version);
         header
-            .with_client_id(Some(text("swarm")))
+            .with_client_id(Some(text(&self.id)))
             .encode(&mut frame, R::header_version(version))?;
         request.encode(&mut frame, version)?;
         let mut response = self

@@ -12,12 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use anyhow::Result;
+use rand::{RngExt as _, rngs::StdRng};
 use rustix::process::Signal;
 
 use super::client::Client;
 use super::network::Network;
 use super::node::{self, Node, Output, Port};
 use super::plan::{Feature, Plan};
+use super::workloads::zones;
 use super::{declared_access, lock, now_ms};
 use crate::ensemble::{Nodes, log_tail};
 use crate::scenarios::security::certificates_for;
@@ -76,6 +78,9 @@ impl Cluster {
             nodes: Mutex::default(),
         };
         fs::create_dir_all(cluster.bucket())?;
+        if plan.has(Feature::Zones) {
+            zones::create_store(&cluster)?;
+        }
         certificates_for(&cluster.dir, &[&cluster.host.to_string()])?;
         for id in 1..=voters + u16::from(plan.has(Feature::ObserverBroker)) {
             cluster.add(id)?;
@@ -148,6 +153,15 @@ impl Cluster {
 
     pub fn client(&self) -> Client {
         Client::new(self.bootstrap())
+    }
+
+    /// With `zones`, a client in a random zone, which sees its proxies as the leaders. Steps and checks need the real leaders, and use `client`.
+    pub fn zoned_client(&self, random: &mut StdRng) -> Client {
+        let mut client = self.client();
+        if self.plan.has(Feature::Zones) {
+            client.id = format!("swarm,zone={}", self.rack(random.random_range(1..=3)));
+        }
+        client
     }
 
     fn options(&self, slot: u16, id: u16) -> BTreeMap<String, String> {
@@ -262,6 +276,9 @@ impl Cluster {
         }
         if has(Feature::DeclaredAccess) && slot != LINK_SOURCE {
             options.extend(declared_access::options(self));
+        }
+        if has(Feature::Zones) && slot != LINK_SOURCE {
+            options.extend(zones::options(self));
         }
         let pairs = options.iter().filter_map(|option| option.split_once('='));
         pairs

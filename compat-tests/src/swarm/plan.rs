@@ -60,6 +60,8 @@ named! {
         MemoryLimit = "memory-limit",
         /// Users, ACLs and quotas in the configuration files, which change with each rolling restart and restore.
         DeclaredAccess = "declared-access",
+        /// Clients with zones, topics that switch to and from the bucket transport, and faults of its store.
+        Zones = "zones",
     }
 }
 
@@ -108,7 +110,7 @@ impl Feature {
             Self::FiveNodes | Self::ObserverBroker => 0.12,
             Self::SingleNode | Self::Tls | Self::Mirrored | Self::Validated => 0.25,
             Self::ClassicGroup | Self::ConsumerGroup | Self::PreviousRelease => 0.3,
-            Self::Tiered | Self::Compacted | Self::Tombstones => 0.7,
+            Self::Tiered | Self::Compacted | Self::Tombstones | Self::Zones => 0.7,
             _ => 0.5,
         }
     }
@@ -117,6 +119,7 @@ impl Feature {
         match self {
             Self::Tombstones | Self::LateCleaners => &[Self::Compacted],
             Self::DeclaredAccess => &[Self::Acls],
+            Self::Zones => &[Self::Racks],
             _ => &[],
         }
     }
@@ -127,8 +130,8 @@ impl Feature {
             Self::FiveNodes => &[Self::ObserverBroker],
             // These exclude each other, because in the previous release a follower without a fetch session falls out of the ISR.
             Self::PreviousRelease => &[Self::SmallLimits],
-            // The previous release has no memory budget.
-            Self::MemoryLimit => &[Self::PreviousRelease],
+            // The previous release has no memory budget and no bucket transport.
+            Self::MemoryLimit | Self::Zones => &[Self::PreviousRelease],
             _ => &[],
         }
     }

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::TcpStream;
+use std::net::{Shutdown, TcpStream};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use dohle_protocol::schema::{self, Api};
 use serde_json::Value;
 
 use super::names::Names;
-use super::run::{read_frame, write_frame};
+use super::run::{CLIENT_ID, read_frame, write_frame};
 use super::{ScriptError, decode, encode};
 
 static NAMES: LazyLock<Mutex<Names>> = LazyLock::new(Mutex::default);
@@ -24,6 +24,7 @@ fn names() -> MutexGuard<'static, Names> {
 #[derive(Debug)]
 pub struct Line {
     stream: TcpStream,
+    client_id: &'static str,
     /// The requests in flight.
     waiting: VecDeque<(&'static Api, i16)>,
 }
@@ -35,7 +36,16 @@ impl Line {
         stream.set_read_timeout(Some(within))?;
         stream.set_nodelay(true)?;
         let waiting = VecDeque::new();
-        Ok(Line { stream, waiting })
+        Ok(Line {
+            stream,
+            client_id: CLIENT_ID,
+            waiting,
+        })
+    }
+
+    #[must_use]
+    pub fn with_client_id(self, client_id: &'static str) -> Line {
+        Line { client_id, ..self }
     }
 
     pub fn ask(&mut self, api: &str, version: i16, fields: &Value) -> Result<Value, ScriptError> {
@@ -48,9 +58,15 @@ impl Line {
         let known = schema::apis().iter().find(|known| known.name == api);
         let api = known.ok_or_else(|| ScriptError::syntax(format!("there is no {api}")))?;
         let body = encode::body(&api.request, version, fields, &mut names())?;
-        write_frame(&mut self.stream, 1, api, version, &body)?;
+        write_frame(&mut self.stream, self.client_id, 1, api, version, &body)?;
         self.waiting.push_back((api, version));
         Ok(())
+    }
+
+    /// Closes the connection, and waits until the broker has closed its side.
+    pub fn close(mut self) -> io::Result<()> {
+        self.stream.shutdown(Shutdown::Write)?;
+        io::copy(&mut self.stream, &mut io::sink()).map(drop)
     }
 
     /// Reads the next response. Fields with default values are omitted, except for error codes.

@@ -14,6 +14,8 @@ use super::json::Json;
 use super::names::Names;
 use super::{decode, encode};
 
+pub(super) const CLIENT_ID: &str = "script";
+
 /// A response that takes longer is recorded as `nothing`.
 const ANSWER: Duration = Duration::from_secs(4);
 /// How long a script retries a request while it waits for a condition.
@@ -90,18 +92,18 @@ pub(super) fn read_frame(stream: &mut TcpStream) -> io::Result<Result<Vec<u8>, A
 /// Writes a request with its header.
 pub(super) fn write_frame(
     stream: &mut TcpStream,
+    client_id: &str,
     correlation: i32,
     api: &Api,
     version: i16,
     body: &[u8],
 ) -> io::Result<()> {
-    const CLIENT_ID: &[u8] = b"script";
     let mut frame = Vec::new();
     frame.extend(api.key.to_be_bytes());
     frame.extend(version.to_be_bytes());
     frame.extend(correlation.to_be_bytes());
-    frame.extend((CLIENT_ID.len() as i16).to_be_bytes());
-    frame.extend(CLIENT_ID);
+    frame.extend((client_id.len() as i16).to_be_bytes());
+    frame.extend(client_id.as_bytes());
     if api.request_header_version(version) == 2 {
         frame.push(0);
     }
@@ -251,7 +253,14 @@ impl Runner<'_> {
         let connection = self.connection(connection)?;
         let correlation = connection.next_correlation;
         connection.next_correlation += 1;
-        write_frame(&mut connection.stream, correlation, api, version, body)?;
+        write_frame(
+            &mut connection.stream,
+            CLIENT_ID,
+            correlation,
+            api,
+            version,
+            body,
+        )?;
         connection.waiting.push_back((correlation, api, version));
         Ok(())
     }

@@ -12,7 +12,7 @@ use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::internal_topics;
 use dohle_explain::tiers::{self, Query, Subject};
-use dohle_explain::{low_space, memory, stalled_disk, traffic};
+use dohle_explain::{low_space, memory, stalled_disk, traffic, zones};
 use dohle_runtime::coordinators::internal_topics::missing_replicas;
 use dohle_runtime::monitoring::memory_report;
 use dohle_runtime::monitoring::tiers::remote_usages;
@@ -54,6 +54,9 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
     {
         let report = json(memory_report::of(ctx.node.id));
         fields.extend(report.map(|report| (memory::TAG, report.into())));
+    }
+    if tagged_fields.contains_key(&zones::TAG) {
+        fields.extend(zone_report(ctx).map(|report| (zones::TAG, report.into())));
     }
     if tagged_fields.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));
@@ -106,6 +109,15 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
     }
     usages.retain(|topic, _| is_allowed(ResourceType::Topic, topic));
     json(usages)
+}
+
+fn zone_report(ctx: &RequestContext) -> Option<Vec<u8>> {
+    let service = ctx.node.hooks.zones()?;
+    let is_allowed = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
+    let mut report =
+        is_allowed(ResourceType::Cluster, CLUSTER).then(|| service.report(&ctx.node))?;
+    report.hide_topics(&|topic| is_allowed(ResourceType::Topic, topic));
+    json(report)
 }
 
 fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {

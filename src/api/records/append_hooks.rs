@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::forwarded_produce::RequestIndex;
 use crate::RequestContext;
 use dohle_base::types::PartitionId;
 use dohle_controller::records::ConfigResourceType;
@@ -13,9 +14,6 @@ use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest, RecordEr
 use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::hooks::AppendChecks;
 use dohle_security::{Operation, ResourceType};
-
-/// The positions of a topic and a partition in the request.
-type RequestIndex = (usize, usize);
 
 /// A batch to which at least one hook applies.
 pub(super) struct Batch {
@@ -67,19 +65,23 @@ pub(super) async fn check(ctx: &RequestContext, batches: Vec<Batch>) -> Verdicts
     let (_unsettled, mut verdicts) = (ctx.unsettled.hold(), Verdicts::default());
     for batch in batches {
         let (place, index) = (batch.place, batch.index);
-        // If this broker is not the leader, reject the batch now. The broker could otherwise become the leader before the append, and store the batch
+        // If this broker is neither the leader nor a proxy, reject the batch now. The broker could otherwise become the leader before the append, and store the batch
         // unvalidated.
         let partition = ctx.node.partition_by_name(&batch.topic, index);
-        let partition =
-            match partition.and_then(|partition| partition.leader_epoch().map(|_| partition)) {
-                Ok(partition) => partition,
-                Err(code) => {
-                    verdicts
-                        .rejections
-                        .insert(place, ProducePartitionResponse::failed(index, code));
-                    continue;
-                }
-            };
+        let is_proxy = || ctx.proxied_leader(&batch.topic, index).is_some();
+        let partition = partition.and_then(|partition| match partition.leader_epoch() {
+            Err(code) if !is_proxy() => Err(code),
+            _ => Ok(partition),
+        });
+        let partition = match partition {
+            Ok(partition) => partition,
+            Err(code) => {
+                verdicts
+                    .rejections
+                    .insert(place, ProducePartitionResponse::failed(index, code));
+                continue;
+            }
+        };
         let verdict = batch.checks.run(&ctx.node, &batch.topic, &batch.records);
         let rejection = match verdict.await {
             Ok(summary) => {

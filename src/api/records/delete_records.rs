@@ -43,7 +43,7 @@ pub(crate) async fn handle(
     let minimum = Instant::now() + MIN_CONTROLLER_WAIT;
     // Delete from all partitions before waiting for any.
     let mut deleted = Vec::new();
-    for topic in request.topics {
+    for topic in &request.topics {
         let allowed = may_delete(&ctx, &topic.name);
         let partitions = topic.partitions.iter().map(|requested| {
             let index = PartitionId(requested.partition_index);
@@ -59,7 +59,7 @@ pub(crate) async fn handle(
             }
         };
         let partitions = join_all(partitions.map(in_time).collect::<Vec<_>>()).await;
-        deleted.push((topic.name, partitions));
+        deleted.push((topic.name.clone(), partitions));
     }
     let moved = deleted.iter().flat_map(|(_, partitions)| partitions);
     let moved = moved.filter_map(|(_, deleted)| deleted.as_ref().ok());
@@ -86,7 +86,11 @@ pub(crate) async fn handle(
                 .with_partitions(answers),
         );
     }
-    DeleteRecordsResponse::default().with_topics(topics)
+    let mut response = DeleteRecordsResponse::default().with_topics(topics);
+    if ctx.has_proxies() {
+        super::proxy::delete_records(&ctx, &request, &mut response).await;
+    }
+    response
 }
 
 /// A partition and its new log start offset.

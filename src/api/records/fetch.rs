@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use self::reader::Reader;
 use self::session_state::SessionState;
-use super::long_polls;
+use super::{long_polls, proxy};
 use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::budget;
@@ -44,6 +44,7 @@ use dohle_runtime::monotonic_clock;
 use dohle_runtime::replicas::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica};
 use dohle_runtime::replicas::partition::Isolation;
 use dohle_runtime::storage::repairs::REPAIR_REPLICA_ID;
+use dohle_runtime::zones::Flow;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::quota::QuotaKey;
 use dohle_security::{Operation, ResourceType};
@@ -55,9 +56,9 @@ const BY_ID_SINCE: i16 = 13;
 /// The first version in which consumers may fetch from any replica (KIP-392).
 const FROM_FOLLOWERS_SINCE: i16 = 11;
 
-impl HasLength for FileRange {
+impl HasLength for ResponsePart {
     fn length(&self) -> usize {
-        self.len
+        self.len()
     }
 }
 
@@ -115,22 +116,21 @@ pub(crate) async fn handle(
         params,
         unflushed,
     };
-    let (targets, results) = match &mut session.session {
+    let (targets, mut results) = match &mut session.session {
         Session::Continue(session, state) => {
             let watch = state.watch(&ctx, &request, session, params);
             reader.read_changed(session, watch, &named).await
         }
         _ => reader.read(requested).await,
     };
+    if results.iter().any(Result::is_err) && ctx.may_mistake_leader() {
+        Box::pin(proxy::confirm_out_of_range(&ctx, &targets, &mut results)).await;
+    }
     if is_paced {
         let sent = sent(&targets, &results);
         ctx.pace.lock().on_reply(monotonic_clock(), sent);
     }
-    let kind = SessionKind {
-        by_id: ctx.version >= BY_ID_SINCE,
-        from_follower,
-    };
-    let response = session.answer(&targets, results, kind);
+    let response = session.answer(&targets, results, &request);
     let mut response = encode(&ctx, response, is_pipelined)?;
     if let Some(response) = &mut response {
         response.to_follower = from_follower;
@@ -179,7 +179,8 @@ fn params<'a>(ctx: &'a RequestContext, request: &FetchRequest) -> FetchParams<'a
         } else {
             Isolation::ReadUncommitted
         },
-        any_replica: request.replica_id.0 < 0 && ctx.version >= FROM_FOLLOWERS_SINCE,
+        any_replica: request.replica_id.0 < 0
+            && (ctx.version >= FROM_FOLLOWERS_SINCE || ctx.may_mistake_leader()),
         follower: (request.replica_id.0 >= 0).then_some(replica),
     }
 }
@@ -278,8 +279,12 @@ impl<'a> InSession<'a> {
         mut self,
         targets: &[FetchTarget],
         results: Vec<FetchResult>,
-        kind: SessionKind,
-    ) -> FetchResponse<FileRange> {
+        request: &FetchRequest,
+    ) -> FetchResponse<ResponsePart> {
+        let kind = SessionKind {
+            by_id: self.ctx.version >= BY_ID_SINCE,
+            from_follower: request.replica_id.0 >= 0,
+        };
         let mut answered = Vec::new();
         let mut response = empty_response();
         // Follower traffic does not count as client traffic.
@@ -288,7 +293,9 @@ impl<'a> InSession<'a> {
             if let Some(reader) = &reader {
                 count_out(target, &result, reader);
             }
+            let stubs = cross_zones(self.ctx, request, target, &result);
             let mut partition = partition_response(target, result);
+            partition.records = stubs.map(ResponsePart::Bytes).or(partition.records);
             if self.ctx.version <= 5 && partition.error == ErrorCode::KafkaStorageError {
                 // Older clients know only this error code (KIP-112).
                 partition.error = ErrorCode::NotLeaderOrFollower;
@@ -344,9 +351,9 @@ impl<'a> InSession<'a> {
         &self,
         endpoints: &mut Vec<NodeEndpoint>,
         target: &FetchTarget,
-        mut partition: FetchPartitionResponse<FileRange>,
+        mut partition: FetchPartitionResponse<ResponsePart>,
         kind: SessionKind,
-    ) -> FetchPartitionResponse<FileRange> {
+    ) -> FetchPartitionResponse<ResponsePart> {
         let misdirected = matches!(
             partition.error,
             ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch
@@ -385,9 +392,9 @@ impl Drop for InSession<'_> {
 
 /// Consecutive partitions of one topic share its entry.
 fn add_partition(
-    topics: &mut Vec<FetchTopicResponse<FileRange>>,
+    topics: &mut Vec<FetchTopicResponse<ResponsePart>>,
     topic: &FetchTopic,
-    partition: FetchPartitionResponse<FileRange>,
+    partition: FetchPartitionResponse<ResponsePart>,
 ) {
     let (name, topic_id) = match topic {
         FetchTopic::Name(name) => (&**name, TopicId::ZERO),
@@ -408,7 +415,7 @@ fn add_partition(
 fn partition_response(
     target: &FetchTarget,
     result: FetchResult,
-) -> FetchPartitionResponse<FileRange> {
+) -> FetchPartitionResponse<ResponsePart> {
     let index = PartitionId(target.key.1);
     let outcome = match result {
         Ok(outcome) => outcome,
@@ -440,13 +447,45 @@ fn partition_response(
             each.collect()
         }),
         preferred_read_replica: outcome.preferred.unwrap_or(NodeId::NONE),
-        records: outcome.slice.map(|slice| FileRange {
-            file: slice.file,
-            position: slice.position,
-            len: slice.len as usize,
-            maybe_cold: !slice.is_recent,
+        records: outcome.slice.map(|slice| {
+            ResponsePart::File(FileRange {
+                file: slice.file,
+                position: slice.position,
+                len: slice.len as usize,
+                maybe_cold: !slice.is_recent,
+            })
         }),
     }
+}
+
+/// Counts a slice as traffic between zones. Returns its replacement if the follower has received batches through the bucket.
+fn cross_zones(
+    ctx: &RequestContext,
+    request: &FetchRequest,
+    target: &FetchTarget,
+    result: &FetchResult,
+) -> Option<Bytes> {
+    let (zones, follower) = (ctx.node.hooks.zones()?, request.replica_id);
+    let (partition, slice) = (
+        target.partition.as_ref().ok()?,
+        result.as_ref().ok()?.slice.as_ref()?,
+    );
+    if follower.0 < 0 {
+        ctx.count_consumed(&request.rack_id, partition, slice.len as usize);
+        return None;
+    }
+    let stubs = ctx
+        .principal
+        .is_server()
+        .then(|| zones.replace_batches(partition, follower, slice))
+        .flatten();
+    zones.count(
+        &ctx.node,
+        Flow::ToFollower(follower),
+        partition,
+        stubs.as_ref().map_or(slice.len as usize, Bytes::len),
+    );
+    stubs
 }
 
 /// Adds a consumer's slice to the topic's counters and the client's activity.
@@ -467,7 +506,7 @@ fn count_out(target: &FetchTarget, result: &FetchResult, reader: &Activity) {
     counters.messages_out.fetch_add(messages, Ordering::Relaxed);
 }
 
-fn empty_response() -> FetchResponse<FileRange> {
+fn empty_response() -> FetchResponse<ResponsePart> {
     FetchResponse {
         throttle_time_ms: 0,
         error: ErrorCode::None,
@@ -478,7 +517,7 @@ fn empty_response() -> FetchResponse<FileRange> {
 }
 
 /// A response that rejects the whole fetch.
-fn failed(code: ErrorCode) -> FetchResponse<FileRange> {
+fn failed(code: ErrorCode) -> FetchResponse<ResponsePart> {
     FetchResponse {
         error: code,
         ..empty_response()
@@ -487,14 +526,14 @@ fn failed(code: ErrorCode) -> FetchResponse<FileRange> {
 
 fn encode(
     ctx: &RequestContext,
-    mut response: FetchResponse<FileRange>,
+    mut response: FetchResponse<ResponsePart>,
     is_pipelined: bool,
 ) -> Result<Option<Response>, RequestError> {
     ctx.node.metrics.replied_error(KEY, response.error);
     let mut records = 0;
     for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
         ctx.node.metrics.replied_error(KEY, partition.error);
-        records += partition.records.as_ref().map_or(0, |range| range.len);
+        records += partition.records.as_ref().map_or(0, ResponsePart::len);
     }
     let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, records as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
@@ -509,7 +548,7 @@ fn encode(
         .into_iter()
         .map(|part| match part {
             Part::Bytes(bytes) => ResponsePart::Bytes(bytes),
-            Part::Records(range) => ResponsePart::File(range),
+            Part::Records(records) => records,
         })
         .collect();
     let mut response = Response::new(parts);

@@ -67,6 +67,9 @@ pub(crate) async fn handle(
         answer_all(&ctx, &request, &certain)
     };
     tiered::amend(&ctx, &request, &mut response).await;
+    if request.replica_id.0 == CONSUMER && ctx.has_proxies() {
+        super::proxy::list_offsets(&ctx, &request, &mut response).await;
+    }
     response
 }
 

@@ -35,7 +35,7 @@ pub(crate) async fn handle(
     };
     let topics = request
         .topics
-        .into_iter()
+        .iter()
         .map(|topic| {
             let allowed =
                 is_replica || ctx.authorize(Operation::Describe, ResourceType::Topic, &topic.topic);
@@ -58,11 +58,15 @@ pub(crate) async fn handle(
                 })
                 .collect();
             OffsetForLeaderTopicResult::default()
-                .with_topic(topic.topic)
+                .with_topic(topic.topic.clone())
                 .with_partitions(partitions)
         })
         .collect();
-    OffsetForLeaderEpochResponse::default().with_topics(topics)
+    let mut response = OffsetForLeaderEpochResponse::default().with_topics(topics);
+    if ctx.has_proxies() {
+        super::proxy::offset_for_leader_epoch(&ctx, &request, &mut response).await;
+    }
+    response
 }
 
 fn end_offset(

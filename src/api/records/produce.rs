@@ -4,12 +4,13 @@
 //! transaction (KIP-890); v13 topic ids (KIP-516). Versions 0–2 are advertised because old librdkafka releases look for them, but are
 //! never served.
 //!
-//! Unless a topic validates schemas or decompression waits for memory, the appends happen before the handler first waits.
+//! Unless a topic validates schemas or uses the bucket transport, or decompression waits for memory, the appends happen before the handler first waits.
 //! The client's timeout for `acks=all` covers only the wait for other replicas, not
 //! this node's own disk: as in Kafka, a timeout means that the other replicas do not have the records yet. `acks=0` gets no response, so
 //! a failed append closes the connection instead, which makes the client look up the leader again.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,15 +18,15 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::append_hooks::{self, Verdicts};
+use super::forwarded_produce::{Forwarding, RequestIndex};
+use super::leader_hints::redirect;
 use super::refused_batches::{Sequenced, Target};
 use super::transactional_produce::{self, DeferredBatch, has_several_producers, new_transaction};
 use super::{copied_producers, decompression};
-use crate::topics::partition_view::serving_leader;
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
+use dohle_base::types::{AppendOrigin, Offset, PartitionId, TimestampMs};
 use dohle_log::AppendSource;
-use dohle_protocol::current_leader::{CurrentLeader, NodeEndpoint};
 use dohle_protocol::frame::encode_response;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::{
@@ -37,6 +38,7 @@ use dohle_protocol::record_summary::RecordSummary;
 use dohle_runtime::coordinators::txn_partitions::Unverified;
 use dohle_runtime::long_work;
 use dohle_runtime::replicas::partition::{CommitOutcome, Partition, ProduceError};
+use dohle_runtime::zones::{Flow, ForwardedBatch, ForwardedRequest};
 use dohle_security::quota::QuotaKey;
 use dohle_security::{Operation, ResourceType};
 
@@ -46,17 +48,42 @@ const ACKS_ALL: i16 = -1;
 const ADMIN_CLIENT: &str = "__admin_client";
 /// The minimum interval for rechecking a client's timeout while the local flush is pending.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// How often a refused request checks whether the handover is complete.
-const HANDOVER_POLL: Duration = Duration::from_millis(2);
 
 /// The work that a request still waits for.
 #[derive(Default)]
 struct Pending {
     committing: Vec<Waiting>,
     postponed: Vec<DeferredBatch>,
+    forwarded: Vec<(RequestIndex, ForwardedBatch)>,
+    /// Set if a proxy has sent a pointer that this broker cannot resolve.
+    unresolved: Option<ErrorCode>,
     /// The results of schema validation.
     verdicts: Verdicts,
     decompression_bytes: usize,
+}
+
+impl Pending {
+    /// For a batch that is appended later, returns a placeholder without an error code.
+    fn defer(
+        &mut self,
+        appending: Appending,
+        place: RequestIndex,
+        index: PartitionId,
+        summary: Option<RecordSummary>,
+    ) -> Result<AppendedPartition, ProducePartitionResponse> {
+        match appending {
+            Appending::Appended(appended) => return Ok(appended),
+            Appending::Postponed(unverified, records) => self.postponed.push(DeferredBatch {
+                place,
+                index,
+                unverified,
+                records,
+                summary,
+            }),
+            Appending::Forwarded(batch) => self.forwarded.push((place, batch)),
+        }
+        Err(ProducePartitionResponse::failed(index, ErrorCode::None))
+    }
 }
 
 /// A partition whose response waits for its records to be committed.
@@ -72,6 +99,7 @@ struct RequestOptions<'a> {
     /// Empty outside transactions.
     transactional_id: &'a str,
     acks: i16,
+    timeout_ms: u64,
 }
 
 /// Records that are appended, but not yet committed as `acks=all` requires.
@@ -103,14 +131,18 @@ pub(crate) async fn handle(
     body: Bytes,
 ) -> Result<Option<Response>, RequestError> {
     let len = body.len();
-    let request = ProduceRequest::parse(body, ctx.version)?;
+    let mut request = ProduceRequest::parse(body, ctx.version)?;
     let acks = request.acks;
-    let timeout = Duration::from_millis(request.timeout_ms.max(0) as u64);
+    let timeout_ms = request.timeout_ms.max(0) as u64;
+    let timeout = Duration::from_millis(timeout_ms);
     let deadline = Instant::now() + timeout;
     let transactional_id = request.transactional_id.clone();
     let mut pending = Pending::default();
+    if let Some(zones) = ctx.node.hooks.zones().filter(|_| ctx.principal.is_server()) {
+        pending.unresolved = zones.resolve(&ctx.activity.zones, &mut request).err();
+    }
     let checked = append_hooks::select(&ctx, &request);
-    if !checked.is_empty() {
+    if !checked.is_empty() && pending.unresolved.is_none() {
         pending.verdicts = Box::pin(append_hooks::check(&ctx, checked)).await;
     }
     pending.decompression_bytes = decompression::needed_bytes(&request, &mut pending.verdicts);
@@ -124,15 +156,27 @@ pub(crate) async fn handle(
     let mut response =
         long_work::for_partitions(partitions, || append_all(&ctx, request, &mut pending));
     drop(memory);
-    if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
-        let options = RequestOptions {
-            transactional_id: &id,
+    let forwarding = Forwarding::start(&ctx, std::mem::take(&mut pending.forwarded), || {
+        ForwardedRequest {
+            version: ctx.version,
             acks,
-        };
-        append_postponed(&ctx, options, &mut pending, &mut response).await;
+            timeout_ms,
+            transactional_id: transactional_id.as_deref().map(str::to_owned),
+            is_closed: Arc::clone(&ctx.activity.zones.is_closed),
+        }
+    });
+    if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
+        append_postponed(&ctx, &id, acks, &mut pending, &mut response).await;
     }
     let rest_ms = ctx.used(QuotaKey::ProducerByteRate, len as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
+    if rest_ms > 0 {
+        // Throttling starts with the response, and thousands of requests could overlap with a forwarded one until then.
+        ctx.activity.zones.must_drain.store(true, Ordering::Relaxed);
+    }
+    if let Some(forwarding) = forwarding {
+        forwarding.finish(&mut response).await;
+    }
     if acks == 0 {
         return match first_error(&response) {
             // An empty response, which only carries the throttle time.
@@ -156,11 +200,19 @@ pub(crate) async fn handle(
     if first_error(&response).is_some() {
         redirect(&ctx, &mut response, deadline).await;
     }
+    encode(&ctx, &response, rest_ms)
+}
+
+fn encode(
+    ctx: &RequestContext,
+    response: &ProduceResponse,
+    rest_ms: u64,
+) -> Result<Option<Response>, RequestError> {
     for partition in response.topics.iter().flat_map(|topic| &topic.partitions) {
         ctx.node.metrics.replied_error(KEY, partition.error);
     }
     let header_version = i16::from(ctx.version >= 9);
-    encode_response(ctx.correlation_id, header_version, &response, ctx.version)
+    encode_response(ctx.correlation_id, header_version, response, ctx.version)
         .map(|frame| {
             let mut response = Response::from(frame.freeze());
             response.rest_ms = rest_ms;
@@ -178,11 +230,15 @@ fn append_all(
     request: ProduceRequest,
     pending: &mut Pending,
 ) -> ProduceResponse {
-    let refusal = reject_request(ctx, &request);
+    let refusal = pending
+        .unresolved
+        .map(Refusal::from)
+        .or_else(|| reject_request(ctx, &request));
     let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
     let options = RequestOptions {
         transactional_id,
         acks: request.acks,
+        timeout_ms: request.timeout_ms.max(0) as u64,
     };
     let now = ctx.node.now();
     let numbered = request.topics.into_iter().enumerate();
@@ -209,25 +265,13 @@ fn append_all(
                     let before = batch.and_then(|batch| ctx.refused.error_before(target, batch));
                     let before = before.map(|code| ProducePartitionResponse::failed(index, code));
                     let rejection = before.or(pending.verdicts.rejections.remove(&place));
-                    let summary = pending.verdicts.summaries.get(&place);
+                    let summary = pending.verdicts.summaries.get(&place).copied();
                     let appended = match (&name, rejection) {
                         (Ok(_), Some(rejection)) => Err(rejection),
                         (Ok(name), None) => {
-                            match append(ctx, name, produced, summary, options, now) {
-                                Ok(Appending::Appended(appended)) => Ok(appended),
-                                Ok(Appending::Postponed(unverified, records)) => {
-                                    pending.postponed.push(DeferredBatch {
-                                        place,
-                                        index,
-                                        unverified,
-                                        records,
-                                        summary: summary.copied(),
-                                    });
-                                    // A placeholder, which `append_postponed` replaces.
-                                    Err(ProducePartitionResponse::failed(index, ErrorCode::None))
-                                }
-                                Err(refused) => Err(refused),
-                            }
+                            append(ctx, name, produced, summary.as_ref(), options, now).and_then(
+                                |appending| pending.defer(appending, place, index, summary),
+                            )
                         }
                         (Err(code), _) => Err(ProducePartitionResponse {
                             error_message: message.clone().map(StrBytes::from_string),
@@ -368,6 +412,7 @@ enum Appending {
     Appended(AppendedPartition),
     /// The records may start a transaction, which must first be verified with its coordinator.
     Postponed(Unverified, Bytes),
+    Forwarded(ForwardedBatch),
 }
 
 type AppendedPartition = (ProducePartitionResponse, Option<Uncommitted>);
@@ -380,6 +425,7 @@ fn append(
     RequestOptions {
         transactional_id,
         acks,
+        timeout_ms,
     }: RequestOptions<'_>,
     now: TimestampMs,
 ) -> Result<Appending, ProducePartitionResponse> {
@@ -396,6 +442,23 @@ fn append(
     if dohle_controller::topics::is_internal(topic) && ctx.client_id() != ADMIN_CLIENT {
         // Only coordinators, and tools that repair their records, may write to this topic.
         return Err(failed(ErrorCode::InvalidTopicException));
+    }
+    if let Some((zones, client)) = ctx.zones() {
+        zones.count(
+            &ctx.node,
+            Flow::FromProducer(client),
+            &partition,
+            records.len(),
+        );
+        if let Some(receivers) =
+            zones.route(&ctx.node, client, &partition, (records.len(), timeout_ms))
+        {
+            return Ok(Appending::Forwarded(ForwardedBatch {
+                partition,
+                records,
+                receivers,
+            }));
+        }
     }
     if let Some(rejection) =
         copied_producers::rejection(ctx, &partition, &records, transactional_id)
@@ -414,10 +477,8 @@ fn append(
 /// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
 async fn append_postponed(
     ctx: &RequestContext,
-    RequestOptions {
-        transactional_id,
-        acks,
-    }: RequestOptions<'_>,
+    transactional_id: &str,
+    acks: i16,
     pending: &mut Pending,
     response: &mut ProduceResponse,
 ) {
@@ -502,7 +563,7 @@ fn append_now(
 }
 
 fn refused(
-    index: dohle_base::types::PartitionId,
+    index: PartitionId,
     partition: &Partition,
     error: &ProduceError,
 ) -> ProducePartitionResponse {
@@ -539,88 +600,4 @@ fn first_error(response: &ProduceResponse) -> Option<ErrorCode> {
         .flat_map(|topic| &topic.partitions)
         .map(|partition| partition.error)
         .find(|code| code.is_error())
-}
-
-/// Prepares the NOT_LEADER_OR_FOLLOWER errors of a response. During a handover it waits for the new leader, so that the client needs only one retry.
-async fn redirect(ctx: &RequestContext, response: &mut ProduceResponse, deadline: Instant) {
-    let node = &ctx.node;
-    let mut refused = Vec::new();
-    for topic in &response.topics {
-        let all = topic.partitions.iter();
-        let here = all.filter(|entry| entry.error == ErrorCode::NotLeaderOrFollower);
-        refused.extend(here.filter_map(|entry| match topic.topic_id.is_zero() {
-            true => node.partitions.by_name(&topic.name, entry.index).ok(),
-            false => node.partitions.by_id(topic.topic_id, entry.index).ok(),
-        }));
-    }
-    if !refused.is_empty() && node.replicas.isolated.any() {
-        ctx.activity.set_refused();
-    }
-    for partition in refused {
-        while partition.is_paused() && Instant::now() < deadline {
-            tokio::time::sleep(HANDOVER_POLL).await;
-        }
-    }
-    add_leader_hints(ctx, response);
-}
-
-/// Adds the current leader for a client that sent the request to the wrong broker (KIP-951).
-fn add_leader_hints(ctx: &RequestContext, response: &mut ProduceResponse) {
-    if ctx.version < 10 {
-        return;
-    }
-    for topic in &mut response.topics {
-        for partition in &mut topic.partitions {
-            if partition.error != ErrorCode::NotLeaderOrFollower {
-                continue;
-            }
-            let found = ctx.current_leader(&topic.name, topic.topic_id, partition.index);
-            if let Some((leader, endpoint)) = found {
-                partition.current_leader = Some(leader);
-                add_endpoint(&mut response.node_endpoints, endpoint);
-            }
-        }
-    }
-}
-
-fn add_endpoint(endpoints: &mut Vec<NodeEndpoint>, endpoint: NodeEndpoint) {
-    if endpoints
-        .iter()
-        .all(|known| known.node_id != endpoint.node_id)
-    {
-        endpoints.push(endpoint);
-    }
-}
-
-impl RequestContext {
-    /// A partition's leader, and its endpoint on this listener.
-    pub(crate) fn current_leader(
-        &self,
-        name: &str,
-        id: dohle_base::types::TopicId,
-        index: dohle_base::types::PartitionId,
-    ) -> Option<(CurrentLeader, NodeEndpoint)> {
-        let image = self.node.newest_metadata();
-        let topic = if id.is_zero() {
-            image.topic(name)
-        } else {
-            image.topic_by_id(id)
-        };
-        let (id, state) = (topic?.id, topic?.partition(index)?);
-        let leader = serving_leader(self, &image, id, index, state, true);
-        let broker = image.broker(leader.ok()?)?;
-        let endpoint = broker.endpoint(&self.listener)?;
-        Some((
-            CurrentLeader {
-                leader_id: broker.id,
-                leader_epoch: state.leader_epoch,
-            },
-            NodeEndpoint {
-                node_id: broker.id,
-                host: StrBytes::from_string(self.broker_hosts.host(broker.id, endpoint)),
-                port: i32::from(endpoint.port),
-                rack: broker.rack.clone().map(StrBytes::from_string),
-            },
-        ))
-    }
 }

@@ -62,18 +62,19 @@ async fn serve(
             ..PartitionData::default()
         };
         if answer.error == ErrorCode::NotLeaderOrFollower
-            && let Some((leader, endpoint)) = ctx.current_leader("", topic, PartitionId(index))
+            && let Some((leader, endpoint)) = ctx.real_leader(topic, PartitionId(index))
         {
             partition.current_leader = LeaderIdAndEpoch {
                 leader_id: leader.leader_id.0,
                 leader_epoch: leader.leader_epoch.0,
                 ..LeaderIdAndEpoch::default()
             };
-            let node_id = BrokerId(endpoint.node_id.0);
-            if response
-                .node_endpoints
-                .iter()
-                .all(|known| known.node_id != node_id)
+            let node_id = BrokerId(leader.leader_id.0);
+            if let Some(endpoint) = endpoint
+                && response
+                    .node_endpoints
+                    .iter()
+                    .all(|known| known.node_id != node_id)
             {
                 response.node_endpoints.push(NodeEndpoint {
                     node_id,

@@ -261,6 +261,7 @@ fn count_out(ctx: &RequestContext, (topic, index): Place, fetched: &Fetched) {
         .sum();
     ctx.activity.read(&partition.topic, bytes);
     partition.count_consumed(bytes);
+    ctx.count_consumed("", &partition, fetched.records.len());
     let counters = &partition.counters;
     counters.bytes_out.fetch_add(bytes, Ordering::Relaxed);
     counters.messages_out.fetch_add(records, Ordering::Relaxed);
@@ -334,15 +335,17 @@ fn partition(
     }
     let misdirected = ErrorCode::NotLeaderOrFollower.code();
     if [partition.error_code, partition.acknowledge_error_code].contains(&misdirected)
-        && let Some((leader, endpoint)) = ctx.current_leader("", topic, PartitionId(index))
+        && let Some((leader, endpoint)) = ctx.real_leader(topic, PartitionId(index))
     {
         partition.current_leader = LeaderIdAndEpoch {
             leader_id: leader.leader_id.0,
             leader_epoch: leader.leader_epoch.0,
             ..LeaderIdAndEpoch::default()
         };
-        let node_id = BrokerId(endpoint.node_id.0);
-        if endpoints.iter().all(|known| known.node_id != node_id) {
+        let node_id = BrokerId(leader.leader_id.0);
+        if let Some(endpoint) = endpoint
+            && endpoints.iter().all(|known| known.node_id != node_id)
+        {
             endpoints.push(NodeEndpoint {
                 node_id,
                 host: endpoint.host,

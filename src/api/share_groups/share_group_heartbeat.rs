@@ -28,6 +28,7 @@ pub(crate) async fn handle(
     if let Err(refusal) = check(&ctx, &request) {
         return answer(ShareGroupHeartbeatReply::refused(refusal));
     }
+    ctx.keep_real_leaders();
     let names = request.subscribed_topic_names.as_ref();
     let heartbeat = ShareGroupHeartbeat {
         group_id: shared(&request.group_id),

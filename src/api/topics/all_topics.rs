@@ -1,5 +1,5 @@
 //! Builds the Metadata response for all topics from a pre-encoded topic list (`runtime/topic_lists.rs`) and the per-request fields.
-//! A client that may not describe every topic gets a filtered copy.
+//! A client that may not describe every topic, or that has proxies, gets its own copy.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::MetadataResponse;
 use kafka_protocol::protocol::Encodable;
 
-use super::metadata::{KEY, describe};
+use super::metadata::{KEY, describe, show_proxies};
 use crate::{RequestContext, RequestError, Response, ResponsePart, encode};
 use dohle_base::error::ErrorCode;
 use dohle_controller::image::MetadataImage;
@@ -31,10 +31,10 @@ pub async fn answer(
         .node
         .topic_list(key, move |image| build_list(&maker, image))
         .await;
-    if ctx.node.authorizer.is_on() {
+    if ctx.node.authorizer.is_on() || ctx.has_proxies() {
         let (task_ctx, all) = (ctx.clone(), Arc::clone(&list));
         let seen = long_work::run(async move { seen_by(&task_ctx, &all) }).await;
-        // `None` means that the client may see all topics.
+        // `None` means that the shared list applies.
         list = seen.map_or(list, Arc::new);
     }
     for code in list.topics.iter().flat_map(|topic| &topic.errors) {
@@ -87,12 +87,27 @@ fn build_list(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
     }
 }
 
-/// The topics that the client may see, or `None` if it may see all.
+/// Encodes a topic with the client's proxies. Returns `None` if the topic does not use the bucket transport.
+fn with_proxies(ctx: &RequestContext, name: &str) -> Option<BytesMut> {
+    let (image, mut bytes) = (ctx.node.metadata(), BytesMut::new());
+    let mut shown = describe(
+        ctx,
+        &image,
+        image
+            .topic(name)
+            .filter(|topic| ctx.uses_bucket(topic.id))?,
+    );
+    show_proxies(ctx, &image, &mut shown);
+    shown.encode(&mut bytes, ctx.version).ok().map(|()| bytes)
+}
+
+/// The topics as the client sees them, or `None` if they are the same as `all`.
 fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
     let is_allowed =
         |topic: &ListedTopic| ctx.may(Operation::Describe, ResourceType::Topic, &topic.name);
     let seen: Vec<bool> = all.topics.iter().map(is_allowed).collect();
-    if seen.iter().all(|seen| *seen) {
+    let has_proxies = ctx.has_proxies();
+    if !has_proxies && seen.iter().all(|seen| *seen) {
         return None;
     }
     let mut bytes = BytesMut::new();
@@ -100,7 +115,14 @@ fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
     let mut begin = 0;
     for (topic, seen) in all.topics.iter().zip(seen) {
         if seen {
-            bytes.extend_from_slice(all.bytes.get(begin..topic.end).unwrap_or_default());
+            let own = has_proxies
+                .then(|| with_proxies(ctx, &topic.name))
+                .flatten();
+            bytes.extend_from_slice(
+                own.as_deref()
+                    .or(all.bytes.get(begin..topic.end))
+                    .unwrap_or_default(),
+            );
             topics.push(ListedTopic {
                 name: Arc::clone(&topic.name),
                 end: bytes.len(),

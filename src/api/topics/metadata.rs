@@ -141,8 +141,36 @@ fn describe_wanted(
     if ctx.node.replicas.isolated.any() {
         redirect(ctx, image, &mut response);
     }
+    if ctx.has_proxies() {
+        response
+            .topics
+            .iter_mut()
+            .for_each(|topic| show_proxies(ctx, image, topic));
+    }
     show_cluster_operations(ctx, request, &mut response);
     response
+}
+
+/// Names a replica in the client's zone as the leader (`zones/README.md`).
+pub(super) fn show_proxies(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    shown: &mut MetadataResponseTopic,
+) {
+    let Some(topic) = image
+        .topic_by_id(TopicId(shown.topic_id))
+        .filter(|topic| ctx.uses_bucket(topic.id))
+    else {
+        return;
+    };
+    for (shown, (_, state)) in shown.partitions.iter_mut().zip(topic.partitions()) {
+        if let Some(proxy) = ctx
+            .proxy(image, topic.id, state)
+            .filter(|_| shown.leader_id.0 >= 0)
+        {
+            shown.leader_id = BrokerId(proxy.0);
+        }
+    }
 }
 
 /// Steers clients away from an isolated broker. Clients keep querying the broker that they are connected to, and an isolated broker never learns of

@@ -42,6 +42,15 @@ pub(crate) async fn handle(
         true => txn_markers::write(&ctx.node.txn_context, &ends).await,
         false => vec![Vec::new(); ends.len()],
     };
+    for (partition, _) in written
+        .iter()
+        .flatten()
+        .filter(|(_, error)| *error == ErrorCode::NotLeaderOrFollower)
+    {
+        if let Some(topic) = ctx.node.metadata().topic(&partition.topic) {
+            ctx.require_real_leader(topic.id, partition.partition);
+        }
+    }
     let markers = request.markers.iter().zip(&written);
     WriteTxnMarkersResponse {
         markers: markers

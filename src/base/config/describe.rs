@@ -5,6 +5,7 @@ use super::options::{OptionSpec, UpdateMode};
 use super::overrides::ConfigOverrides;
 use super::schema_options::{SCHEMA_OPTIONS, SchemaOptions};
 use super::topic_options::TOPIC_OPTIONS;
+use super::transport_options::{TRANSPORT_OPTIONS, TransportOptions};
 use super::value::ConfigType;
 use super::{BrokerConfig, topic};
 use crate::url_credentials::hide_in_option;
@@ -54,13 +55,20 @@ pub struct ConfigEntry {
 pub fn topic(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     let resolved = topic::resolve(broker, overrides);
     let schemas = SchemaOptions::of(overrides);
-    let value = |name: &str| resolved.get(name).or_else(|| schemas.get(name));
+    let transport = TransportOptions::parse(overrides).unwrap_or_default();
+    let value = |name: &str| {
+        resolved
+            .get(name)
+            .or_else(|| schemas.get(name))
+            .or_else(|| transport.get(name))
+    };
     TOPIC_OPTIONS
         .iter()
         .filter(|spec| !spec.is_internal() || overrides.contains_key(spec.name))
         .chain(
             SCHEMA_OPTIONS
                 .iter()
+                .chain(TRANSPORT_OPTIONS)
                 .filter(|spec| overrides.contains_key(spec.name)),
         )
         .map(|spec| {

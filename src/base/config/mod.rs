@@ -39,6 +39,7 @@ mod toml_file;
 pub mod topic;
 mod topic_options;
 pub mod topic_policy;
+pub mod transport_options;
 mod value;
 mod value_warnings;
 
@@ -59,6 +60,6 @@ pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, RebalanceMode,
-    ReplicaSelector, ThrottledReplicas, TimestampType, TopicPattern, Unit,
+    ReplicaSelector, ReplicationTransport, ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
 pub use value_warnings::warnings;

@@ -44,6 +44,10 @@ pub fn reference() -> String {
             super::schema_options::SCHEMA_OPTIONS,
         ),
         (
+            "Topic options for zones, which are described only where they are set",
+            super::transport_options::TRANSPORT_OPTIONS,
+        ),
+        (
             "Group options, set with dohle configs set group/NAME or with kafka-configs",
             GROUP_OPTIONS,
         ),

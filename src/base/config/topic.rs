@@ -5,12 +5,14 @@ use super::options::{InvalidConfig, OptionSpec};
 use super::overrides::ConfigOverrides;
 use super::schema_options::{SCHEMA_OPTIONS, SchemaOptions};
 use super::topic_options::{TOPIC_OPTIONS, TopicConfig};
+use super::transport_options::{TRANSPORT_OPTIONS, TransportOptions};
 use super::value::Unit;
 
 pub fn spec(name: &str) -> Option<&'static OptionSpec> {
     TOPIC_OPTIONS
         .iter()
         .chain(SCHEMA_OPTIONS)
+        .chain(TRANSPORT_OPTIONS)
         .find(|spec| spec.name == name)
 }
 
@@ -20,6 +22,7 @@ pub fn validate(overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
         return Err(InvalidConfig::UnknownTopicOption(unknown.to_string()));
     }
     SchemaOptions::validate(overrides)?;
+    TransportOptions::parse(overrides)?;
     let mut config = TopicConfig::default();
     for (name, value) in overrides {
         if let Some(set) = config.set(name, value) {

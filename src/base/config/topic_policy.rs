@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use super::options::InvalidConfig;
 use super::schema_options::SchemaOptions;
+use super::transport_options::TransportOptions;
 use super::value::{ConfigType, OptionValue, Refusal, Unit, trim, without_unit};
 use super::{BrokerConfig, ConfigOverrides, OptionSpec, TopicConfig, topic};
 use crate::internal_topics;
@@ -181,6 +182,7 @@ fn word(name: &str, text: &str) -> Result<String, String> {
 pub struct EffectiveConfigs {
     core: TopicConfig,
     schemas: SchemaOptions,
+    transport: TransportOptions,
 }
 
 impl EffectiveConfigs {
@@ -188,12 +190,16 @@ impl EffectiveConfigs {
         Self {
             core: topic::resolve(broker, overrides),
             schemas: SchemaOptions::of(overrides),
+            transport: TransportOptions::parse(overrides).unwrap_or_default(),
         }
     }
 
     /// The value in its canonical spelling.
     pub fn get(&self, name: &str) -> Option<String> {
-        self.core.get(name).or_else(|| self.schemas.get(name))
+        self.core
+            .get(name)
+            .or_else(|| self.schemas.get(name))
+            .or_else(|| self.transport.get(name))
     }
 
     /// The value that takes effect, where one config overrides or refers to another. `None` if the config has no effect.

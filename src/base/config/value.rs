@@ -475,6 +475,11 @@ choice! {
     "CreateTime, LogAppendTime"
 }
 choice! {
+    /// `replication.transport`.
+    ReplicationTransport { Direct = "direct", Bucket = "bucket" }
+    "direct, bucket"
+}
+choice! {
     /// `compression.type`.
     CompressionType {
         Uncompressed = "uncompressed",

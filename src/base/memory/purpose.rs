@@ -58,6 +58,7 @@ purposes! {
     ClientMetrics "client_metrics" 1/8 "Quota meters and the metrics that clients push";
     Console "console" 1/4 "Searches and other requests of the console";
     RemoteStorage "remote_storage" 1/4 "Uploads to and downloads from the object store";
+    ZoneTransport "zone_transport" 1/4 "Batches that travel between zones through the bucket";
     Links "links" 1/4 "Records that cluster links are copying";
     Audit "audit" 1/4 "Audit events that wait to be written";
 }

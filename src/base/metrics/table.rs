@@ -148,6 +148,11 @@ metrics! {
     REMOTE_ERRORS: Counter "dohle_remote_errors_total" ["operation"] "Operations on the object store that failed after their retries";
     REMOTE_DAMAGED: Counter "dohle_remote_damaged_objects_total" [] "Times that an object of a remote segment was missing or failed its checksum";
     REMOTE_CACHE_BYTES: Gauge "dohle_remote_cache_bytes" [] "Space in use in the cache of downloaded data";
+    ZONE_BYTES: Counter "dohle_zone_bytes_total" ["purpose", "from", "to"] "Record bytes by purpose (produce, replicate, consume or rebalance) and zone, on brokers with a rack. A zone that is no broker's rack is reported as unknown";
+    ZONE_BUCKET_REQUESTS: Counter "dohle_zone_bucket_requests_total" ["operation"] "Store requests of the bucket transport: put, get, delete or list";
+    ZONE_BUCKET_BYTES: Counter "dohle_zone_bucket_bytes_total" ["operation"] "Bytes in the put and get requests of the bucket transport";
+    ZONE_FALLBACK_BYTES: Counter "dohle_zone_fallback_bytes_total" ["reason"] "Produced bytes that were replicated directly despite replication.transport=bucket, by reason: quiet, store, memory or timeout";
+    ZONE_UNRESOLVED_POINTERS: Counter "dohle_zone_unresolved_pointers_total" [] "Times that this broker received a pointer to a batch that was not in its cache, so that the batch was sent again directly";
     LINK_LAG: Gauge "dohle_link_lag" ["link", "topic", "partition"] "Records that a mirror partition led by this broker has yet to copy from the source cluster";
     LINK_FAILING: Gauge "dohle_link_failing" ["link"] "1 while the cluster link is failing on this broker";
     HELD_BACK: Gauge "dohle_last_stable_offset_lag" ["topic", "partition", "producer_id"] "Records that read_committed consumers cannot read yet because of an open transaction; producer_id identifies its producer";

@@ -7,7 +7,7 @@ use dohle_client::facts;
 use dohle_explain::diagnostics::ClientActivity;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
-    tiers,
+    tiers, zones,
 };
 use serde_json::json;
 
@@ -60,6 +60,8 @@ enum ExplainTarget {
     Disk,
     /// Show what each broker uses its memory for, and whether clients wait for memory
     Memory,
+    /// Show the traffic between zones, its monthly cost, and how to lower the cost
+    Zones,
     /// Explain why old records of a topic have not been deleted
     Retention {
         /// The topic name
@@ -136,6 +138,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
         }),
         ExplainTarget::Disk => disks(context),
         ExplainTarget::Memory => memory_use(context),
+        ExplainTarget::Zones => zone_costs(context),
         ExplainTarget::Retention { topic } => report(context, async |client| {
             let found = facts::retention(client, &topic).await?;
             let mut findings = facts::with_retention_hold(client, Vec::new()).await;
@@ -208,6 +211,37 @@ fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
     Ok(())
 }
 
+fn zone_costs(context: &ExplainContext<'_>) -> Result<(), String> {
+    let summary = context
+        .cluster
+        .run(async |client| Ok(facts::zones(client, &|_| true).await?))?;
+    if context.output.json {
+        println_line(&json!(summary).to_string());
+        return Ok(());
+    }
+    let mut rows = Rows::new(&["purpose", "from", "to", "bytes_per_second", "monthly_cost"]);
+    for flow in &summary.flows {
+        rows.push(vec![
+            json!(flow.purpose),
+            json!(flow.from),
+            json!(flow.to),
+            json!(flow.bytes_per_second),
+            json!(zones::dollars(flow.dollars_per_month)),
+        ]);
+    }
+    if !rows.is_empty() {
+        rows.print(context.output);
+    }
+    for note in &summary.notes {
+        println_line(&plain(note));
+    }
+    print(
+        &Answer::of(summary.findings, zones::HEALTHY_SUMMARY.to_owned()),
+        context.output,
+    );
+    Ok(())
+}
+
 fn all(context: &ExplainContext<'_>) -> Result<(), String> {
     report(context, async |client| {
         let brokers = facts::brokers(client).await?;
@@ -223,7 +257,8 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let findings = facts::with_retention_hold(client, findings).await;
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
         let findings = facts::with_memory(client, &brokers, findings).await;
-        let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
+        let mut findings = tiers::explain(facts::tier_problems(client, None).await, findings);
+        findings.extend(facts::zone_problems(client, &brokers, &|_| true).await);
         Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
     })
 }

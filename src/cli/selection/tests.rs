@@ -11,7 +11,7 @@ const COMMANDS: &[(Kind, &str)] = &[
          acls remove User:a read cluster|users list|users set a|users delete a|quotas list|quotas set --user a produce=1|\
          quotas reset --user a produce|reassign list|reassign move t --to 1|reassign cancel t|transactions list|\
          transactions describe x|log dirs|log sizes|log trim t --before end|explain|explain group g|explain partition t|\
-         explain broker 1|explain disk|explain memory|explain retention t|explain client c|explain clients|\
+         explain broker 1|explain disk|explain memory|explain zones|explain retention t|explain client c|explain clients|\
          schemas list|schemas get s|schemas register s f|schemas check s f|schemas diff s|schemas delete s|schemas import u|\
          brokers|topics truncate t|schemas take-over|retention status|retention resume",
     ),

@@ -16,6 +16,7 @@ mod retention_hold;
 mod snapshot;
 mod stalled_disk;
 mod tiers;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,6 +42,7 @@ pub use stalled_disk::with_stalled_disks;
 pub use tiers::{
     offloading_topics, tier_problems, tier_problems_in, tier_problems_on, tier_usages,
 };
+pub use zones::{zone_problems, zones};
 
 use crate::configs::TOPIC;
 use crate::{Client, ClientError, To};

@@ -187,7 +187,7 @@ fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread
             } } }
         } }
         p.quiet { "Click a broker's id to see its options or to drain it." }
-        p { a href="/console/explain/disk" { "Explain disk usage" } " · " a href="/console/memory" { "Memory use" } }
+        p { a href="/console/explain/disk" { "Explain disk usage" } " · " a href="/console/memory" { "Memory use" } " · " a href="/console/zones" { "Traffic between zones" } }
         h2 { "Balance" }
         dl.tiles {
             (tile("partitions moving", &grouped(spread.moving), Tone::Plain, ""))

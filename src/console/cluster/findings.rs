@@ -198,7 +198,9 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
     let findings = facts::with_memory(&client, &brokers, findings).await;
-    let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
+    let mut findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
+    let is_visible = |topic: &str| viewer.may_describe(topic);
+    findings.extend(facts::zone_problems(&client, &brokers, &is_visible).await);
     Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
 }
 

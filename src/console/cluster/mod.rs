@@ -8,3 +8,4 @@ pub(crate) mod configs;
 pub(crate) mod findings;
 pub(crate) mod memory;
 pub(crate) mod overview;
+pub(crate) mod zones;

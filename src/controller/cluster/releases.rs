@@ -26,9 +26,11 @@ const TIERED_STORAGE: u32 = 7;
 const SCHEMA_REGISTRY: u32 = 7;
 /// Rule sets and validation settings in the schema registry. An older leader of `_schemas` would drop them.
 pub const SCHEMA_RULES: u32 = 8;
+/// `replication.transport=bucket`. An older broker cannot resolve pointers to batches. `configs/transport.rs` checks this format.
+pub(crate) const BUCKET_TRANSPORT: u32 = 9;
 
 /// The newest format that this release can read.
-pub const NEWEST: u32 = SCHEMA_RULES;
+pub const NEWEST: u32 = BUCKET_TRANSPORT;
 
 impl Command {
     /// The format that a node must support to read this command and act on its records.

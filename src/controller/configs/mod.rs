@@ -6,6 +6,7 @@
 
 pub mod client_metrics;
 pub mod schema;
+pub(crate) mod transport;
 
 use crate::cluster::features;
 use crate::command::{
@@ -210,6 +211,7 @@ fn change(
             image.configs(resource.kind, &resource.name),
             &overrides,
         )?;
+        transport::check(image, &resource.name, &overrides, schema)?;
     }
     check_existence(image, resource, schema)?;
     Policy::of(schema).check_configs(image, resource, &overrides)?;

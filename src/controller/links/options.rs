@@ -1,5 +1,7 @@
 //! Selects the topic configs of another cluster that are valid in this one. Used by cluster links and by imports.
 
+use dohle_base::config::schema_options::WRITABLE;
+use dohle_base::config::transport_options::TRANSPORT;
 use dohle_base::config::{ConfigOverrides, topic};
 
 /// These configs refer to brokers of the other cluster.
@@ -18,8 +20,8 @@ pub enum Fate {
 }
 
 pub fn fate(key: &str, value: &str) -> Fate {
-    // The operator sets `schema.registry.writable` on `_schemas` separately in each cluster, so that option is not copied.
-    if OF_BROKERS.contains(&key) || key == dohle_base::config::schema_options::WRITABLE {
+    // The operator sets `schema.registry.writable` and `replication.transport` separately in each cluster, so these options are not copied.
+    if OF_BROKERS.contains(&key) || [WRITABLE, TRANSPORT].contains(&key) {
         return Fate::Dropped;
     }
     // Remote storage settings apply only to the other cluster.
@@ -49,6 +51,7 @@ mod tests {
             ("message.format.version", "2.8-IV1", Fate::Named),
             ("remote.storage.enable", "true", Fate::Named),
             (OF_BROKERS[0], "0:1", Fate::Dropped),
+            (TRANSPORT, "bucket", Fate::Dropped),
         ];
         for (key, value, expected) in table {
             assert_eq!(fate(key, value), expected, "{key}");

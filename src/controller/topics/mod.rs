@@ -168,6 +168,7 @@ pub(crate) fn create_one(
         configs::check_value_sizes(&overrides)?;
         env.schema.validate(&resource, &overrides)?;
         configs::check_tiering(image, &ConfigOverrides::new(), &overrides)?;
+        configs::transport::check(image, name, &overrides, env.schema)?;
     }
 
     let id = TopicId((env.new_id)());

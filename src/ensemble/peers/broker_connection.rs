@@ -258,6 +258,20 @@ impl BrokerConnection {
         self.0.call(request, R::VERSION).await
     }
 
+    /// See [`Connection::call_pipelined`].
+    pub async fn call_pipelined<R: Request>(
+        &mut self,
+        requests: &[(R, i16)],
+        responses: &mut Vec<R::Response>,
+    ) -> Result<(), ConnectionError> {
+        self.0.call_pipelined(requests, responses).await
+    }
+
+    /// See [`Connection::is_usable`].
+    pub fn is_usable(&mut self) -> bool {
+        self.0.is_usable()
+    }
+
     /// See [`Connection::lease_responses`].
     pub fn lease_responses(&mut self) {
         self.0.lease_responses(Purpose::Replication);

@@ -91,10 +91,9 @@ impl Cluster {
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
         let timeout_ms = u64::try_from(self.config().request_timeout_ms).unwrap_or(0);
-        let target = RequestTarget::of(&self.metadata(), to);
         let answer = self.call_without_timeout(to, request);
         let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), answer);
-        let answer = while_live(answer, || target.is_live(&self.metadata())).await;
+        let answer = self.while_live(to, answer).await;
         let answer = answer.ok_or_else(|| io::Error::from(io::ErrorKind::HostUnreachable))?;
         answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
     }
@@ -115,22 +114,38 @@ impl Cluster {
                 Err(error) => return Err(error),
             }
         }
-        let client = format!("broker-{}", self.id);
+        let mut connection = self
+            .connect_broker(to, format!("broker-{}", self.id))
+            .await?;
+        let answer = connection.call(request).await?;
+        self.brokers.put(to, connection);
+        Ok(answer)
+    }
+
+    /// Returns `None` if the broker is fenced or restarts before `work` ends.
+    pub async fn while_live<T>(&self, broker: NodeId, work: impl Future<Output = T>) -> Option<T> {
+        let target = RequestTarget::of(&self.metadata(), broker);
+        while_live(work, || target.is_live(&self.metadata())).await
+    }
+
+    /// Opens a connection outside the pool.
+    pub async fn connect_broker(
+        &self,
+        to: NodeId,
+        client: String,
+    ) -> Result<BrokerConnection, ConnectionError> {
         let (image, config) = (self.metadata(), self.config());
         let caller = Caller {
             me: self.id,
             config: &config,
             keys: &self.own_keys,
         };
-        let mut connection = if to == self.id {
+        if to == self.id {
             let backlog = self.brokers.in_process.clone();
-            BrokerConnection::in_process(caller, client, &image, backlog).await?
+            BrokerConnection::in_process(caller, client, &image, backlog).await
         } else {
-            BrokerConnection::to(to, caller, client, &image).await?
-        };
-        let answer = connection.call(request).await?;
-        self.brokers.put(to, connection);
-        Ok(answer)
+            BrokerConnection::to(to, caller, client, &image).await
+        }
     }
 }
 

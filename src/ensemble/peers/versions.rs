@@ -46,3 +46,11 @@ impl InterBrokerRequest for messages::WriteShareGroupStateRequest {
 impl InterBrokerRequest for messages::WriteTxnMarkersRequest {
     const VERSION: i16 = 2;
 }
+
+impl InterBrokerRequest for messages::DeleteRecordsRequest {
+    const VERSION: i16 = 2;
+}
+
+impl InterBrokerRequest for messages::OffsetForLeaderEpochRequest {
+    const VERSION: i16 = 4;
+}

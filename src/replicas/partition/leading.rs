@@ -45,6 +45,8 @@ pub(super) struct Leading {
     low_watermark: watch::Sender<()>,
     /// The time of this partition's timer in `IsrChanges`.
     review_at: Option<Tick>,
+    /// The partition has used the bucket transport in this term, so consumers may read from its proxies.
+    has_proxies: bool,
 }
 
 /// An ISR to request from the controller.
@@ -71,6 +73,7 @@ impl Leading {
             marks: VecDeque::new(),
             low_watermark: watch::Sender::default(),
             review_at: None,
+            has_proxies: false,
         }
     }
 
@@ -128,7 +131,7 @@ impl Leading {
 
     /// Whether consumers may read from followers, which therefore need every new high watermark immediately.
     pub(super) fn has_reading_followers(&self) -> bool {
-        self.changes.followers_serve() || self.replicas.is_observed()
+        self.has_proxies || self.changes.followers_serve() || self.replicas.is_observed()
     }
 
     pub(super) fn notify_high_watermark(&mut self) {
@@ -406,6 +409,13 @@ impl Partition {
                 .changes
                 .move_timer(self, leading.review_at.take(), None);
             self.advance_high_watermark(&mut state);
+        }
+    }
+
+    /// Sends every new high watermark to the followers at once, until the leadership term ends.
+    pub fn serve_from_followers(&self) {
+        if let Some(leading) = &mut self.state.lock().replicated {
+            leading.has_proxies = true;
         }
     }
 

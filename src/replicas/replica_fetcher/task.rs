@@ -498,7 +498,7 @@ impl Task {
         &mut self,
         key: FollowedPartition,
         partition: Arc<Partition>,
-        data: PartitionData,
+        mut data: PartitionData,
         work: &mut Work,
     ) {
         let Some(requested) = self.fetcher.requested_position(key) else {
@@ -527,6 +527,11 @@ impl Task {
             work.diverging
                 .push((partition, requested.leader_epoch, leaders));
             return;
+        }
+        if let Some(resolver) = self.parts.partitions.stub_resolver().get() {
+            data.records = data
+                .records
+                .map(|records| resolver.restore_batches(records));
         }
         let sent = from_leader(&data, requested.leader_epoch);
         if !sent.records.is_empty() {

@@ -86,6 +86,7 @@ pub struct Activity {
     is_dismissed: AtomicBool,
     pub fetch_interrupt: FetchInterrupt,
     pub audited_topics: super::audit::SeenTopics,
+    pub zones: super::zone_state::ConnectionState,
 }
 
 impl Activity {
@@ -98,6 +99,7 @@ impl Activity {
             is_dismissed: AtomicBool::new(false),
             fetch_interrupt: FetchInterrupt::default(),
             audited_topics: Default::default(),
+            zones: Default::default(),
         })
     }
 
@@ -142,6 +144,10 @@ impl Activity {
     pub fn is_librdkafka(&self) -> bool {
         let software = &self.seen.lock().software;
         software.contains("rdkafka") || software.starts_with("confluent-kafka-")
+    }
+
+    pub fn is_dohle(&self) -> bool {
+        self.seen.lock().software.starts_with("dohle ")
     }
 
     pub fn wrote(&self, topic: &Arc<str>, bytes: usize) {

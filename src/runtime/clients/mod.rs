@@ -9,5 +9,6 @@ pub mod client_metrics;
 pub mod client_quotas;
 pub(crate) mod denials;
 pub mod networks;
+pub mod zone_state;
 
 pub use dohle_host::listen;

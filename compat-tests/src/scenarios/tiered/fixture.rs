@@ -25,7 +25,7 @@ pub const LATEST_TIERED: i64 = -5;
 pub const EARLIEST_PENDING: i64 = -6;
 
 /// Resources of IncrementalAlterConfigs.
-const TOPIC: i8 = 2;
+pub const TOPIC: i8 = 2;
 /// A resource that has configs.
 #[derive(Clone, Copy)]
 pub struct Resource<'a> {

@@ -40,6 +40,7 @@ impl Group {
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", cluster.bootstrap().join(","))
             .set("group.id", format!("{}-{generation}", self.protocol))
+            .set("client.id", cluster.zoned_client(random).id)
             .set("group.protocol", self.protocol)
             .set(
                 "client.rack",

@@ -6,6 +6,7 @@ pub mod registers;
 mod slow_senders;
 mod transactions;
 mod watcher;
+pub mod zones;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -150,6 +151,9 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
     if shared.has(Feature::MemoryLimit) {
         all.push(("slow-senders", Box::<slow_senders::SlowSenders>::default()));
     }
+    if shared.has(Feature::Zones) {
+        all.push(("transports", Box::new(zones::Transports)));
+    }
     for (number, (name, workload)) in (1..).zip(all) {
         let random = StdRng::seed_from_u64(shared.cluster.plan.seed ^ (number << 48));
         lock(&shared.last_successes).insert(name, None);
@@ -163,7 +167,12 @@ fn run(
     mut workload: Box<dyn Workload + Send>,
     mut random: StdRng,
 ) {
-    let (mut client, mut last_error) = (shared.cluster.client(), String::new());
+    // The watcher needs the real leaders.
+    let mut client = match workload.writes() {
+        true => shared.cluster.zoned_client(&mut random),
+        false => shared.cluster.client(),
+    };
+    let mut last_error = String::new();
     loop {
         let gate = shared.gate.read().unwrap_or_else(PoisonError::into_inner);
         if shared.is_finished.load(Ordering::Relaxed)

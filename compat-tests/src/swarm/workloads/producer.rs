@@ -212,7 +212,7 @@ impl Workload for Idempotent {
                     self.topic == MIRRORED && !shared.is_promoted.load(Ordering::Relaxed);
                 *client = match writes_to_source {
                     true => Client::new(vec![shared.cluster.address(LINK_SOURCE)]),
-                    false => shared.cluster.client(),
+                    false => shared.cluster.zoned_client(random),
                 };
                 self.pending = None;
                 Producer::init(shared, client, None)?

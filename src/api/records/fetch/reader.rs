@@ -78,11 +78,13 @@ impl Reader<'_> {
 
     fn locator(&self) -> impl Fn(FetchKey, FetchPartition) -> FetchTarget {
         let (ctx, rack, replica) = (self.ctx, rack_of(self.request), self.request.replica_id);
+        let may_mistake_leader = replica.0 < 0 && ctx.may_mistake_leader();
         move |key, request| {
             let partition = locate(ctx, &key, replica)
                 .and_then(|found| follower_of(ctx, found, replica, &request))
                 .and_then(|found| match rack {
                     Some(_) => require_in_sync(ctx, found),
+                    None if may_mistake_leader => require_proxy(ctx, found),
                     None => Ok(found),
                 });
             FetchTarget {
@@ -122,6 +124,20 @@ fn require_in_sync(
     }
 }
 
+/// A client without a rack takes this broker for the leader. Sends the client away if this broker is no longer its proxy.
+fn require_proxy(
+    ctx: &RequestContext,
+    partition: Arc<Partition>,
+) -> Result<Arc<Partition>, ErrorCode> {
+    if ctx
+        .proxied_leader(&partition.topic, partition.index)
+        .is_none()
+    {
+        partition.leader_epoch()?;
+    }
+    Ok(partition)
+}
+
 fn nearest(
     ctx: &RequestContext,
     rack: &Option<String>,
@@ -130,10 +146,14 @@ fn nearest(
 ) -> Option<NodeId> {
     let (rack, partition) = (rack.as_ref()?, partition.as_ref().ok()?);
     let image = ctx.node.metadata();
-    let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware;
+    let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware
+        || ctx.uses_bucket(partition.topic_id);
+    // The partition applies an ISR change before Metadata responses show it.
+    let isr = &image.partition(&partition.topic, partition.index)?.isr;
     partition.nearest_replica(offset, |node| {
         let serves = |broker: &BrokerRegistration| {
-            broker.is_active() && (aware || broker.observes || node == ctx.node.id)
+            broker.is_active()
+                && (aware && isr.contains(&node) || broker.observes || node == ctx.node.id)
         };
         let near = |broker: &BrokerRegistration| broker.rack.as_ref() == Some(rack);
         let broker = image.broker(node);

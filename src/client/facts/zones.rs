@@ -1,0 +1,84 @@
+//! Requests the brokers' reports on traffic between zones.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+
+use super::soon;
+use crate::{Client, ClientError, To};
+use dohle_explain::Finding;
+use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::zones::{Report, Summary, TAG, problems, summarize};
+use dohle_protocol::messages::DescribeClusterRequest;
+
+/// Whether a topic may be named. The brokers apply the client's ACLs, but the console's viewer may have fewer permissions.
+type Visibility<'a> = &'a (dyn Fn(&str) -> bool + Sync);
+
+/// The cost of all live brokers' traffic.
+pub fn zones<'a>(
+    client: &'a Client,
+    is_visible: Visibility<'a>,
+) -> BoxFuture<'a, Result<Summary, ClientError>> {
+    Box::pin(async move {
+        let brokers = client.live_brokers().await?;
+        let mut ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
+        ids.sort_unstable();
+        let reports = query_brokers(client, ids.clone(), is_visible).await;
+        ids.retain(|id| reports.iter().all(|report| report.broker != *id));
+        if reports.is_empty() {
+            let request =
+                DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+            let response = soon(client.call(To::Any, &request)).await?;
+            require_describe(response.cluster_authorized_operations)?;
+        }
+        Ok(summarize(&reports, &ids))
+    })
+}
+
+/// A broker reports no authorized operations to a user without Describe on the cluster.
+fn require_describe(authorized_operations: i32) -> Result<(), ClientError> {
+    const DENIED: &str =
+        "not authorized to see the traffic between zones; grant this user Describe on the cluster";
+    match authorized_operations {
+        0 => Err(ClientError::Other(DENIED.to_owned())),
+        _ => Ok(()),
+    }
+}
+
+/// These findings belong last, because they affect only the cost.
+pub fn zone_problems<'a>(
+    client: &'a Client,
+    brokers: &[BrokerFacts],
+    is_visible: Visibility<'a>,
+) -> BoxFuture<'a, Vec<Finding>> {
+    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+    let ids = alive.map(|facts| facts.id).collect();
+    Box::pin(async move { problems(&query_brokers(client, ids, is_visible).await) })
+}
+
+async fn query_brokers(client: &Client, ids: Vec<i32>, is_visible: Visibility<'_>) -> Vec<Report> {
+    let requests = ids.into_iter().map(|id| async move {
+        let request = DescribeClusterRequest::default()
+            .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
+        let response = soon(client.call(To::Broker(id), &request)).await.ok()?;
+        serde_json::from_slice::<Report>(response.unknown_tagged_fields.get(&TAG)?).ok()
+    });
+    let mut reports: Vec<Report> = join_all(requests).await.into_iter().flatten().collect();
+    for report in &mut reports {
+        report.hide_topics(is_visible);
+    }
+    reports
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missing_permission_is_named() {
+        let error = require_describe(0).unwrap_err().to_string();
+        assert!(error.contains("Describe on the cluster"));
+        require_describe(1 << 8).unwrap();
+    }
+}

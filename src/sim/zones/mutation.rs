@@ -1,0 +1,29 @@
+//! Deliberate bugs in the simulated driver, which the simulation must detect.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Mutation {
+    #[default]
+    None,
+    /// A leader appends a batch on the direct path at once, although earlier batches are waiting for their object.
+    BypassForwarder,
+    /// A leader appends the requests that follow an unresolved pointer.
+    ContinueAfterUnresolved,
+    /// A proxy resends batches whose responses were lost.
+    ResendAfterFailure,
+    /// A proxy acknowledges a batch without a producer id before it forwards the batch.
+    AcknowledgeEarly,
+    /// A proxy forwards the batches of a producer that has disconnected.
+    IgnoreDisconnects,
+    /// A broker caches a damaged section.
+    SkipChecksum,
+    /// The uploader waits for a slow store beyond the timeout.
+    WaitForStore,
+    /// Only the uploader deletes objects.
+    NoSweep,
+    /// Unused batches stay cached.
+    NoExpiry,
+    /// Metadata responses name the real leaders.
+    NoProxies,
+    /// A leader uploads forwarded batches again (AutoMQ issue 2642).
+    UploadTwice,
+}

@@ -1,0 +1,363 @@
+//! The service's side of the calls from request handlers and replica fetchers. No call waits for the store.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use crate::leased::leased;
+use crate::peers::Exemption;
+use crate::session::{MIN_LIFETIME_MS, Session, Waiter};
+use crate::shared::Shared;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::{MetadataImage, PartitionState};
+use dohle_explain::zones::Report;
+use dohle_log::FetchedSlice;
+use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
+use dohle_runtime::replicas::partition::Partition;
+use dohle_runtime::replicas::stub_resolver::StubResolver;
+use dohle_runtime::zones::{
+    Client, ConnectionState, Flow, ForwardedBatch, ForwardedRequest, ZoneHook,
+};
+use dohle_runtime::{Node, monotonic_clock, peer_requests};
+use dohle_transport::forwarder::{Batch, Path, UNRESOLVED};
+use dohle_transport::pointer::{self, Pointer};
+use dohle_transport::proxy;
+use dohle_transport::uploader::Fallback;
+
+/// The memory of a queued batch, in addition to its bytes.
+const BATCH_OVERHEAD_BYTES: usize = 768;
+
+impl Shared {
+    /// Empty for the direct path.
+    fn receivers(
+        &self,
+        image: &MetadataImage,
+        state: &PartitionState,
+        (bytes, timeout_ms): (usize, u64),
+    ) -> Vec<NodeId> {
+        let rack = |node: NodeId| image.broker(node).and_then(|broker| broker.rack.as_deref());
+        if state
+            .isr
+            .iter()
+            .all(|node| rack(*node) == rack(state.leader))
+        {
+            return Vec::new();
+        }
+        let transport = self.transport.get().ok_or(Fallback::Store);
+        let path = transport.and_then(|transport| {
+            transport.uploads.lock().uploader.choose_path(
+                monotonic_clock(),
+                bytes,
+                &state.isr,
+                timeout_ms,
+            )
+        });
+        // Only a leader that has the batch in its cache can send stubs.
+        let path = path.and_then(|receivers| {
+            if receivers.contains(&state.leader) {
+                Ok(receivers)
+            } else {
+                Err(Fallback::Store)
+            }
+        });
+        match &path {
+            Ok(receivers) if receivers.len() == state.isr.len() => {}
+            Ok(receivers) => self.traffic.on_backoff(
+                &state.isr,
+                bytes * (state.isr.len() - receivers.len()) / (state.isr.len() - 1),
+            ),
+            Err(Fallback::Store) => self.traffic.on_backoff(&state.isr, bytes),
+            Err(reason) => self.traffic.on_fallback(*reason, bytes),
+        }
+        path.unwrap_or_default()
+    }
+
+    /// Copies a batch out of its request frame, whose lease other topics' producers need. Returns false if there is no memory. The batch then takes the direct path.
+    fn detach(&self, batch: &mut ForwardedBatch) -> bool {
+        let Some(lease) = self.lease(batch.records.len() + BATCH_OVERHEAD_BYTES) else {
+            if !std::mem::take(&mut batch.receivers).is_empty() {
+                self.traffic
+                    .on_fallback(Fallback::Memory, batch.records.len());
+            }
+            return false;
+        };
+        batch.records = leased(batch.records.to_vec(), lease);
+        true
+    }
+}
+
+impl ZoneHook for Shared {
+    fn count(&self, node: &Node, flow: Flow<'_>, partition: &Partition, bytes: usize) {
+        self.traffic
+            .record(node, &self.options.load(), flow, (partition, bytes));
+    }
+
+    fn report(&self, node: &Node) -> Report {
+        self.traffic
+            .report(node, &self.options.load(), self.transport.get().is_some())
+    }
+
+    fn uses_bucket(&self, topic: TopicId) -> bool {
+        self.topics.load().contains(&topic)
+    }
+
+    fn has_zone(&self, client: Client<'_>) -> bool {
+        self.options
+            .load()
+            .client_zone(client.id, client.address)
+            .is_some()
+    }
+
+    fn has_proxies(&self, client: Client<'_>) -> bool {
+        !self.topics.load().is_empty() && self.has_zone(client)
+    }
+
+    fn proxy(
+        &self,
+        node: &Node,
+        image: &MetadataImage,
+        client: Client<'_>,
+        (topic, state): (TopicId, &PartitionState),
+    ) -> Option<NodeId> {
+        // dohle's own tools report on the real leaders. A broker that is cut off from the ensemble does not know which replicas are in sync.
+        if !self.uses_bucket(topic)
+            || client.activity.is_dohle()
+            || !node.metadata.lease().is_in_contact()
+        {
+            return None;
+        }
+        let options = self.options.load();
+        let zone = options.client_zone(client.id, client.address)?;
+        proxy::choose(state.leader, &state.replicas, &state.isr, |id| {
+            let broker = image
+                .broker(id)
+                .filter(|broker| broker.rack.as_deref() == Some(zone));
+            broker.is_some_and(|broker| {
+                broker.is_active()
+                    && !node.has_lost(id)
+                    && broker.endpoint(client.listener).is_some()
+            })
+        })
+    }
+
+    fn is_exempt(&self, client: Client<'_>) -> bool {
+        self.exempt
+            .read()
+            .contains(monotonic_clock(), client.address, client.id)
+    }
+
+    fn exempt(&self, node: &Arc<Node>, client: Client<'_>, repeat_after_ms: u64) {
+        if self.exempt.read().was_added_within(
+            monotonic_clock(),
+            client.address,
+            client.id,
+            repeat_after_ms,
+        ) {
+            return;
+        }
+        self.exempt
+            .write()
+            .insert(monotonic_clock(), client.address, client.id);
+        let request = Exemption {
+            address: client.address,
+            client_id: client.id.to_owned(),
+        };
+        let image = node.metadata();
+        for broker in image
+            .brokers()
+            .filter(|broker| broker.id != node.id && broker.is_active())
+        {
+            let (node, to, request) = (Arc::clone(node), broker.id, request.clone());
+            // If this request is lost, the client reaches a proxy again, which repeats it.
+            tokio::spawn(async move { peer_requests::send(&node, to, &request).await });
+        }
+    }
+
+    fn route(
+        &self,
+        node: &Node,
+        client: Client<'_>,
+        partition: &Partition,
+        size: (usize, u64),
+    ) -> Option<Vec<NodeId>> {
+        let (topic, index) = (partition.topic_id, partition.index);
+        let is_ordering = Session::is_ordering(&client.activity.zones, (topic, index));
+        if !is_ordering && !self.uses_bucket(topic) {
+            return None;
+        }
+        let image = node.metadata();
+        let state = image.topic_by_id(topic)?.partition(index)?;
+        let proxy = self.proxy(node, &image, client, (topic, state));
+        let is_proxy = proxy == Some(node.id);
+        // The partition learns of a new leader before the image is published.
+        if !is_proxy && state.leader != node.id && partition.leader_epoch().is_err() {
+            return None;
+        }
+        // A client with another proxy moves there at its next metadata refresh. Its batches would then overtake those that are delayed here.
+        let may_delay =
+            self.uses_bucket(topic) && (proxy.is_none() || is_proxy != self.is_exempt(client));
+        let receivers = if may_delay {
+            self.receivers(&image, state, size)
+        } else {
+            Vec::new()
+        };
+        (is_proxy || is_ordering || !receivers.is_empty()).then_some(receivers)
+    }
+
+    fn forward(
+        self: Arc<Self>,
+        node: &Arc<Node>,
+        connection: &ConnectionState,
+        request: ForwardedRequest,
+        mut batches: Vec<ForwardedBatch>,
+    ) -> BoxFuture<'static, Vec<ProducePartitionResponse>> {
+        let mut holds_frame = false;
+        for batch in &mut batches {
+            holds_frame |= !self.detach(batch);
+        }
+        connection.must_drain.store(holds_frame, Ordering::Relaxed);
+        let has_direct = batches.iter().any(|batch| batch.receivers.is_empty());
+        let (session, request, now) = (
+            Session::of(connection),
+            Arc::new(request),
+            monotonic_clock(),
+        );
+        let (expires, mut waiting) = (
+            Tick(now.0 + request.timeout_ms.max(MIN_LIFETIME_MS)),
+            Vec::new(),
+        );
+        // This lock keeps an object from settling before the forwarder has its batches.
+        let mut uploads = self
+            .transport
+            .get()
+            .map(|transport| transport.uploads.lock());
+        for ForwardedBatch {
+            partition,
+            records,
+            receivers,
+        } in batches
+        {
+            let (key, mut path) = ((partition.topic_id, partition.index), Path::Direct);
+            if let Some(uploads) = uploads.as_mut().filter(|_| !receivers.is_empty()) {
+                let pointer = uploads
+                    .uploader
+                    .stage(now, key, receivers.clone(), records.clone());
+                let sessions = uploads.sessions.entry(pointer.object).or_default();
+                sessions.insert(Arc::as_ptr(&session).addr(), Arc::clone(&session));
+                path = Path::Staged(pointer, receivers);
+            }
+            let (sender, response) = oneshot::channel();
+            waiting.push((partition.index, response));
+            let request = Waiter {
+                request: Arc::clone(&request),
+                partition,
+                sender,
+                response: None,
+            };
+            session.forwarder.lock().push(Batch {
+                partition: key,
+                records,
+                path,
+                expires,
+                request,
+            });
+        }
+        drop(uploads);
+        if let Some(transport) = self.transport.get() {
+            transport.changed.notify_one();
+        }
+        // Otherwise nothing can be sent before an object settles, and the queue can be long.
+        if has_direct {
+            session.update(node, |_| ());
+        }
+        Box::pin(async move {
+            let mut responses = Vec::with_capacity(waiting.len());
+            for (index, response) in waiting {
+                responses.push(response.await.unwrap_or_else(|_| {
+                    ProducePartitionResponse::failed(index, ErrorCode::RequestTimedOut)
+                }));
+            }
+            responses
+        })
+    }
+
+    fn on_closed(&self, node: &Arc<Node>, connection: &ConnectionState) {
+        connection.is_closed.store(true, Ordering::Relaxed);
+        if connection.is_forwarding() {
+            // The client's next connection could overtake the remaining batches, which have `acks=0`.
+            Session::of(connection).update(node, |forwarder| forwarder.expedite(|_| true));
+        }
+    }
+
+    fn resolve(
+        &self,
+        connection: &ConnectionState,
+        request: &mut ProduceRequest,
+    ) -> Result<(), ErrorCode> {
+        for partition in request
+            .topics
+            .iter_mut()
+            .flat_map(|topic| &mut topic.partitions)
+        {
+            if let Some(pointer) = partition.records.as_deref().and_then(Pointer::decode) {
+                partition.records = self.cache.lock().get(pointer);
+                if partition.records.is_none() {
+                    self.traffic.on_unresolved_pointer();
+                    connection.has_unresolved.store(true, Ordering::Relaxed);
+                }
+            }
+        }
+        match connection.has_unresolved.load(Ordering::Relaxed) {
+            true => Err(UNRESOLVED),
+            false => Ok(()),
+        }
+    }
+
+    fn replace_batches(
+        &self,
+        partition: &Partition,
+        follower: NodeId,
+        slice: &FetchedSlice,
+    ) -> Option<Bytes> {
+        let key = (partition.topic_id, partition.index);
+        if !self.uses_bucket(key.0) {
+            return None;
+        }
+        partition.serve_from_followers();
+        if !self.cache.lock().has_pointers(key, follower) {
+            return None;
+        }
+        let (mut records, mut read) = (vec![0; slice.len as usize], 0);
+        while let Some(rest) = records.get_mut(read..).filter(|rest| !rest.is_empty()) {
+            read += slice
+                .file
+                .read_cached_at(rest, slice.position + read as u64)
+                .ok()
+                .filter(|bytes| *bytes > 0)?;
+        }
+        Some(
+            self.cache
+                .lock()
+                .replace_batches(key, follower, &records)
+                .into(),
+        )
+    }
+}
+
+impl StubResolver for Shared {
+    fn restore_batches(&self, records: Bytes) -> Bytes {
+        if !pointer::has_stubs(&records) {
+            return records;
+        }
+        let (pieces, is_complete) = self.cache.lock().restore_batches(&records);
+        if !is_complete {
+            self.traffic.on_unresolved_pointer();
+        }
+        pieces.concat().into()
+    }
+}
