@@ -101,7 +101,7 @@ def svg(all_series: list[Series], caption: str) -> str:
         parts += panel(number, all_series)
     middle = LEFT + 1.5 * PANEL_WIDTH + GAP
     parts += [text(-TOP - PANEL_HEIGHT / 2, 15, "end-to-end latency (ms)", 'text-anchor="middle" transform="rotate(-90)"'),
-              text(middle, TOP + PANEL_HEIGHT + 38, "throughput (MB/s); each line ends at its highest sustained rate"),
+              text(middle, TOP + PANEL_HEIGHT + 38, "throughput (MB/s); only sustained rates are shown"),
               text(middle, HEIGHT - 14, caption, 'text-anchor="middle" font-size="12"')]
     return (f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{HEIGHT}" viewBox="0 0 {WIDTH} {HEIGHT}" '
             f'font-family="sans-serif" font-size="13" fill="{INK}">\n' + "\n".join(parts) + "\n</svg>\n")

@@ -1,10 +1,11 @@
-"""Network namespaces with a delay between the brokers. Owner: benches.
+"""Network namespaces for the brokers, with a delay or with byte counters between them. Owner: benches.
 
-The script and its clients move into a namespace of their own, which has an undelayed veth pair to each broker's namespace.
+With a delay, the script and its clients move into a namespace of their own, which has an undelayed veth pair to each broker's namespace.
 Packets between brokers pass through `delay_relay.c`. The host's interfaces and routes are not changed.
 """
 
 import ctypes
+import itertools
 import os
 import socket
 import statistics
@@ -18,6 +19,8 @@ from fetch import NAMESPACE_HOSTS, WORK, Failed, run
 CLIENT_HOST = "10.43.0.100"
 # Close to loopback's MTU, so that the delay is the main difference from a run on loopback.
 MTU = 65000
+# The MTU between the zones of an AWS region.
+ZONE_MTU = 9001
 CLONE_NEWNET = 0x40000000
 
 
@@ -50,16 +53,20 @@ def entered(host: str) -> Iterator[None]:
             move(previous.fileno())
 
 
+def create_namespaces(hosts: list[str], cleanup: ExitStack) -> None:
+    for host in hosts:
+        run("ip", "netns", "add", namespace(host))
+        cleanup.callback(run, "ip", "netns", "delete", namespace(host))
+        ip(host, "link set lo up")
+
+
 @contextmanager
 def delayed(one_way_ms: float) -> Iterator[None]:
     """Creates the namespaces and enters the clients' namespace. Removes all of them afterward."""
     if os.geteuid():
         raise Failed("--delay-ms creates network namespaces; run the script as root")
     with ExitStack() as cleanup:
-        for host in [CLIENT_HOST, *NAMESPACE_HOSTS]:
-            run("ip", "netns", "add", namespace(host))
-            cleanup.callback(run, "ip", "netns", "delete", namespace(host))
-            ip(host, "link set lo up")
+        create_namespaces([CLIENT_HOST, *NAMESPACE_HOSTS], cleanup)
         cleanup.enter_context(entered(CLIENT_HOST))
         devices = [f"delay{number}" for number in range(len(NAMESPACE_HOSTS))]
         relay = cleanup.enter_context(subprocess.Popen([WORK / "delay_relay", str(round(one_way_ms * 1000)), *devices],
@@ -73,6 +80,28 @@ def delayed(one_way_ms: float) -> Iterator[None]:
             ip(host, f"address add {host} peer {CLIENT_HOST} dev clients", "link set clients up",
                f"address add {host}/24 dev {device}", f"link set {device} mtu {MTU} txqueuelen 10000 up")
         yield
+
+
+@contextmanager
+def zoned() -> Iterator[None]:
+    """Creates a namespace per zone and a veth pair between every two, and enters the first. Removes all of them afterward."""
+    with ExitStack() as cleanup:
+        create_namespaces(NAMESPACE_HOSTS, cleanup)
+        for host, peer in itertools.combinations(NAMESPACE_HOSTS, 2):
+            ip(host, f"link add to-{peer} type veth peer name to-{host} netns {namespace(peer)}")
+        for host, peer in itertools.permutations(NAMESPACE_HOSTS, 2):
+            ip(host, f"address add {host} peer {peer} dev to-{peer}", f"link set to-{peer} mtu {ZONE_MTU} up")
+        cleanup.enter_context(entered(NAMESPACE_HOSTS[0]))
+        yield
+
+
+def bytes_between_zones() -> int:
+    """The bytes that all zones have received from other zones, including packet headers."""
+    total = 0
+    for host in NAMESPACE_HOSTS:
+        with entered(host), open("/proc/thread-self/net/dev") as devices:
+            total += sum(int(line.split(":")[1].split()[0]) for line in devices if line.lstrip().startswith("to-"))
+    return total
 
 
 def round_trip_ms(source: str, target: str) -> float:

@@ -1,7 +1,10 @@
-// A minimal in-memory S3 endpoint for the tiered storage benchmarks. It shares the cores with the broker, so it does as little as possible: it
+// A minimal in-memory S3 endpoint for the benchmarks. It shares the cores with the broker, so it does as little as possible: it
 // implements only the requests that dohle sends, and checks neither signatures nor checksums.
 //
 // Usage: object_store PORT. It listens on loopback. `PUT /?delay=100ms` adds that delay to every later request.
+// `GET /?counts` returns the numbers of requests and objects, without the delay.
+//
+// `object_store -inherit FD...` serves inherited listening sockets instead, which may belong to different network namespaces.
 package main
 
 import (
@@ -10,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"log"
+	"net"
 	"net/http"
 	"os"
 	"slices"
@@ -30,6 +34,8 @@ type store struct {
 	keys []string
 	// The parts of each unfinished upload, by key and part number.
 	parts map[string]map[int][]byte
+	// Request counts, without multipart uploads.
+	puts, gets, deletes, lists int
 }
 
 func (s *store) put(key string, data []byte) {
@@ -107,9 +113,13 @@ func (s *store) execute(request *http.Request, body []byte) (int, []byte) {
 			return http.StatusBadRequest, []byte(err.Error())
 		}
 		s.delay.Store(int64(delay))
+	case query.Has("counts"):
+		fmt.Fprintf(&reply, `{"put":%d,"get":%d,"delete":%d,"list":%d,"objects":%d}`, s.puts, s.gets, s.deletes, s.lists, len(s.objects))
 	case query.Has("list-type"):
+		s.lists++
 		s.list(&reply, query.Get("prefix"), max(query.Get("start-after"), query.Get("continuation-token")), query.Has("delimiter"))
 	case query.Has("delete"):
+		s.deletes++
 		if err := s.deleteMany(&reply, body); err != nil {
 			return http.StatusBadRequest, []byte(err.Error())
 		}
@@ -127,10 +137,13 @@ func (s *store) execute(request *http.Request, body []byte) (int, []byte) {
 	case query.Has("uploadId"):
 		delete(s.parts, key)
 	case method == http.MethodPut:
+		s.puts++
 		s.put(key, body)
 	case method == http.MethodDelete:
+		s.deletes++
 		s.delete(key)
 	default:
+		s.gets++
 		if data, found := s.objects[key]; found {
 			return http.StatusOK, data
 		}
@@ -140,7 +153,9 @@ func (s *store) execute(request *http.Request, body []byte) (int, []byte) {
 }
 
 func (s *store) ServeHTTP(response http.ResponseWriter, request *http.Request) {
-	time.Sleep(time.Duration(s.delay.Load()))
+	if request.URL.RawQuery != "counts" {
+		time.Sleep(time.Duration(s.delay.Load()))
+	}
 	body := make([]byte, max(request.ContentLength, 0))
 	if _, err := io.ReadFull(request.Body, body); err != nil || request.ContentLength < 0 {
 		http.Error(response, "the body is incomplete or has no length", http.StatusBadRequest)
@@ -166,10 +181,30 @@ func (s *store) ServeHTTP(response http.ResponseWriter, request *http.Request) {
 	_, _ = response.Write(data)
 }
 
-func main() {
-	if len(os.Args) != 2 {
-		log.Fatal("usage: object_store PORT")
+func serveInherited(descriptor string, handler http.Handler) error {
+	number, err := strconv.Atoi(descriptor)
+	if err != nil {
+		return err
 	}
+	listener, err := net.FileListener(os.NewFile(uintptr(number), "listener"))
+	if err != nil {
+		return err
+	}
+	return http.Serve(listener, handler)
+}
+
+func main() {
 	handler := &store{objects: map[string][]byte{}, parts: map[string]map[int][]byte{}}
-	log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], handler))
+	switch {
+	case len(os.Args) == 2:
+		log.Fatal(http.ListenAndServe("127.0.0.1:"+os.Args[1], handler))
+	case len(os.Args) > 2 && os.Args[1] == "-inherit":
+		failures := make(chan error)
+		for _, descriptor := range os.Args[2:] {
+			go func() { failures <- serveInherited(descriptor, handler) }()
+		}
+		log.Fatal(<-failures)
+	default:
+		log.Fatal("usage: object_store PORT | object_store -inherit FD...")
+	}
 }

@@ -109,7 +109,8 @@ def measure_warm(comparison: Comparison, results: Results, warm_up_s: float) -> 
                 comparison.warm_up[passes % len(comparison.warm_up)](side)
                 passes += 1
             sides.append((name, side))
-        for results.number in range(results.rounds):
+        for number in range(results.rounds):
+            results.number = number
             for row, measure in comparison.rows.items():
                 for name, side in sides[::-1] if results.number % 2 else sides:
                     let_the_disk_rest()
@@ -123,7 +124,8 @@ def measure_fresh(suite: Suite, results: Results, plan: Namespace) -> list[str]:
         # The name of this row states its full size.
         rows += [(name, measure, ours, None) for name, measure, ours, _ in suite.rows(1) if name == "1,000 partitions failed over"]
     sides: list[Any] = [("dohle", partial(suite.ours, binary=write_path.binary_of("dohle", plan)), []), (suite.rival, suite.theirs, [])]
-    for results.number in range(results.rounds):
+    for number in range(results.rounds):
+        results.number = number
         results.measure_all(suite, rows, sides)
     return [name for name, *_ in rows]
 
@@ -139,7 +141,8 @@ def compare(plan: Namespace, suites: list[Suite]) -> int:
     head = {"machine": report.machine(), "versions": versions, "rounds": plan.rounds, "scale": SCALE, "load_before": load_before, "delay_ms": 0}
     results, columns = Results(plan.rounds), []
     sweep()
-    for results.number in range(plan.rounds):
+    for number in range(plan.rounds):
+        results.number = number
         results.note(report.FLOOR, "floor", work.floor(SCALE))
     for comparison in comparisons(plan):
         try:

@@ -26,6 +26,7 @@ import scaling
 import tiered_work
 import work
 import write_path
+import zones
 from brokers import Dohle, Kafka
 from clusters import DohleCluster, KafkaCluster
 from ensembles import DohleEnsemble, ZooKeeper
@@ -39,6 +40,7 @@ def main():
     for ending in (signal.SIGINT, signal.SIGTERM):
         signal.signal(ending, lambda number, _: sys.exit(128 + number))
     parser = argument_parser(__doc__.splitlines()[0])
+    zones.add_arguments(parser)
     replication_work.add_arguments(parser)
     write_path.add_arguments(parser)
     parser.add_argument("--published", action="store_true", help="measure the tables of benches/README.md; takes only --this, --rounds and --result")
@@ -48,6 +50,8 @@ def main():
             if option not in ("published", "this", "rounds", "result") and value != parser.get_default(option):
                 parser.error(f"--{option.replace('_', '-')} does not apply to --published")
     write_path.check_arguments(parser, options)
+    if options.zones:
+        sys.exit(zones.compare(parser, options))
     if options.write_path:
         sys.exit(write_path.compare(options))
     brokers = Suite("kafka", Dohle, Kafka,
