@@ -81,6 +81,12 @@ impl ReplicaMover {
     pub fn add(&self, partition: Arc<Partition>) {
         let (mut queue, key) = (self.queue.lock(), Arc::as_ptr(&partition).addr());
         if queue.is_restarted.insert(key, true).is_some() {
+            // The new move must not inherit the throttle delay of the canceled one.
+            let is_same = |queued: &&mut Move| Arc::ptr_eq(&queued.partition, &partition);
+            if let Some(queued) = queue.moves.iter_mut().find(is_same) {
+                queued.due = Instant::now();
+                self.changed.notify_one();
+            }
             return;
         }
         queue.moves.push_back(Move {
@@ -152,8 +158,10 @@ impl ReplicaMover {
         if wait > IN_USE_WAIT {
             next.partition.resume_flushes();
         }
-        next.due = Instant::now() + wait;
-        self.queue.lock().moves.push_back(next);
+        let mut queue = self.queue.lock();
+        let is_restarted = queue.is_restarted.get(&key) == Some(&true);
+        next.due = Instant::now() + if is_restarted { Duration::ZERO } else { wait };
+        queue.moves.push_back(next);
         self.changed.notify_one();
     }
 
