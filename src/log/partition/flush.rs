@@ -253,7 +253,14 @@ impl PartitionLog {
     pub(crate) fn flush_now(&mut self) -> io::Result<()> {
         if let Some(work) = self.begin_flush()? {
             let up_to = work.up_to;
-            work.run()?;
+            if let Err(error) = work.run() {
+                // The next flush must sync the same files and names.
+                self.unsynced
+                    .extend(self.flushes.small_files.iter().cloned());
+                self.names_dirty |= self.flushes.syncs_names;
+                self.abandon_flush();
+                return Err(error);
+            }
             self.finish_flush(up_to);
         }
         Ok(())

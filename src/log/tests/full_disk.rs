@@ -251,6 +251,22 @@ fn a_roll_without_room_for_a_snapshot_or_a_segment_leaves_the_active_one_as_it_w
     }
 }
 
+#[test]
+fn a_failed_synchronous_flush_ends_and_forgets_no_file() {
+    let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+    let mut log = log(&storage, config());
+    try_append(&mut log, 0).unwrap();
+    log.roll().unwrap();
+    let index = Path::new(DIR).join(file_name(Offset::ZERO, ".index"));
+    disk.fail(index.clone(), Op::Sync, ENOSPC);
+    assert!(log.flush_now().is_err() && !log.is_flushing());
+    disk.heal();
+    disk.take_calls();
+    log.flush_now().unwrap();
+    assert!(disk.take_calls().contains(&(Op::Sync, index)));
+}
+
 /// If a flush cannot begin, the next one syncs its files.
 #[test]
 fn a_settling_without_room_to_begin_forgets_no_file() {
