@@ -9,11 +9,13 @@
 mod tiered;
 
 use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
 
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs};
-use dohle_log::TimeSearch;
+use dohle_log::{PartitionLog, TimeSearch};
 use dohle_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use dohle_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
@@ -219,7 +221,7 @@ fn is_beginning(timestamp: i64) -> bool {
 }
 
 /// Whether the lookup has to read records.
-fn is_searched_for(timestamp: i64) -> bool {
+pub(super) fn is_searched_for(timestamp: i64) -> bool {
     timestamp >= 0 || timestamp == MAX_TIMESTAMP
 }
 
@@ -251,7 +253,6 @@ impl Readable {
     }
 }
 
-/// Blocks on disk I/O, but locks the partition only to determine where to search.
 fn search(
     partition: &Partition,
     requested: &ListOffsetsPartition,
@@ -259,15 +260,64 @@ fn search(
     certain: Option<LeaderEpoch>,
 ) -> Result<OffsetResult, ErrorCode> {
     let epoch = LeaderEpoch(requested.current_leader_epoch);
+    run_search(partition, requested.timestamp, |from| {
+        partition.with_certain_log(epoch, certain, |view| {
+            let readable = Readable::of(&view, bound);
+            (next_range(view.log, requested.timestamp, from), readable)
+        })
+    })
+}
+
+/// Searches the log of a proxy that has already deleted the record which the leader found.
+pub(super) async fn search_follower(
+    ctx: &RequestContext,
+    partition: Arc<Partition>,
+    requested: &ListOffsetsPartition,
+    isolation_level: i8,
+) -> ListOffsetsPartitionResponse {
+    let timestamp = requested.timestamp;
+    let searched = tokio::task::spawn_blocking(move || {
+        run_search(&partition, timestamp, |from| {
+            let offsets = partition.offsets();
+            partition.with_log(|log| {
+                // The first records are in the remote tier, whose new start the leader is about to learn.
+                if log.log_start_offset() != offsets.log_start {
+                    return Err(ErrorCode::OffsetNotAvailable);
+                }
+                let unstable = log
+                    .first_unstable_offset()
+                    .filter(|_| isolation_level == READ_COMMITTED);
+                let end = offsets.high_watermark;
+                let readable = Readable {
+                    end: unstable.unwrap_or(end).min(end),
+                    may_regress: false,
+                };
+                Ok((next_range(log, timestamp, from), readable))
+            })
+        })
+    });
+    let found = searched.await.unwrap_or(Err(ErrorCode::OffsetNotAvailable));
+    answer(requested, found, ctx.version)
+}
+
+type NextRange = io::Result<Option<TimeSearch>>;
+
+fn next_range(log: &mut PartitionLog, timestamp: i64, from: Offset) -> NextRange {
+    match timestamp {
+        MAX_TIMESTAMP => log.search_latest(),
+        timestamp => log.search_by_time(TimestampMs(timestamp), from),
+    }
+}
+
+/// Blocks on disk I/O. Only `locate` locks the partition, to determine where to search.
+fn run_search(
+    partition: &Partition,
+    timestamp: i64,
+    locate: impl Fn(Offset) -> Result<(NextRange, Readable), ErrorCode>,
+) -> Result<OffsetResult, ErrorCode> {
     let mut from = Offset::ZERO;
     loop {
-        let (search, readable) = partition.with_certain_log(epoch, certain, |view| {
-            let search = match requested.timestamp {
-                MAX_TIMESTAMP => view.log.search_latest(),
-                timestamp => view.log.search_by_time(TimestampMs(timestamp), from),
-            };
-            (search, Readable::of(&view, bound))
-        })?;
+        let (search, readable) = locate(from)?;
         let found = search.and_then(|search| {
             let found = search.as_ref().map_or(Ok(None), TimeSearch::run)?;
             Ok((found, search.map(|search| search.next)))
@@ -276,16 +326,14 @@ fn search(
             Ok((Some(found), _)) if found.offset < readable.end => {
                 return Ok((found.timestamp, found.offset, found.leader_epoch));
             }
-            Ok((None, Some(next)))
-                if next < readable.end && requested.timestamp != MAX_TIMESTAMP =>
-            {
+            Ok((None, Some(next))) if next < readable.end && timestamp != MAX_TIMESTAMP => {
                 from = next;
             }
             Ok(_) if readable.may_regress => return Err(ErrorCode::OffsetNotAvailable),
             Ok(_) => return Ok(NOT_FOUND),
             Err(error) => {
                 // The log may have been truncated for a new leader meanwhile.
-                partition.with_certain_log(epoch, certain, |_| ())?;
+                locate(from).map(drop)?;
                 if !partition.collect_damage() {
                     dohle_base::error!(%partition, %error, "offset lookup by timestamp failed");
                 }

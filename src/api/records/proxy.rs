@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use super::list_offsets::{is_searched_for, search_follower};
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId, TopicId};
@@ -190,9 +191,12 @@ pub(super) async fn list_offsets(
     request: &ListOffsetsRequest,
     response: &mut ListOffsetsResponse,
 ) {
-    let mut misdirected = Misdirected::new();
+    let (mut misdirected, mut searches) = (Misdirected::new(), HashMap::new());
     for (topic, results) in request.topics.iter().zip(&mut response.topics) {
         for (requested, result) in topic.partitions.iter().zip(&mut results.partitions) {
+            if is_searched_for(requested.timestamp) {
+                searches.insert((topic.name.clone(), requested.partition_index), requested);
+            }
             misdirected.add(
                 ctx,
                 (&topic.name, result.partition_index, result.error_code),
@@ -214,12 +218,16 @@ pub(super) async fn list_offsets(
     {
         for mut found in topic.partitions {
             // Retention can run here before it does on the leader, and the client will fetch from this log.
-            let start = ctx
-                .node
-                .partition_by_name(&topic.name, PartitionId(found.partition_index))
-                .map_or(0, |partition| partition.offsets().log_start.0);
-            if (0..start).contains(&found.offset) {
+            let index = found.partition_index;
+            if let Ok(partition) = ctx.node.partition_by_name(&topic.name, PartitionId(index))
+                && let start = partition.offsets().log_start.0
+                && (0..start).contains(&found.offset)
+            {
                 (found.offset, found.leader_epoch) = (start, -1);
+                if let Some(&requested) = searches.get(&(topic.name.clone(), index)) {
+                    found =
+                        search_follower(ctx, partition, requested, request.isolation_level).await;
+                }
             }
             if ctx.version < 4 {
                 found.leader_epoch = -1;
