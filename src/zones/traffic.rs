@@ -8,6 +8,8 @@ mod meter;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
@@ -18,6 +20,7 @@ use classify::{Peer, classify};
 use dohle_base::config::transport_options::{BUCKET_URL, uses_bucket};
 use dohle_base::config::{CompressionType, ReplicaSelector, topic};
 use dohle_base::metrics::{Samples, table};
+use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::zones::{Cause, Report};
@@ -36,23 +39,57 @@ pub(crate) enum StoreRequest {
     List,
 }
 
+const SHARDS: usize = 32;
+
+/// Aligned, so that two shards share no cache line.
+#[derive(Default)]
+#[repr(align(128))]
+struct Shard(Mutex<Option<Meter>>);
+
 #[derive(Default)]
 pub(crate) struct Traffic {
-    meter: Mutex<Option<Meter>>,
+    /// The first use, so that a long log recovery does not lower the rates.
+    started: OnceLock<Tick>,
+    /// The work of the bucket transport.
+    events: Shard,
+    /// The record bytes. Each thread uses one shard, so that requests do not contend for a lock.
+    transfers: [Shard; SHARDS],
     logged: Repeated,
     /// The brokers that lacked memory in the last failed transfer, and have received no object since.
     out_of_memory: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Traffic {
-    /// The meter starts at its first use, so that a long log recovery does not lower the rates.
-    fn meter(&self) -> MappedMutexGuard<'_, Meter> {
-        let now = monotonic_clock();
-        let mut meter = MutexGuard::map(self.meter.lock(), |meter| {
-            meter.get_or_insert_with(|| Meter::new(now))
+    fn lock<'a>(&self, shard: &'a Shard, now: Tick) -> MappedMutexGuard<'a, Meter> {
+        let mut meter = MutexGuard::map(shard.0.lock(), |meter| {
+            meter.get_or_insert_with(|| Meter::new(*self.started.get_or_init(|| now)))
         });
         meter.advance(now);
         meter
+    }
+
+    fn meter(&self) -> MappedMutexGuard<'_, Meter> {
+        self.lock(&self.events, monotonic_clock())
+    }
+
+    fn thread_meter(&self) -> MappedMutexGuard<'_, Meter> {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local! {
+            static INDEX: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS;
+        }
+        let shard = self.transfers.get(INDEX.with(|index| *index));
+        self.lock(shard.unwrap_or(&self.events), monotonic_clock())
+    }
+
+    /// The sum of all shards.
+    fn snapshot(&self) -> Meter {
+        let now = monotonic_clock();
+        let mut sum = self.lock(&self.events, now).clone();
+        for shard in &self.transfers {
+            sum.add_transfers(&self.lock(shard, now));
+        }
+        sum.limit_sources();
+        sum
     }
 
     /// Called for each partition of each request. Allocates only for a new pair of zones, or a new source of avoidable traffic.
@@ -85,7 +122,7 @@ impl Traffic {
         {
             transfer.cause = None;
         }
-        self.meter()
+        self.thread_meter()
             .record(&transfer, partition.topic_id, client_id, bytes);
     }
 
@@ -168,7 +205,7 @@ impl Traffic {
 
     pub(crate) fn collect(&self, _: &Node, samples: &mut Samples) {
         use StoreRequest::{Delete, Get, List, Put};
-        let meter = self.meter();
+        let meter = self.snapshot();
         for (labels, bytes) in meter.flow_totals() {
             samples.push(table::ZONE_BYTES, &labels, bytes);
         }
@@ -207,8 +244,7 @@ impl Traffic {
 
     pub(crate) fn report(&self, node: &Node, options: &ZoneOptions, has_store: bool) -> Report {
         let (image, config) = (node.metadata(), node.config());
-        // The copy keeps the lock short.
-        let meter = self.meter().clone();
+        let meter = self.snapshot();
         let mut report = Report {
             broker: node.id.0,
             zones: image

@@ -41,6 +41,12 @@ struct Counter {
 }
 
 impl Counter {
+    fn merge(&mut self, other: Self) {
+        self.total += other.total;
+        self.starts.0 += other.starts.0;
+        self.starts.1 += other.starts.1;
+    }
+
     fn recent(self) -> u64 {
         self.total - self.starts.0
     }
@@ -134,6 +140,36 @@ impl Meter {
             }
         }
         source.bytes.total += bytes as u64;
+    }
+
+    /// Adds the flows and sources of a meter with the same start.
+    pub(super) fn add_transfers(&mut self, other: &Self) {
+        for (labels, bytes) in &other.flows {
+            let at = self.flows.partition_point(|(known, _)| known < labels);
+            match self.flows.get_mut(at) {
+                Some((known, sum)) if *known == *labels => sum.merge(*bytes),
+                _ => self.flows.insert(at, (labels.clone(), *bytes)),
+            }
+        }
+        for (key, source) in &other.sources {
+            self.sources
+                .entry(*key)
+                .and_modify(|sum| sum.bytes.merge(source.bytes))
+                .or_insert_with(|| source.clone());
+        }
+    }
+
+    /// Keeps the topics of only the largest sources.
+    pub(super) fn limit_sources(&mut self) {
+        let mut sources = Vec::from_iter(std::mem::take(&mut self.sources));
+        sources.sort_by_key(|(_, source)| source.bytes.recent());
+        for (rank, (mut key, source)) in sources.into_iter().rev().enumerate() {
+            key.1 = key.1.filter(|_| rank < MAX_SOURCES);
+            self.sources
+                .entry(key)
+                .and_modify(|sum| sum.bytes.merge(source.bytes))
+                .or_insert(source);
+        }
     }
 
     pub(super) fn add(&mut self, event: Event, count: usize) {

@@ -139,3 +139,24 @@ fn an_unavailable_or_exhausted_receiver_counts_only_as_a_fallback() {
         );
     }
 }
+
+#[test]
+fn the_transfers_of_all_threads_are_summed() {
+    let ((image, key), traffic) = (cluster(), Traffic::default());
+    let transfer = classify(&image, NodeId(1), Peer::Producer(Some("b")), key);
+    std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| traffic.thread_meter().record(&transfer, key.0, "app", 100));
+        }
+    });
+    let sum = traffic.snapshot();
+    assert_eq!(
+        Vec::from_iter(sum.flow_totals()),
+        [(["produce", "b", "a"], 300.0)]
+    );
+    let report = sum.report(&image);
+    assert_eq!(
+        report.sources[0].bytes_per_second,
+        report.flows[0].bytes_per_second
+    );
+}
