@@ -117,6 +117,9 @@ pub trait ZoneHook: Send + Sync {
         request: &mut ProduceRequest,
     ) -> Result<(), ErrorCode>;
 
+    /// On a leader: returns a retriable error if the batch may have overtaken its producer's first batch.
+    fn admit(&self, partition: &Partition, records: &[u8]) -> Result<(), ErrorCode>;
+
     /// On a leader: the bytes to send to a follower instead of `slice`. Never blocks.
     fn replace_batches(
         &self,

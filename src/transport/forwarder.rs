@@ -22,6 +22,8 @@ use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 
 /// The leader's error for a request with a pointer that it cannot resolve, and for all later requests on that connection. Clients never receive it.
 pub const UNRESOLVED: ErrorCode = ErrorCode::PositionOutOfRange;
+/// How long after a failed batch's expiry its successor can still arrive.
+const SUCCESSOR_MS: u64 = 30_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Path {
@@ -51,6 +53,11 @@ impl<T> Batch<T> {
         }
     }
 
+    fn doomed_successor(&self, error: ErrorCode) -> Option<(Sequence, ErrorCode, Tick)> {
+        let [_, next] = self.sequences()?;
+        Some((next, error, Tick(self.expires.0 + SUCCESSOR_MS)))
+    }
+
     /// The sequence of this batch and that of its successor, if the producer is idempotent.
     fn sequences(&self) -> Option<[Sequence; 2]> {
         let header = BatchHeader::parse(&self.records)
@@ -64,7 +71,7 @@ impl<T> Batch<T> {
     }
 }
 
-type Sequence = (ProducerId, ProducerEpoch, i32);
+pub(crate) type Sequence = (ProducerId, ProducerEpoch, i32);
 
 #[derive(Debug)]
 pub enum Action<T> {
@@ -78,8 +85,8 @@ pub enum Action<T> {
 struct Progress {
     queued: usize,
     is_in_flight: bool,
-    /// The successor of the last failed batch, which may still be on its way from the producer.
-    doomed: Option<(Sequence, ErrorCode)>,
+    /// The successor of the last failed batch, which may still be on its way from the producer until the given time.
+    doomed: Option<(Sequence, ErrorCode, Tick)>,
 }
 
 #[derive(Debug)]
@@ -108,13 +115,21 @@ impl<T> Forwarder<T> {
         self.partitions.contains_key(&partition)
     }
 
+    /// The batches that wait for the store.
+    pub fn staged(&self) -> impl Iterator<Item = &Batch<T>> {
+        self.queue
+            .iter()
+            .map(|(batch, _)| batch)
+            .filter(|batch| matches!(batch.path, Path::Staged(..)))
+    }
+
     pub fn push(&mut self, batch: Batch<T>) {
         let progress = self.partitions.entry(batch.partition).or_default();
-        if let Some((successor, error)) = progress.doomed.take()
-            && let Some([first, next]) = batch.sequences()
+        if let Some((successor, error, _)) = progress.doomed.take()
+            && let Some([first, _]) = batch.sequences()
             && first == successor
         {
-            progress.doomed = Some((next, error));
+            progress.doomed = batch.doomed_successor(error);
             return self.actions.push(Action::Respond(batch.request, error));
         }
         progress.queued += 1;
@@ -162,7 +177,7 @@ impl<T> Forwarder<T> {
             // Clients also resend a batch after UNKNOWN_PRODUCER_ID.
             if error.is_retriable() || error == ErrorCode::UnknownProducerId {
                 failed.insert(batch.partition, error);
-                progress.doomed = batch.sequences().map(|[_, next]| (next, error));
+                progress.doomed = batch.doomed_successor(error);
             }
             self.actions.push(Action::Respond(batch.request, error));
         }
@@ -173,7 +188,7 @@ impl<T> Forwarder<T> {
         }
     }
 
-    /// Call after every input. `is_abandoned` reports whether a producer has closed its connection while it waited for the response.
+    /// Call after every input, and periodically. `is_abandoned` reports whether a producer has closed its connection while it waited for the response.
     pub fn poll(
         &mut self,
         now: Tick,
@@ -206,7 +221,7 @@ impl<T> Forwarder<T> {
                 Ok(leader) => rounds.entry(leader).or_default().push(batch),
                 Err(error) => {
                     failed.insert(partition, error);
-                    progress.doomed = batch.sequences().map(|[_, next]| (next, error));
+                    progress.doomed = batch.doomed_successor(error);
                     self.actions.push(Action::Respond(batch.request, error));
                 }
             }
@@ -222,6 +237,7 @@ impl<T> Forwarder<T> {
             self.actions.push(Action::Send(leader, round));
         }
         self.partitions.retain(|_, progress| {
+            progress.doomed.take_if(|(_, _, until)| *until <= now);
             progress.queued > 0 || progress.is_in_flight || progress.doomed.is_some()
         });
         std::mem::take(&mut self.actions)

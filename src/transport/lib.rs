@@ -1,10 +1,12 @@
 //! The decisions and formats of the bucket transport, which carries record batches between zones. `zones/README.md` has the design.
 
+pub mod admission;
 pub mod cache;
 pub mod forwarder;
 pub mod object;
 pub mod pointer;
 pub mod proxy;
+pub mod routing;
 pub mod sweep;
 pub mod uploader;
 

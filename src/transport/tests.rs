@@ -6,12 +6,13 @@ use bytes::Bytes;
 use uuid::Uuid;
 
 use crate::PartitionKey;
+use crate::admission::{MAX_REJECTED, REMEMBER_MS, UnknownProducers};
 use crate::cache::BatchCache;
 use crate::forwarder::{self, Batch, Forwarder, Path, UNRESOLVED};
 use crate::object::{self, Entry, Section};
 use crate::pointer::{self, ObjectId, Pointer};
 use crate::proxy::{self, ExemptClients};
-use crate::sweep::{Sweeper, object_name};
+use crate::sweep::{ForeignSweeper, Sweeper, object_name};
 use crate::uploader::{Action, Fallback, Limits, Uploader};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
@@ -19,7 +20,7 @@ use dohle_base::types::{
     LeaderEpoch, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicId,
 };
 use dohle_protocol::compression::Compression;
-use dohle_protocol::record_batch::{BatchBuilder, HEADER_BYTES};
+use dohle_protocol::record_batch::{BatchBuilder, BatchHeader, HEADER_BYTES};
 
 const A: NodeId = NodeId(1);
 const B: NodeId = NodeId(2);
@@ -548,4 +549,50 @@ fn an_expedited_batch_is_sent_in_full_and_only_once() {
     session.on_settled(OBJECT, &ALL);
     respond(&mut session, round, ErrorCode::None);
     poll(&mut session, &[], &[(0, ErrorCode::None)]);
+}
+
+#[test]
+fn a_failed_batch_is_forgotten() {
+    let mut session = Forwarder::default();
+    session.push(batch(0, Path::Direct));
+    for (now, is_ordering) in [(0, true), (30_099, true), (30_100, false)] {
+        session.poll(Tick(now), |_| None, |_| false);
+        assert_eq!(session.is_ordering(PARTITION), is_ordering);
+    }
+}
+
+#[test]
+fn only_old_transport_objects_of_other_clusters_are_deleted() {
+    let keys = [
+        "transport/a-b-00000000000000ff/0102030405060708.batches",
+        "transport/a-b-00000000000000ff/notes.txt",
+        "transport/x/a-00000000000000ff/0102030405060708.batches",
+        "transport/my-files/0102030405060708.batches",
+        "a-00000000000000ff/0102030405060708.batches",
+    ]
+    .map(String::from);
+    let mut sweeper = ForeignSweeper::default();
+    for (now, deleted, is_due) in [(0, 0, false), (9_999, 0, true), (10_000, 1, false)] {
+        assert_eq!(
+            sweeper.on_listing(Tick(now), keys.to_vec()),
+            keys[..deleted]
+        );
+        assert_eq!(sweeper.is_due(), is_due);
+    }
+}
+
+#[test]
+fn a_batch_of_an_unknown_producer_is_rejected_at_most_once() {
+    let mut producers = UnknownProducers::default();
+    let mut header = BatchHeader::parse(&batch(0, Path::Direct).records).unwrap();
+    let mut admits = |now, sequence: usize| {
+        header.base_sequence = sequence as i32;
+        producers.admit(Tick(now), PARTITION, &header).is_ok()
+    };
+    assert!(admits(0, 0));
+    assert!((1..=MAX_REJECTED).all(|sequence| !admits(0, sequence)));
+    assert!(admits(1, MAX_REJECTED + 1), "the table is full");
+    assert!(admits(REMEMBER_MS, 1));
+    assert!(!admits(REMEMBER_MS, MAX_REJECTED + 2));
+    assert!(admits(REMEMBER_MS, MAX_REJECTED + 2));
 }

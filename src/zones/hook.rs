@@ -18,65 +18,23 @@ use dohle_controller::{MetadataImage, PartitionState};
 use dohle_explain::zones::Report;
 use dohle_log::FetchedSlice;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
+use dohle_protocol::record_batch::BatchHeader;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::replicas::stub_resolver::StubResolver;
 use dohle_runtime::zones::{
     Client, ConnectionState, Flow, ForwardedBatch, ForwardedRequest, ZoneHook,
 };
 use dohle_runtime::{Node, monotonic_clock, peer_requests};
-use dohle_transport::forwarder::{Batch, Path, UNRESOLVED};
-use dohle_transport::pointer::{self, Pointer};
+use dohle_transport::forwarder::{Batch, Path};
+use dohle_transport::pointer;
 use dohle_transport::proxy;
+use dohle_transport::routing::View;
 use dohle_transport::uploader::Fallback;
 
 /// The memory of a queued batch, in addition to its bytes.
 const BATCH_OVERHEAD_BYTES: usize = 768;
 
 impl Shared {
-    /// Empty for the direct path.
-    fn receivers(
-        &self,
-        image: &MetadataImage,
-        state: &PartitionState,
-        (bytes, timeout_ms): (usize, u64),
-    ) -> Vec<NodeId> {
-        let rack = |node: NodeId| image.broker(node).and_then(|broker| broker.rack.as_deref());
-        if state
-            .isr
-            .iter()
-            .all(|node| rack(*node) == rack(state.leader))
-        {
-            return Vec::new();
-        }
-        let transport = self.transport.get().ok_or(Fallback::Store);
-        let path = transport.and_then(|transport| {
-            transport.uploads.lock().uploader.choose_path(
-                monotonic_clock(),
-                bytes,
-                &state.isr,
-                timeout_ms,
-            )
-        });
-        // Only a leader that has the batch in its cache can send stubs.
-        let path = path.and_then(|receivers| {
-            if receivers.contains(&state.leader) {
-                Ok(receivers)
-            } else {
-                Err(Fallback::Store)
-            }
-        });
-        match &path {
-            Ok(receivers) if receivers.len() == state.isr.len() => {}
-            Ok(receivers) => self.traffic.on_backoff(
-                &state.isr,
-                bytes * (state.isr.len() - receivers.len()) / (state.isr.len() - 1),
-            ),
-            Err(Fallback::Store) => self.traffic.on_backoff(&state.isr, bytes),
-            Err(reason) => self.traffic.on_fallback(*reason, bytes),
-        }
-        path.unwrap_or_default()
-    }
-
     /// Copies a batch out of its request frame, whose lease other topics' producers need. Returns false if there is no memory. The batch then takes the direct path.
     fn detach(&self, batch: &mut ForwardedBatch) -> bool {
         let Some(lease) = self.lease(batch.records.len() + BATCH_OVERHEAD_BYTES) else {
@@ -160,9 +118,7 @@ impl ZoneHook for Shared {
         ) {
             return;
         }
-        self.exempt
-            .write()
-            .insert(monotonic_clock(), client.address, client.id);
+        self.add_exemption(client.address, client.id);
         let request = Exemption {
             address: client.address,
             client_id: client.id.to_owned(),
@@ -183,7 +139,7 @@ impl ZoneHook for Shared {
         node: &Node,
         client: Client<'_>,
         partition: &Partition,
-        size: (usize, u64),
+        (bytes, timeout_ms): (usize, u64),
     ) -> Option<Vec<NodeId>> {
         let (topic, index) = (partition.topic_id, partition.index);
         let is_ordering = Session::is_ordering(&client.activity.zones, (topic, index));
@@ -193,20 +149,30 @@ impl ZoneHook for Shared {
         let image = node.metadata();
         let state = image.topic_by_id(topic)?.partition(index)?;
         let proxy = self.proxy(node, &image, client, (topic, state));
-        let is_proxy = proxy == Some(node.id);
-        // The partition learns of a new leader before the image is published.
-        if !is_proxy && state.leader != node.id && partition.leader_epoch().is_err() {
-            return None;
-        }
-        // A client with another proxy moves there at its next metadata refresh. Its batches would then overtake those that are delayed here.
-        let may_delay =
-            self.uses_bucket(topic) && (proxy.is_none() || is_proxy != self.is_exempt(client));
-        let receivers = if may_delay {
-            self.receivers(&image, state, size)
-        } else {
-            Vec::new()
+        let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
+        let view = View {
+            me: node.id,
+            leader: state.leader,
+            is_leading: partition.leader_epoch().is_ok(),
+            isr: &state.isr,
+            spans_zones: state.isr.iter().any(|id| rack(*id) != rack(state.leader)),
+            uses_bucket: self.uses_bucket(topic),
+            proxy,
+            is_exempt: self.is_exempt(client),
+            is_ordering,
         };
-        (is_proxy || is_ordering || !receivers.is_empty()).then_some(receivers)
+        let route = view.route(bytes, || {
+            let mut uploads = self.transport.get().ok_or(Fallback::Store)?.uploads.lock();
+            uploads
+                .uploader
+                .choose_path(monotonic_clock(), bytes, &state.isr, timeout_ms)
+        });
+        match route.fallback {
+            Some((Fallback::Store, bytes)) => self.traffic.on_backoff(&state.isr, bytes),
+            Some((reason, bytes)) => self.traffic.on_fallback(reason, bytes),
+            None => {}
+        }
+        route.receivers
     }
 
     fn forward(
@@ -231,6 +197,7 @@ impl ZoneHook for Shared {
             Tick(now.0 + request.timeout_ms.max(MIN_LIFETIME_MS)),
             Vec::new(),
         );
+        session.start_expiry(node);
         // This lock keeps an object from settling before the forwarder has its batches.
         let mut uploads = self
             .transport
@@ -299,23 +266,35 @@ impl ZoneHook for Shared {
         connection: &ConnectionState,
         request: &mut ProduceRequest,
     ) -> Result<(), ErrorCode> {
-        for partition in request
+        let payloads = request
             .topics
             .iter_mut()
             .flat_map(|topic| &mut topic.partitions)
-        {
-            if let Some(pointer) = partition.records.as_deref().and_then(Pointer::decode) {
-                partition.records = self.cache.lock().get(pointer);
-                if partition.records.is_none() {
-                    self.traffic.on_unresolved_pointer();
-                    connection.has_unresolved.store(true, Ordering::Relaxed);
-                }
+            .filter_map(|partition| partition.records.as_mut());
+        let session = Session::of(connection);
+        session.resolver.lock().resolve(payloads, |pointer| {
+            let batch = self.cache.lock().get(pointer);
+            if batch.is_none() {
+                self.traffic.on_unresolved_pointer();
             }
+            batch
+        })
+    }
+
+    fn admit(&self, partition: &Partition, records: &[u8]) -> Result<(), ErrorCode> {
+        let key = (partition.topic_id, partition.index);
+        if self.proxied_topics.load().contains(&key.0)
+            && let Ok(batch) = BatchHeader::parse(records)
+            && batch.has_producer_id()
+            && partition.stored_producer(batch.producer_id).is_none()
+        {
+            partition.leader_epoch()?;
+            return self
+                .unknown_producers
+                .lock()
+                .admit(monotonic_clock(), key, &batch);
         }
-        match connection.has_unresolved.load(Ordering::Relaxed) {
-            true => Err(UNRESOLVED),
-            false => Ok(()),
-        }
+        Ok(())
     }
 
     fn replace_batches(

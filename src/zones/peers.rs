@@ -105,10 +105,7 @@ impl PeerHandler for Exemptions {
         _: Arc<Node>,
         request: Exemption,
     ) -> BoxFuture<'static, PeerResponse<()>> {
-        self.0
-            .exempt
-            .write()
-            .insert(monotonic_clock(), request.address, &request.client_id);
+        self.0.add_exemption(request.address, &request.client_id);
         Box::pin(std::future::ready(().into()))
     }
 }

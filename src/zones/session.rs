@@ -1,14 +1,15 @@
 //! Drives the forwarder of one client connection. The session has its own connection to each leader, so the leader orders its requests like a client's.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset, TimestampMs};
 use dohle_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use dohle_protocol::messages::produce_response::PartitionProduceResponse;
@@ -19,10 +20,13 @@ use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::zones::{ConnectionState, Flow, ForwardedRequest};
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_transport::PartitionKey;
+use dohle_transport::admission::PointerResolver;
 use dohle_transport::forwarder::{Action, Batch, Forwarder, UNRESOLVED};
 
 /// A leader responds slightly later than the request's timeout.
 const RESPONSE_GRACE: Duration = Duration::from_secs(5);
+/// An unused connection to a leader is closed after one to two such periods.
+const IDLE: Duration = Duration::from_secs(30);
 /// A request's timeout limits only its wait for replicas, so even a request with a very short one is forwarded.
 pub(crate) const MIN_LIFETIME_MS: u64 = 1_000;
 
@@ -45,7 +49,11 @@ impl Waiter {
 #[derive(Default)]
 pub(crate) struct Session {
     pub(crate) forwarder: Mutex<Forwarder<Waiter>>,
-    connections: Mutex<HashMap<NodeId, BrokerConnection>>,
+    /// Used if the client is itself a proxy.
+    pub(crate) resolver: Mutex<PointerResolver>,
+    /// The idle connections, with the time of their last use.
+    connections: Mutex<HashMap<NodeId, (BrokerConnection, Tick)>>,
+    expiry: OnceLock<()>,
 }
 
 impl Session {
@@ -57,6 +65,27 @@ impl Session {
     pub(crate) fn is_ordering(connection: &ConnectionState, partition: PartitionKey) -> bool {
         connection.session.get().is_some()
             && Self::of(connection).forwarder.lock().is_ordering(partition)
+    }
+
+    /// Starts the task that closes idle connections and lets the forwarder forget old failures, unless that task is running.
+    pub(crate) fn start_expiry(self: &Arc<Self>, node: &Arc<Node>) {
+        self.expiry.get_or_init(|| {
+            let (session, node) = (Arc::downgrade(self), Arc::downgrade(node));
+            tokio::spawn(async move {
+                loop {
+                    let start = monotonic_clock();
+                    tokio::time::sleep(IDLE).await;
+                    let Some((session, node)) = session.upgrade().zip(node.upgrade()) else {
+                        return;
+                    };
+                    session
+                        .connections
+                        .lock()
+                        .retain(|_, (_, used)| *used > start);
+                    session.update(&node, |_| ());
+                }
+            });
+        });
     }
 
     /// Passes an input to the forwarder, and executes the resulting actions.
@@ -144,7 +173,11 @@ impl Session {
         round: &[Batch<Waiter>],
         responses: &mut Vec<ProduceResponse>,
     ) -> Result<(), ErrorCode> {
-        let mut idle = self.connections.lock().remove(&leader);
+        let mut idle = self
+            .connections
+            .lock()
+            .remove(&leader)
+            .map(|(connection, _)| connection);
         let mut connection = match idle.take_if(BrokerConnection::is_usable) {
             Some(connection) => connection,
             None => node.cluster.connect_broker(leader, format!("broker-{}-proxy", node.id)).await.map_err(|error| {
@@ -175,7 +208,9 @@ impl Session {
             .flat_map(|response| &response.responses)
             .flat_map(|topic| &topic.partition_responses);
         if partitions.all(|partition| partition.error_code != UNRESOLVED.code()) {
-            self.connections.lock().insert(leader, connection);
+            self.connections
+                .lock()
+                .insert(leader, (connection, monotonic_clock()));
         }
         Ok(())
     }

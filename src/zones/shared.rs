@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -24,9 +25,11 @@ use dohle_controller::delta::TopicDelta;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_runtime::monotonic_clock;
+use dohle_transport::admission::UnknownProducers;
 use dohle_transport::cache::BatchCache;
 use dohle_transport::pointer::ObjectId;
 use dohle_transport::proxy::ExemptClients;
+use dohle_transport::routing::TopicUpdate;
 use dohle_transport::uploader::{Limits, Uploader};
 
 pub(crate) struct Uploads {
@@ -49,6 +52,9 @@ pub(crate) struct Shared {
     pub(crate) traffic: Traffic,
     /// The topics with `replication.transport=bucket`.
     pub(crate) topics: ArcSwap<HashSet<TopicId>>,
+    /// Also has the topics that have returned to `direct` since this broker started, because a former proxy can still hold their batches.
+    pub(crate) proxied_topics: ArcSwap<HashSet<TopicId>>,
+    pub(crate) unknown_producers: Mutex<UnknownProducers>,
     /// `topics` has changed since the last sweep. It starts as true, because an earlier process may have left objects.
     pub(crate) was_in_use: AtomicBool,
     /// Empty without an object store.
@@ -71,6 +77,8 @@ impl Shared {
             options: ArcSwap::from_pointee(ZoneOptions::of(config)),
             traffic: Traffic::default(),
             topics: ArcSwap::default(),
+            proxied_topics: ArcSwap::default(),
+            unknown_producers: Mutex::default(),
             was_in_use: AtomicBool::new(true),
             transport: OnceLock::new(),
             lacks_store: AtomicBool::new(false),
@@ -123,28 +131,50 @@ impl Shared {
             .configs
             .iter()
             .filter_map(|resource| Some(image.topic(&resource.name)?.id));
-        let mut topics = self.topics.load_full();
-        let mut moved: Vec<TopicId> = delta
-            .topics
-            .keys()
-            .copied()
-            .filter(|id| topics.contains(id))
-            .collect();
+        let before = self.topics.load_full();
+        let (mut topics, mut proxied) = (Arc::clone(&before), self.proxied_topics.load_full());
         for id in created_or_deleted.map(|(id, _)| *id).chain(configured) {
             let topic = image.topic_by_id(id);
             let is_enabled = topic.is_some_and(|topic| {
                 uses_bucket(image.configs(ConfigResourceType::Topic, &topic.name))
             });
+            if is_enabled {
+                Arc::make_mut(&mut proxied).insert(id);
+            } else if topic.is_none() && proxied.contains(&id) {
+                Arc::make_mut(&mut proxied).remove(&id);
+            }
             if is_enabled != topics.contains(&id) {
                 match is_enabled {
                     true => Arc::make_mut(&mut topics).insert(id),
                     false => Arc::make_mut(&mut topics).remove(&id),
                 };
                 self.was_in_use.store(true, Ordering::Relaxed);
-                moved.push(id);
             }
         }
-        self.topics.store(topics);
+        self.proxied_topics.store(proxied);
+        self.topics.store(Arc::clone(&topics));
+        let moved = before.iter().copied().filter(|id| {
+            let update = TopicUpdate {
+                uses_bucket: topics.contains(id),
+                changes_partitions: delta.topics.contains_key(id),
+                changes_brokers: !delta.brokers.is_empty(),
+            };
+            update.may_move_clients()
+        });
+        self.expedite(moved.collect());
+    }
+
+    /// A producer with the same address and client id moves to the real leaders too.
+    pub(crate) fn add_exemption(&self, address: IpAddr, client_id: &str) {
+        let now = monotonic_clock();
+        let is_new = !self.exempt.read().contains(now, address, client_id);
+        self.exempt.write().insert(now, address, client_id);
+        if is_new {
+            self.expedite(self.topics.load().iter().copied().collect());
+        }
+    }
+
+    fn expedite(&self, moved: Vec<TopicId>) {
         if let Some(transport) = self.transport.get().filter(|_| !moved.is_empty()) {
             transport.uploads.lock().moved.extend(moved);
             transport.changed.notify_one();

@@ -9,7 +9,7 @@ use dohle_bucket::{Bucket, BucketError, ErrorKind, RetryPolicy};
 use dohle_controller::tiers::cluster_directory;
 use dohle_runtime::Node;
 use dohle_transport::pointer::ObjectId;
-use dohle_transport::sweep::object_name;
+use dohle_transport::sweep::{ROOT, object_name};
 
 /// Producers are waiting, and the direct path is the better remedy for a second failure.
 struct RetryOnce;
@@ -38,7 +38,7 @@ impl Store {
         };
         Ok(bucket.map(|bucket| Self {
             bucket: bucket.with_retries(Arc::new(RetryOnce)),
-            directory: format!("transport/{}", cluster_directory(&node.metadata())),
+            directory: format!("{ROOT}{}", cluster_directory(&node.metadata())),
             is_shared_with_tiers: own.is_none(),
         }))
     }

@@ -19,12 +19,14 @@ use crate::store::Store;
 use crate::traffic::StoreRequest;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::NodeId;
-use dohle_bucket::BucketError;
+use dohle_bucket::{BucketError, Listing};
 use dohle_runtime::{Node, monotonic_clock, peer_requests};
 use dohle_service::{Context, Stop};
 use dohle_transport::object::{self, Entry, Section};
 use dohle_transport::pointer::ObjectId;
-use dohle_transport::sweep::{INTERVAL_TIMEOUTS, Sweeper};
+use dohle_transport::sweep::{
+    ForeignSweeper, INTERVAL_TIMEOUTS, ROOT, Sweeper, is_cluster_directory,
+};
 use dohle_transport::uploader::{Action, Uploader};
 
 /// How long a stopping broker waits for its last deletions. Other brokers sweep the rest.
@@ -295,18 +297,21 @@ impl Driver {
         }
     }
 
+    async fn list(&self, directory: &str) -> Result<Listing, BucketError> {
+        self.shared.traffic.on_store_request(StoreRequest::List, 0);
+        self.transport.store.bucket.list(directory).await
+    }
+
     async fn sweep(self) {
-        let (mut sweeper, store) = (Sweeper::default(), &self.transport.store);
+        let (mut sweeper, mut foreign) = (Sweeper::default(), ForeignSweeper::default());
         loop {
             tokio::time::sleep(self.shared.timeout() * INTERVAL_TIMEOUTS as u32).await;
-            if !sweeper.is_due(
-                self.shared.was_in_use.swap(false, Ordering::Relaxed)
-                    || !self.shared.topics.load().is_empty(),
-            ) {
+            let is_in_use = self.shared.was_in_use.swap(false, Ordering::Relaxed)
+                || !self.shared.topics.load().is_empty();
+            if !sweeper.is_due(is_in_use) && !foreign.is_due() {
                 continue;
             }
-            self.shared.traffic.on_store_request(StoreRequest::List, 0);
-            let listing = store.bucket.list(&store.directory).await;
+            let listing = self.list(&self.transport.store.directory).await;
             match listing.map(|listing| {
                 sweeper.on_listing(listing.objects.into_iter().map(|object| object.key))
             }) {
@@ -314,6 +319,28 @@ impl Driver {
                 Ok(orphans) => self.delete(orphans).await,
                 Err(error) => self.shared.traffic.on_cleanup_error(error.to_string()),
             }
+            // No warning: the bucket's policy may confine this cluster to its own directory.
+            if let Err(error) = self.sweep_other_clusters(&mut foreign).await {
+                dohle_base::debug!(%error, "cannot clean up the transport objects of other clusters");
+            }
         }
+    }
+
+    async fn sweep_other_clusters(&self, sweeper: &mut ForeignSweeper) -> Result<(), BucketError> {
+        let (store, mut keys) = (&self.transport.store, Vec::new());
+        for directory in self.list(ROOT).await?.directories {
+            if directory != store.directory && is_cluster_directory(&directory) {
+                let objects = self.list(&directory).await?.objects;
+                keys.extend(objects.into_iter().map(|object| object.key));
+            }
+        }
+        let orphans = sweeper.on_listing(monotonic_clock(), keys);
+        if !orphans.is_empty() {
+            self.shared
+                .traffic
+                .on_store_request(StoreRequest::Delete, 0);
+            store.bucket.delete(orphans).await?;
+        }
+        Ok(())
     }
 }

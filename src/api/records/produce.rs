@@ -46,6 +46,7 @@ const NAME: &str = "Produce";
 const ACKS_ALL: i16 = -1;
 /// The client id that may write to internal topics, as in Kafka.
 const ADMIN_CLIENT: &str = "__admin_client";
+const UNKNOWN_SEQUENCE: &str = "The partition has no earlier batch from this producer, and one may still be in transit. Retry in sequence order.";
 /// The minimum interval for rechecking a client's timeout while the local flush is pending.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -464,6 +465,14 @@ fn append(
         copied_producers::rejection(ctx, &partition, &records, transactional_id)
     {
         return Err(rejection);
+    }
+    if let Some(zones) = ctx.node.hooks.zones() {
+        zones
+            .admit(&partition, &records)
+            .map_err(|code| ProducePartitionResponse {
+                error_message: Some(StrBytes::from_static_str(UNKNOWN_SEQUENCE)),
+                ..failed(code)
+            })?;
     }
     if let Some(new) = new_transaction(&records, ctx.version)
         && let Some(guard) = partition.begin_transaction(new, now).map_err(failed)?

@@ -7,8 +7,6 @@ use std::sync::{Arc, OnceLock};
 #[derive(Debug, Default)]
 pub struct ConnectionState {
     pub session: OnceLock<Arc<dyn Any + Send + Sync>>,
-    /// A forwarded request had an unresolved pointer. Later requests must not overtake it.
-    pub has_unresolved: AtomicBool,
     /// The number of produce requests whose batches have not reached their logs yet.
     pub forwarding: AtomicUsize,
     /// The last of those requests has exceeded a quota, or still holds its frame because memory is short. No request starts until it has finished.

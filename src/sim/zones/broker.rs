@@ -9,11 +9,13 @@ use super::world::{Event, Faults, NETWORK_MS, TIMEOUT_MS, World, zone_of};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
+use dohle_transport::admission::{PointerResolver, UnknownProducers};
 use dohle_transport::cache::BatchCache;
 use dohle_transport::forwarder::{Action, Batch, Forwarder, Path, UNRESOLVED};
 use dohle_transport::pointer::{ObjectId, Pointer};
-use dohle_transport::sweep::Sweeper;
-use dohle_transport::uploader::{Limits, Uploader};
+use dohle_transport::routing::{TopicUpdate, View};
+use dohle_transport::sweep::{ForeignSweeper, Sweeper};
+use dohle_transport::uploader::{Fallback, Limits, Uploader};
 use dohle_transport::{PartitionKey, proxy};
 
 const REQUEST_TIMEOUT_MS: u64 = 1_000;
@@ -22,6 +24,9 @@ const CACHE_MS: u64 = 3 * TIMEOUT_MS;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Metadata {
     pub(super) leaders: [NodeId; PARTITIONS],
+    pub(super) out_of_sync: [Option<NodeId>; PARTITIONS],
+    /// A broker that is shutting down, and therefore is no proxy.
+    pub(super) inactive: Option<NodeId>,
     pub(super) uses_bucket: bool,
 }
 
@@ -33,6 +38,8 @@ pub(super) struct Broker {
     pub(super) sessions: BTreeMap<ObjectId, BTreeSet<usize>>,
     pub(super) cache: BatchCache,
     pub(super) sweeper: Sweeper,
+    pub(super) foreign_sweeper: ForeignSweeper,
+    pub(super) unknown_producers: UnknownProducers,
     pub(super) was_in_use: bool,
 }
 
@@ -44,6 +51,8 @@ impl Broker {
             sessions: BTreeMap::new(),
             cache: BatchCache::default(),
             sweeper: Sweeper::default(),
+            foreign_sweeper: ForeignSweeper::default(),
+            unknown_producers: UnknownProducers::default(),
             was_in_use: metadata.uses_bucket,
         }
     }
@@ -71,7 +80,7 @@ pub(super) struct Round {
     leader: NodeId,
     batches: Vec<Batch<Request>>,
     responses: Vec<Option<ErrorCode>>,
-    has_unresolved: bool,
+    resolver: PointerResolver,
 }
 
 /// The recipient of a leader's response.
@@ -85,10 +94,7 @@ impl World {
     pub(super) fn step_broker(&mut self, node: NodeId) {
         let (now, metadata) = (self.now, self.metadata);
         if self.broker(node).metadata != metadata && self.chance.permille(150) {
-            self.note(|| format!("broker {node} receives {metadata:?}"));
-            let broker = self.broker(node);
-            broker.was_in_use |= broker.metadata.uses_bucket != metadata.uses_bucket;
-            broker.metadata = metadata;
+            self.update_metadata(node);
         }
         if self.mutation != Mutation::NoExpiry {
             self.broker(node)
@@ -105,13 +111,42 @@ impl World {
         }
     }
 
-    pub(super) fn proxy(&self, metadata: Metadata, partition: usize, zone: i32) -> Option<NodeId> {
+    pub(super) fn update_metadata(&mut self, node: NodeId) {
+        let new = self.metadata;
+        self.note(|| format!("broker {node} receives {new:?}"));
+        let broker = self.broker(node);
+        let old = std::mem::replace(&mut broker.metadata, new);
+        broker.was_in_use |= old.uses_bucket != new.uses_bucket;
+        let update = TopicUpdate {
+            uses_bucket: new.uses_bucket,
+            changes_partitions: (old.leaders, old.out_of_sync) != (new.leaders, new.out_of_sync),
+            changes_brokers: old.inactive != new.inactive,
+        };
+        let sessions: BTreeSet<usize> = broker.sessions.values().flatten().copied().collect();
+        for connection in sessions {
+            if update.may_move_clients() && self.mutation != Mutation::NoExpedite {
+                self.update_session(connection, |forwarder| forwarder.expedite(|_| true));
+            }
+            self.check_staged(connection);
+        }
+    }
+
+    /// The leader in a Metadata response to this producer.
+    pub(super) fn shown_leader(&self, metadata: Metadata, partition: usize, id: usize) -> NodeId {
+        let producer = &self.producers[id];
+        self.proxy(metadata, partition, producer.zone)
+            .filter(|_| !producer.is_exempt)
+            .unwrap_or(metadata.leaders[partition])
+    }
+
+    fn proxy(&self, metadata: Metadata, partition: usize, zone: i32) -> Option<NodeId> {
         if !metadata.uses_bucket || self.mutation == Mutation::NoProxies {
             return None;
         }
         let replicas = &self.partitions[partition].replicas;
-        proxy::choose(metadata.leaders[partition], replicas, replicas, |node| {
-            zone_of(node) == zone
+        let isr = self.isr(metadata, partition);
+        proxy::choose(metadata.leaders[partition], replicas, &isr, |node| {
+            zone_of(node) == zone && metadata.inactive != Some(node)
         })
     }
 
@@ -126,27 +161,32 @@ impl World {
         let is_ordering =
             forwarder.is_ordering(key(partition)) && self.mutation != Mutation::BypassForwarder;
         let produced = &self.history.batches[request.batch];
-        let is_proxy =
-            self.proxy(metadata, partition, self.producers[produced.producer].zone) == Some(node);
-        if !is_proxy
-            && metadata.leaders[partition] != node
-            && self.metadata.leaders[partition] != node
-        {
-            return None;
+        let (bytes, producer) = (produced.records.len(), &self.producers[produced.producer]);
+        let isr = self.isr(metadata, partition);
+        let mut view = View {
+            me: node,
+            leader: metadata.leaders[partition],
+            is_leading: self.metadata.leaders[partition] == node,
+            isr: &isr,
+            spans_zones: true,
+            uses_bucket: metadata.uses_bucket,
+            proxy: self.proxy(metadata, partition, producer.zone),
+            is_exempt: producer.is_exempt,
+            is_ordering,
+        };
+        match self.mutation {
+            Mutation::AlwaysDelay if view.leader == node => view.proxy = None,
+            Mutation::UploadWithoutLeader if view.proxy == Some(node) => view.leader = node,
+            _ => {}
         }
-        let (bytes, isr) = (
-            produced.records.len(),
-            self.partitions[partition].replicas.clone(),
-        );
-        let receivers = match metadata.uses_bucket && !self.injects(Faults::Store, 50) {
-            true => self
+        let route = view.route(bytes, || match self.injects(Faults::Store, 50) {
+            true => Err(Fallback::Memory),
+            false => self
                 .broker(node)
                 .uploader
-                .choose_path(now, bytes, &isr, REQUEST_TIMEOUT_MS)
-                .unwrap_or_default(),
-            false => Vec::new(),
-        };
-        (is_proxy || is_ordering || !receivers.is_empty()).then_some(receivers)
+                .choose_path(now, bytes, &isr, REQUEST_TIMEOUT_MS),
+        });
+        route.receivers
     }
 
     pub(super) fn on_produce(&mut self, request: Request) {
@@ -188,6 +228,7 @@ impl World {
             request,
         };
         self.update_session(request.connection, |forwarder| forwarder.push(batch));
+        self.check_staged(request.connection);
         self.poll_uploader(node);
     }
 
@@ -224,7 +265,7 @@ impl World {
                             leader,
                             batches,
                             responses: vec![None; count],
-                            has_unresolved: false,
+                            resolver: PointerResolver::default(),
                         },
                     );
                 }
@@ -241,27 +282,25 @@ impl World {
             return;
         };
         let (leader, request) = (round.leader, round.batches[index].request);
-        let payload = round.batches[index].payload(leader);
+        let mut records = round.batches[index].payload(leader);
         if zone_of(self.connections[round.connection].node) != zone_of(leader) {
-            self.history.cross_zone_bytes += payload.len();
+            self.history.cross_zone_bytes += records.len();
         }
         let broker = &mut self.brokers[leader.0 as usize];
-        let records = match Pointer::decode(&payload) {
-            Some(pointer) => {
-                if is_evicted {
-                    broker.cache.remove(pointer);
-                }
-                broker.cache.get(pointer)
-            }
-            None => Some(payload),
-        };
-        round.has_unresolved |=
-            records.is_none() && self.mutation != Mutation::ContinueAfterUnresolved;
+        if let Some(pointer) = Pointer::decode(&records).filter(|_| is_evicted) {
+            broker.cache.remove(pointer);
+        }
+        if self.mutation == Mutation::ContinueAfterUnresolved {
+            round.resolver = PointerResolver::default();
+        }
         let caller = Caller::Proxy { round: id, index };
-        let Some(records) = records.filter(|_| !round.has_unresolved) else {
+        if let Err(error) = round
+            .resolver
+            .resolve([&mut records], |pointer| broker.cache.get(pointer))
+        {
             self.note(|| format!("batch {} is unresolved on broker {leader}", request.batch));
-            return self.respond(caller, UNRESOLVED);
-        };
+            return self.respond(caller, error);
+        }
         if self.mutation == Mutation::UploadTwice {
             let replicas = self.partitions[request.partition].replicas.clone();
             broker.uploader.stage(

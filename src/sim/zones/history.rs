@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::world::{Faults, INTERVAL_MS, TIMEOUT_MS, World};
 use dohle_base::error::ErrorCode;
-use dohle_transport::forwarder::UNRESOLVED;
+use dohle_transport::forwarder::{Forwarder, Path, UNRESOLVED};
 
 /// After its object settles, a batch waits for the preceding round and for its own. The last term covers both, with repeated fetches.
 const MAX_DELAY_MS: u64 = INTERVAL_MS + TIMEOUT_MS + 80;
@@ -18,6 +18,8 @@ pub(super) struct Produced {
     pub(super) records: Bytes,
     pub(super) created: u64,
     pub(super) is_acknowledged: bool,
+    /// The batches that a plain producer had in flight to other brokers when it sent this one.
+    pub(super) may_overtake: Vec<usize>,
 }
 
 #[derive(Default)]
@@ -52,6 +54,28 @@ impl World {
         }
     }
 
+    /// Checks the invariants of `transport/routing.rs`.
+    pub(super) fn check_staged(&mut self, connection: usize) {
+        let connection = &self.connections[connection];
+        let metadata = self.brokers[connection.node.0 as usize].metadata;
+        for staged in connection.forwarder.iter().flat_map(Forwarder::staged) {
+            let (batch, partition) = (staged.request.batch, staged.request.partition);
+            let shown =
+                self.shown_leader(metadata, partition, self.history.batches[batch].producer);
+            if shown != connection.node {
+                self.history.fail(format!(
+                    "staged batch {batch} can be overtaken through broker {shown}"
+                ));
+            }
+            if let Path::Staged(_, receivers) = &staged.path
+                && !receivers.contains(&metadata.leaders[partition])
+            {
+                self.history
+                    .fail(format!("batch {batch} is uploaded, but not for its leader"));
+            }
+        }
+    }
+
     pub(super) fn check_end(&self) -> Result<(), String> {
         self.check_logs()?;
         self.check_cleanup()?;
@@ -65,11 +89,11 @@ impl World {
     fn check_logs(&self) -> Result<(), String> {
         let mut appended = BTreeSet::new();
         for (index, partition) in self.partitions.iter().enumerate() {
-            if partition.high_watermark() != partition.log.len() {
+            if partition.high_watermark(&partition.replicas) != partition.log.len() {
                 return Err(format!("a follower of partition {index} has not caught up"));
             }
             let mut markers = vec![0_usize; self.producers.len()];
-            let mut last_acknowledged = vec![0_usize; self.producers.len()];
+            let mut acknowledged = vec![BTreeSet::<usize>::new(); self.producers.len()];
             for stored in &partition.log {
                 let Some(batch) = stored.batch else {
                     markers[stored.producer] += 1;
@@ -85,9 +109,11 @@ impl World {
                     ));
                 }
                 if produced.is_acknowledged {
-                    let previous =
-                        std::mem::replace(&mut last_acknowledged[stored.producer], batch);
-                    if previous > batch {
+                    acknowledged[stored.producer].insert(batch);
+                    let mut overtaking = acknowledged[stored.producer].range(batch + 1..);
+                    if let Some(previous) = overtaking
+                        .find(|later| !self.history.batches[**later].may_overtake.contains(&batch))
+                    {
                         return Err(format!(
                             "batch {batch} is reordered: it follows batch {previous}"
                         ));
@@ -105,7 +131,7 @@ impl World {
     }
 
     fn check_cleanup(&self) -> Result<(), String> {
-        if let Some(name) = self.store.objects.keys().next() {
+        if let Some(name) = self.store.objects.keys().chain(&self.store.foreign).next() {
             return Err(format!("object {name} remains in the store"));
         }
         for (node, broker) in self.brokers.iter().enumerate() {

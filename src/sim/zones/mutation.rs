@@ -26,4 +26,14 @@ pub(super) enum Mutation {
     NoProxies,
     /// A leader uploads forwarded batches again (AutoMQ issue 2642).
     UploadTwice,
+    /// A leader delays the batches of a client that has a proxy elsewhere.
+    AlwaysDelay,
+    /// Batches keep waiting for the store after a metadata update.
+    NoExpedite,
+    /// A proxy uploads batches that the leader will not download.
+    UploadWithoutLeader,
+    /// A leader accepts any sequence from an unknown producer.
+    AdmitUnknownProducers,
+    /// A leader also rejects the retries of a producer whose state has expired.
+    ForgetRejections,
 }

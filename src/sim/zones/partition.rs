@@ -4,9 +4,12 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::broker::{Caller, Request};
+use super::broker::{Caller, Metadata, Request};
+use super::mutation::Mutation;
+use super::producer::Kind;
 use super::world::{Faults, World};
 use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
 use dohle_base::types::{
     LeaderEpoch, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs, TopicId,
 };
@@ -14,6 +17,7 @@ use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::{
     BatchBuilder, BatchHeader, TimestampType, set_max_timestamp, stored_prefix,
 };
+use dohle_transport::admission::UnknownProducers;
 use dohle_transport::{PartitionKey, pointer};
 
 pub(super) const PARTITIONS: usize = 3;
@@ -27,6 +31,7 @@ pub(super) struct Stored {
     pub(super) producer: usize,
     /// An index into `History::batches`, or `None` for a transaction marker.
     pub(super) batch: Option<usize>,
+    sequence: (ProducerId, i32),
     bytes: Vec<u8>,
 }
 
@@ -57,15 +62,17 @@ impl Partition {
         }
     }
 
-    pub(super) fn high_watermark(&self) -> usize {
-        self.end_offsets.values().copied().min().unwrap()
+    pub(super) fn high_watermark(&self, isr: &[NodeId]) -> usize {
+        isr.iter().map(|node| self.end_offsets[node]).min().unwrap()
     }
 
-    pub(super) fn next_sequence(&self, producer: usize) -> i32 {
+    /// `None` for an unknown producer. A marker has the sequence -1.
+    pub(super) fn next_sequence(&self, producer: ProducerId) -> Option<i32> {
         self.log
             .iter()
-            .filter(|stored| stored.producer == producer && stored.batch.is_some())
-            .count() as i32
+            .filter(|stored| stored.sequence.0 == producer)
+            .map(|stored| stored.sequence.1 + 1)
+            .max()
     }
 
     fn push(&mut self, leader: NodeId, now: u64, mut stored: Stored) {
@@ -85,6 +92,30 @@ impl Partition {
 }
 
 impl World {
+    pub(super) fn isr(&self, metadata: Metadata, index: usize) -> Vec<NodeId> {
+        let mut isr = self.partitions[index].replicas.clone();
+        isr.retain(|node| metadata.out_of_sync[index] != Some(*node));
+        isr
+    }
+
+    pub(super) fn shrink_isr(&mut self, index: usize) {
+        let node = self.chance.pick(&self.partitions[index].replicas).unwrap();
+        if node != self.metadata.leaders[index] && self.metadata.out_of_sync[index].is_none() {
+            self.note(|| format!("broker {node} leaves the ISR of partition {index}"));
+            self.metadata.out_of_sync[index] = Some(node);
+        }
+    }
+
+    fn admit(&mut self, node: NodeId, index: usize, batch: &BatchHeader) -> Result<(), ErrorCode> {
+        let producers = &mut self.brokers[node.0 as usize].unknown_producers;
+        match self.mutation {
+            Mutation::AdmitUnknownProducers => return Ok(()),
+            Mutation::ForgetRejections => *producers = UnknownProducers::default(),
+            _ => {}
+        }
+        producers.admit(Tick(self.now), key(index), batch)
+    }
+
     pub(super) fn append(
         &mut self,
         node: NodeId,
@@ -105,10 +136,23 @@ impl World {
             self.history.batches[batch].producer,
             BatchHeader::parse(records).unwrap(),
         );
-        let gap = match header.has_producer_id() {
-            true => header.base_sequence - self.partitions[index].next_sequence(producer),
-            false => 0,
+        let gap = match self.partitions[index].next_sequence(header.producer_id) {
+            _ if !header.has_producer_id() => 0,
+            Some(expected) => header.base_sequence - expected,
+            None => match self.admit(node, index, &header) {
+                Ok(()) => 0,
+                Err(error) => return self.respond(caller, error),
+            },
         };
+        let mut log = self.partitions[index].log.iter();
+        if gap < 0
+            && self.producers[producer].kind == Kind::Idempotent
+            && !log.any(|stored| stored.batch == Some(batch))
+        {
+            return self.history.fail(format!(
+                "batch {batch} is reordered: its successor was appended first"
+            ));
+        }
         if gap > 0 {
             return self.respond(caller, ErrorCode::OutOfOrderSequenceNumber);
         }
@@ -121,6 +165,7 @@ impl World {
                 Stored {
                     producer,
                     batch: Some(batch),
+                    sequence: (header.producer_id, header.base_sequence),
                     bytes: records.to_vec(),
                 },
             );
@@ -147,6 +192,7 @@ impl World {
             Stored {
                 producer,
                 batch: None,
+                sequence: (ProducerId(producer as i64), -1),
                 bytes: builder.build(),
             },
         );
@@ -162,12 +208,20 @@ impl World {
             return;
         }
         for node in self.partitions[index].replicas.clone() {
-            if !self.injects(Faults::All, 300) {
-                self.fetch(index, node);
+            let is_lagging = self.metadata.out_of_sync[index] == Some(node);
+            if self.injects(Faults::All, if is_lagging { 970 } else { 300 }) {
+                continue;
+            }
+            self.fetch(index, node);
+            let partition = &self.partitions[index];
+            if is_lagging && partition.end_offsets[&node] == partition.log.len() {
+                self.note(|| format!("broker {node} joins the ISR of partition {index}"));
+                self.metadata.out_of_sync[index] = None;
             }
         }
+        let isr = self.isr(self.metadata, index);
         let partition = &mut self.partitions[index];
-        let high_watermark = partition.high_watermark();
+        let high_watermark = partition.high_watermark(&isr);
         let committed: Vec<_> = partition
             .waiting
             .extract_if(.., |(end, _)| *end <= high_watermark)
@@ -221,8 +275,9 @@ impl World {
 
     /// The other replicas truncate their logs to that of the new leader.
     pub(super) fn elect(&mut self, index: usize) {
+        let isr = self.isr(self.metadata, index);
         let partition = &mut self.partitions[index];
-        let leader = self.chance.pick(&partition.replicas).unwrap();
+        let leader = self.chance.pick(&isr).unwrap();
         let end = partition.end_offsets[&leader];
         partition.epoch.0 += 1;
         partition.log.truncate(end);

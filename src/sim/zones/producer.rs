@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::broker::{Connection, Request};
 use super::history::Produced;
 use super::partition::PARTITIONS;
-use super::world::{Event, Faults, NETWORK_MS, World, zone_of};
+use super::world::{Event, Faults, NETWORK_MS, World, ZONES, zone_of};
+use crate::chance::Chance;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::compression::Compression;
@@ -29,9 +30,10 @@ pub(super) enum Kind {
 /// A producer's state for one partition.
 #[derive(Debug, Default)]
 struct Stream {
-    node: NodeId,
+    /// `None` if the producer must refresh its metadata.
+    node: Option<NodeId>,
     next_sequence: i32,
-    in_flight: BTreeSet<usize>,
+    in_flight: BTreeMap<usize, NodeId>,
     retries: BTreeSet<usize>,
 }
 
@@ -39,6 +41,11 @@ struct Stream {
 pub(super) struct Producer {
     pub(super) kind: Kind,
     pub(super) zone: i32,
+    pub(super) is_exempt: bool,
+    producer_id: ProducerId,
+    /// Waits for a partition's responses before it moves to another broker, and pipelines its retries. Otherwise the producer behaves like the Java client:
+    /// it moves at once, and retries one batch at a time.
+    drains: bool,
     connections: BTreeMap<NodeId, usize>,
     streams: [Stream; PARTITIONS],
     /// The number of completed transactions.
@@ -48,10 +55,13 @@ pub(super) struct Producer {
 }
 
 impl Producer {
-    pub(super) fn new(kind: Kind, zone: i32) -> Self {
+    pub(super) fn new(id: usize, kind: Kind, chance: &mut Chance) -> Self {
         Self {
             kind,
-            zone,
+            zone: chance.below(ZONES as u64) as i32,
+            is_exempt: false,
+            producer_id: ProducerId(id as i64),
+            drains: chance.permille(400),
             connections: BTreeMap::new(),
             streams: Default::default(),
             transaction: 0,
@@ -68,6 +78,15 @@ impl Producer {
 
     pub(super) fn is_finished(&self) -> bool {
         self.is_flushed() && self.transaction_batches == 0
+    }
+
+    fn take_retries(&mut self, partition: usize) -> BTreeSet<usize> {
+        let stream = &mut self.streams[partition];
+        match stream.in_flight.keys().next() {
+            None if self.drains => std::mem::take(&mut stream.retries),
+            Some(oldest) if self.drains || Some(oldest) < stream.retries.first() => BTreeSet::new(),
+            _ => stream.retries.pop_first().into_iter().collect(),
+        }
     }
 
     fn can_send(&self, partition: usize) -> bool {
@@ -93,12 +112,15 @@ impl World {
             None if can_commit => self.end_transaction(id, true),
             None => {}
         }
+        if self.producers[id].kind == Kind::Idempotent
+            && self.producers[id].is_flushed()
+            && self.injects(Faults::All, 500)
+        {
+            self.become_unknown(id);
+        }
         for partition in 0..PARTITIONS {
-            let stream = &mut self.producers[id].streams[partition];
-            if stream.in_flight.is_empty() {
-                for batch in std::mem::take(&mut stream.retries) {
-                    self.send(id, partition, batch);
-                }
+            for batch in self.producers[id].take_retries(partition) {
+                self.send(id, partition, batch);
             }
             let burst = if self.is_active() && self.chance.permille(50) {
                 self.chance.between(1, 3)
@@ -114,6 +136,18 @@ impl World {
         }
     }
 
+    /// The producer restarts, or its state expires. To a leader, an expired producer looks like a new id whose sequences continue.
+    fn become_unknown(&mut self, id: usize) {
+        let count = self.producers.len() as i64;
+        let producer = &mut self.producers[id];
+        producer.producer_id.0 += count;
+        if self.chance.permille(700) {
+            for stream in &mut producer.streams {
+                stream.next_sequence = 0;
+            }
+        }
+    }
+
     fn create_batch(&mut self, id: usize, partition: usize) -> usize {
         let (producer, batch) = (&mut self.producers[id], self.history.batches.len());
         let is_transactional = producer.kind == Kind::Transactional;
@@ -121,7 +155,7 @@ impl World {
             BatchBuilder::new(Offset::ZERO, Compression::None).transactional(is_transactional);
         if producer.kind != Kind::Plain {
             builder = builder.producer(
-                ProducerId(id as i64),
+                producer.producer_id,
                 ProducerEpoch(0),
                 producer.streams[partition].next_sequence,
             );
@@ -150,23 +184,31 @@ impl World {
             records: builder.build().into(),
             created: self.now,
             is_acknowledged: false,
+            may_overtake: Vec::new(),
         });
         batch
     }
 
     fn send(&mut self, id: usize, partition: usize, batch: usize) {
         let zone = self.producers[id].zone;
-        if self.producers[id].streams[partition].in_flight.is_empty() {
-            let source = self.chance.pick(&self.nodes).unwrap();
-            let metadata = self.broker(source).metadata;
-            let node = self
-                .proxy(metadata, partition, zone)
-                .unwrap_or(metadata.leaders[partition]);
-            self.producers[id].streams[partition].node = node;
-        }
+        let stream = &self.producers[id].streams[partition];
+        let may_move = stream.in_flight.is_empty() || !self.producers[id].drains;
+        let node = match (stream.node, stream.in_flight.values().next()) {
+            (_, Some(node)) if !may_move => *node,
+            (Some(node), _) if self.chance.permille(600) => node,
+            _ => {
+                let source = self.chance.pick(&self.nodes).unwrap();
+                self.shown_leader(self.brokers[source.0 as usize].metadata, partition, id)
+            }
+        };
         let producer = &mut self.producers[id];
-        let node = producer.streams[partition].node;
-        producer.streams[partition].in_flight.insert(batch);
+        let stream = &mut producer.streams[partition];
+        if producer.kind == Kind::Plain {
+            let elsewhere = stream.in_flight.iter().filter(|(_, to)| **to != node);
+            self.history.batches[batch].may_overtake = elsewhere.map(|(batch, _)| *batch).collect();
+        }
+        stream.node = Some(node);
+        stream.in_flight.insert(batch, node);
         let connection = *producer.connections.entry(node).or_insert_with(|| {
             self.connections.push(Connection {
                 node,
@@ -196,8 +238,11 @@ impl World {
             .values()
             .any(|connection| *connection == request.connection);
         let stream = &mut producer.streams[request.partition];
-        if !is_connected || !stream.in_flight.remove(&request.batch) {
+        if !is_connected || stream.in_flight.remove(&request.batch).is_none() {
             return;
+        }
+        if error == ErrorCode::NotLeaderOrFollower {
+            stream.node = None;
         }
         if error != ErrorCode::None && producer.kind != Kind::Plain {
             stream.retries.insert(request.batch);
@@ -210,17 +255,13 @@ impl World {
         let Some(connection) = producer.connections.remove(&node) else {
             return;
         };
-        for stream in producer
-            .streams
-            .iter_mut()
-            .filter(|stream| stream.node == node)
-        {
-            match producer.kind {
-                Kind::Plain => stream.in_flight.clear(),
-                Kind::Idempotent | Kind::Transactional => {
-                    stream.retries.append(&mut stream.in_flight)
+        for stream in &mut producer.streams {
+            stream.in_flight.retain(|batch, to| {
+                if *to == node && producer.kind != Kind::Plain {
+                    stream.retries.insert(*batch);
                 }
-            }
+                *to != node
+            });
         }
         self.schedule(NETWORK_MS, Event::Closed(connection));
     }
@@ -246,7 +287,9 @@ impl World {
         for partition in 0..PARTITIONS {
             self.write_marker(partition, id, is_commit);
             // The sequences of batches that were not appended are used again.
-            let next_sequence = self.partitions[partition].next_sequence(id);
+            let next_sequence = self.partitions[partition]
+                .next_sequence(ProducerId(id as i64))
+                .unwrap();
             self.producers[id].streams[partition] = Stream {
                 next_sequence,
                 ..Stream::default()

@@ -16,13 +16,23 @@ const MUTATIONS: &[(Mutation, Faults, u64, &str)] = &[
     ),
     (Mutation::ResendAfterFailure, Faults::All, 1, "duplicated"),
     (Mutation::AcknowledgeEarly, Faults::All, 1, "is lost"),
-    (Mutation::IgnoreDisconnects, Faults::All, 1, "torn"),
+    (Mutation::IgnoreDisconnects, Faults::All, 9, "torn"),
     (Mutation::SkipChecksum, Faults::Store, 1, "differs"),
     (Mutation::WaitForStore, Faults::Store, 1, "delayed"),
     (Mutation::NoSweep, Faults::Store, 1, "in the store"),
     (Mutation::NoExpiry, Faults::All, 1, "in the cache"),
     (Mutation::NoProxies, Faults::None, 1, "crossed zones"),
     (Mutation::UploadTwice, Faults::None, 1, "were uploaded"),
+    (Mutation::AlwaysDelay, Faults::All, 1, "can be overtaken"),
+    (Mutation::NoExpedite, Faults::All, 1, "can be overtaken"),
+    (
+        Mutation::UploadWithoutLeader,
+        Faults::Store,
+        1,
+        "not for its leader",
+    ),
+    (Mutation::AdmitUnknownProducers, Faults::All, 1, "reordered"),
+    (Mutation::ForgetRejections, Faults::All, 1, "hangs"),
 ];
 
 /// Repeats a failed run to print its trace.

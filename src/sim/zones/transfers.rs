@@ -32,6 +32,8 @@ enum Fault {
 #[derive(Default)]
 pub(super) struct Store {
     pub(super) objects: BTreeMap<String, Vec<u8>>,
+    /// The keys that a lost cluster has left behind.
+    pub(super) foreign: Vec<String>,
     uploading: BTreeMap<ObjectId, Vec<u8>>,
     /// The last fault, and when it ends.
     fault: Option<(Fault, u64)>,
@@ -163,9 +165,13 @@ impl World {
     fn sweep(&mut self, node: NodeId) {
         let broker = self.broker(node);
         let is_in_use = std::mem::take(&mut broker.was_in_use) || broker.metadata.uses_bucket;
-        if !broker.sweeper.is_due(is_in_use) || self.store_fault(node) == Some(Fault::Down) {
+        let is_due = broker.sweeper.is_due(is_in_use) || broker.foreign_sweeper.is_due();
+        if !is_due || self.store_fault(node) == Some(Fault::Down) {
             return;
         }
+        let (now, keys) = (Tick(self.now), self.store.foreign.clone());
+        let orphans = self.broker(node).foreign_sweeper.on_listing(now, keys);
+        self.store.foreign.retain(|key| !orphans.contains(key));
         let names: Vec<String> = self.store.objects.keys().cloned().collect();
         for orphan in self.broker(node).sweeper.on_listing(names) {
             if self.faults == Faults::None {

@@ -22,7 +22,7 @@ const STEP_MS: u64 = 5;
 /// New batches and new faults stop at this time.
 const ACTIVE_MS: u64 = 2_000;
 const MAX_DRAIN_MS: u64 = 10_000;
-const ZONES: i32 = 3;
+pub(super) const ZONES: i32 = 3;
 
 pub(super) fn zone_of(node: NodeId) -> i32 {
     node.0 % ZONES
@@ -88,6 +88,8 @@ impl World {
         });
         let metadata = Metadata {
             leaders: std::array::from_fn(|index| partitions[index].replicas[index]),
+            out_of_sync: [None; PARTITIONS],
+            inactive: None,
             uses_bucket: true,
         };
         let starts_quiet = faults != Faults::None && chance.permille(300);
@@ -101,20 +103,14 @@ impl World {
             },
             min_bytes_per_second: if starts_quiet { 2_000 } else { 0 },
         };
-        let kinds = [
-            Kind::Plain,
-            Kind::Plain,
-            Kind::Idempotent,
-            Kind::Transactional,
-        ];
+        let kinds = [Kind::Plain, Kind::Idempotent, Kind::Transactional];
         Self {
             brokers: nodes
                 .iter()
                 .map(|node| Broker::new(*node, limits, metadata, chance.next()))
                 .collect(),
-            producers: kinds
-                .into_iter()
-                .map(|kind| Producer::new(kind, chance.below(ZONES as u64) as i32))
+            producers: (0..5)
+                .map(|id| Producer::new(id, kinds[id % 3], &mut chance))
                 .collect(),
             chance,
             now: 0,
@@ -138,6 +134,9 @@ impl World {
             let delay_ms = self.chance.below(SWEEP_MS);
             self.schedule(delay_ms, Event::Store(StoreEvent::Sweep(node)));
         }
+        self.producers[0].is_exempt = self.injects(Faults::All, 300);
+        let lost = "transport/lost-0000000000000001/0000000000000002.batches";
+        self.store.foreign.push(lost.to_owned());
         while self.is_active() || !self.producers.iter().all(Producer::is_finished) {
             if self.now > ACTIVE_MS + MAX_DRAIN_MS {
                 return Err(format!("a producer hangs: {:?}", self.producers));
@@ -146,11 +145,11 @@ impl World {
             self.step(STEP_MS)?;
         }
         self.metadata.uses_bucket = false;
-        for broker in &mut self.brokers {
-            broker.metadata = self.metadata;
-            broker.was_in_use = true;
+        for node in self.nodes.clone() {
+            self.update_metadata(node);
+            self.broker(node).was_in_use = true;
         }
-        for _ in 0..5 * SWEEP_MS / TIMEOUT_MS {
+        for _ in 0..6 * SWEEP_MS / TIMEOUT_MS {
             self.step(TIMEOUT_MS)?;
         }
         self.check_end()
@@ -196,7 +195,7 @@ impl World {
             return;
         }
         let partition = self.chance.below(PARTITIONS as u64) as usize;
-        match self.chance.below(12) {
+        match self.chance.below(15) {
             0..=3 if !self.metadata.uses_bucket => self.switch_path(),
             0 => self.switch_path(),
             1 | 2 => self.crash(node),
@@ -210,6 +209,8 @@ impl World {
                 self.partitions[partition].stalled_until = until;
             }
             5..=7 => self.elect(partition),
+            8 | 9 => self.shrink_isr(partition),
+            10 => self.metadata.inactive = self.metadata.inactive.xor(Some(node)),
             _ => {
                 let producer = self.chance.below(self.producers.len() as u64) as usize;
                 self.time_out(producer);

@@ -31,6 +31,7 @@ pub fn run() -> Result<()> {
         ("quiet broker", quiet_broker),
         ("consumer requests", consumer_requests),
         ("retried batch", retried_batch),
+        ("unknown producers", unknown_producers),
         ("rewritten batches", rewritten_batches),
         ("ACLs and audit log", acls_and_audit_log),
         ("quotas", quotas),
@@ -88,6 +89,32 @@ fn retried_batch(zones: &Zones) -> Result<()> {
         ensure!(is_stored_at(&result, 0), "broker {id}: {result}");
     }
     ensure!(spoken::end(zones.address(LEADER), "retried")? == 1);
+    Ok(())
+}
+
+/// A new producer's second batch cannot overtake its first, and an expired producer needs one retry.
+fn unknown_producers(zones: &Zones) -> Result<()> {
+    zones.create("unknown", 1, &[])?;
+    let new = new_producer(zones.address(PROXY))?;
+    let expired = new_producer(zones.address(PROXY))?;
+    for (producer, sequence, id, offset) in [
+        (&new, 1, LEADER, None),
+        (&new, 0, PROXY, Some(0)),
+        (&new, 1, LEADER, Some(1)),
+        (&expired, 7, PROXY, None),
+        (&expired, 7, PROXY, Some(2)),
+    ] {
+        let mut request = produce_request("unknown", value(0), LONG_TIMEOUT_MS);
+        let records = &mut request["topic_data"][0]["partition_data"][0]["records"];
+        records["producer_id"] = producer.clone();
+        records["base_sequence"] = json!(sequence);
+        let result = produce_result(zones.connect(id, CLIENT_ID)?.ask("Produce", 9, &request)?);
+        let is_expected = match offset {
+            Some(offset) => is_stored_at(&result, offset),
+            None => result["error_code"] == "NOT_ENOUGH_REPLICAS",
+        };
+        ensure!(is_expected, "sequence {sequence} at broker {id}: {result}");
+    }
     Ok(())
 }
 

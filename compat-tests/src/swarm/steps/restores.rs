@@ -18,7 +18,7 @@ use crate::swarm::model::Model;
 use crate::swarm::node::copy_dir;
 use crate::swarm::plan::Feature;
 use crate::swarm::topics::{COMPACTED, TIERED};
-use crate::swarm::workloads::{Shared, zones};
+use crate::swarm::workloads::Shared;
 use crate::wait;
 
 /// Commands that an operator who ignores the manual might run on a cloned cluster.
@@ -80,10 +80,6 @@ impl Operator<'_> {
         self.snapshot = None;
         self.cluster.remove(CLONE);
         self.cluster.kill_all()?;
-        // A restored cluster can have another directory, and does not sweep that of the lost one.
-        zones::objects(self.cluster)
-            .iter()
-            .try_for_each(fs::remove_file)?;
         self.cluster.access_revision.fetch_add(1, Ordering::Relaxed);
         self.shared.generation.fetch_add(1, Ordering::Relaxed);
         (1..=self.cluster.nodes()).try_for_each(|node| self.cluster.with(node, |node| node.wipe()))

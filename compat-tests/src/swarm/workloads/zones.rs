@@ -50,7 +50,7 @@ pub fn options(cluster: &Cluster) -> [String; 4] {
     ]
 }
 
-pub fn objects(cluster: &Cluster) -> Vec<PathBuf> {
+fn objects(cluster: &Cluster) -> Vec<PathBuf> {
     files(&cluster.dir.join(AVAILABLE))
 }
 
