@@ -351,3 +351,48 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
             exp_annotations: {summary: "kafka-1:9404 has found a damaged object in the remote tier: read its log"}
+  - name: TableFailing
+    interval: 1m
+    input_series:
+      - {series: 'dohle_table_failing{topic="orders"}', values: '0x5 1x40'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TableFailing}
+      - eval_time: 30m
+        alertname: TableFailing
+        exp_alerts:
+          - exp_labels: {severity: ticket, topic: "orders"}
+            exp_annotations: {summary: "The Iceberg table of topic orders cannot be updated: run dohle explain"}
+  - name: TableLagging
+    interval: 1m
+    input_series:
+      - {series: 'dohle_table_lag_seconds{topic="orders"}', values: '20x5 1000+60x40'}
+      - {series: 'dohle_table_commit_interval_seconds{topic="orders"}', values: '30x45'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TableLagging}
+      - eval_time: 30m
+        alertname: TableLagging
+        exp_alerts:
+          - exp_labels: {severity: ticket, topic: "orders"}
+            exp_annotations: {summary: "The Iceberg table of topic orders is lagging: run dohle explain"}
+  - name: TableMissingRecords
+    interval: 1m
+    input_series:
+      - {series: 'dohle_table_missing_offsets{topic="orders"}', values: '3x5 9x40'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TableMissingRecords}
+      - eval_time: 30m
+        alertname: TableMissingRecords
+        exp_alerts:
+          - exp_labels: {severity: ticket, topic: "orders"}
+            exp_annotations: {summary: "The Iceberg table of topic orders has a new gap: run dohle explain"}
+  - name: TableDeadLetters
+    interval: 1m
+    input_series:
+      - {series: 'dohle_table_dead_letters{topic="orders"}', values: '3x5 9x40'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: TableDeadLetters}
+      - eval_time: 30m
+        alertname: TableDeadLetters
+        exp_alerts:
+          - exp_labels: {severity: ticket, topic: "orders"}
+            exp_annotations: {summary: "The Iceberg table of topic orders has new dead letters: run dohle explain"}

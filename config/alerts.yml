@@ -136,3 +136,21 @@ groups:
         expr: increase(dohle_remote_damaged_objects_total[1h]) > 0
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} has found a damaged object in the remote tier: read its log"}
+      - alert: TableFailing
+        expr: dohle_table_failing > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "The Iceberg table of topic {{ $labels.topic }} cannot be updated: run dohle explain"}
+      - alert: TableLagging
+        expr: dohle_table_lag_seconds > 2 * dohle_table_commit_interval_seconds + 900
+        for: 15m
+        labels: {severity: ticket}
+        annotations: {summary: "The Iceberg table of topic {{ $labels.topic }} is lagging: run dohle explain"}
+      - alert: TableMissingRecords
+        expr: delta(dohle_table_missing_offsets[1h]) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "The Iceberg table of topic {{ $labels.topic }} has a new gap: run dohle explain"}
+      - alert: TableDeadLetters
+        expr: delta(dohle_table_dead_letters[1h]) > 0
+        labels: {severity: ticket}
+        annotations: {summary: "The Iceberg table of topic {{ $labels.topic }} has new dead letters: run dohle explain"}

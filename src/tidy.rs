@@ -27,6 +27,10 @@ const PURE_CRATES: &[&str] = &[
     "subjects",
     "tiering",
     "transport",
+    "iceberg",
+    "columnar",
+    "rows",
+    "lake",
 ];
 
 /// A pure state machine must not use these: it receives time, randomness and I/O results as inputs.

@@ -35,6 +35,7 @@ pub mod spoken;
 pub mod suites;
 pub mod swarm;
 pub mod switch;
+pub mod table_scanner;
 pub mod tools;
 pub mod wait;
 pub mod wire;

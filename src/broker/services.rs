@@ -18,6 +18,7 @@ use dohle_runtime::monitoring::rates;
 use dohle_runtime::replicas::{handover, isolation, isr_sender};
 use dohle_runtime::storage::directory_reports;
 use dohle_service::{Context, Service, Services, Stop, Task};
+use dohle_tables::Tables;
 use dohle_tiered::TieredStorage;
 use dohle_zones::Zones;
 
@@ -28,6 +29,8 @@ pub(crate) fn list(
     registry: &SchemaRegistry,
 ) -> Services {
     let links = ClusterLinks::default();
+    let tiered = TieredStorage::default();
+    let tables = Tables::new(registry.clone(), tiered.ownership());
     Services::new(vec![
         // First, so that every other service can write and flush until it has stopped.
         Arc::new(StorageThreads::default()),
@@ -53,15 +56,17 @@ pub(crate) fn list(
         Arc::new(Task(|node, stop| {
             handover::run(node.replicas.clone(), stop)
         })),
-        Arc::new(TieredStorage::default()),
+        Arc::new(tiered),
         Arc::new(Zones::default()),
         Arc::new(links.clone()),
         Arc::new(Task(|node, stop| {
             txn_markers::run(node.txn_context.clone(), stop)
         })),
         Arc::new(registry.clone()),
+        Arc::new(tables.clone()),
         Arc::new(Console {
             links,
+            tables,
             registry: registry.clone(),
         }),
         // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.

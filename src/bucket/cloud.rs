@@ -70,16 +70,23 @@ impl Clients {
 pub(crate) struct Cloud {
     clients: Arc<Clients>,
     url: Arc<str>,
+    url_option: &'static str,
     prefix: Arc<str>,
     /// A retry policy that replaces the default short retries.
     pub(crate) retries: Option<Arc<dyn RetryPolicy>>,
 }
 
 impl Cloud {
-    pub(crate) fn new(clients: Clients, url: Arc<str>, prefix: &str) -> Self {
+    pub(crate) fn new(
+        clients: Clients,
+        url: Arc<str>,
+        url_option: &'static str,
+        prefix: &str,
+    ) -> Self {
         Self {
             clients: Arc::new(clients),
             url,
+            url_option,
             prefix: prefix.into(),
             retries: None,
         }
@@ -119,7 +126,7 @@ impl Cloud {
             {
                 continue;
             }
-            let error = explain(&error, failure, operation);
+            let error = explain(&error, failure, operation, self.url_option);
             let Some(delay) = self.retry_delay(&error, retries, started.elapsed()) else {
                 let message = format!("cannot {} {}/{key}: {error}", operation.verb(), self.url);
                 return Err(BucketError::new(error.kind(), message));
@@ -442,14 +449,15 @@ async fn delete_batch(store: Arc<dyn Store>, paths: Vec<Path>) -> object_store::
     Ok(())
 }
 
-fn explain(
+pub(crate) fn explain(
     error: &object_store::Error,
     failure: Option<Failure>,
     operation: Operation,
+    url_option: &str,
 ) -> BucketError {
     match failure {
         Some(failure) => {
-            let (kind, text) = classify(&failure, operation);
+            let (kind, text) = classify(&failure, operation, url_option);
             BucketError::new(kind, text)
         }
         None => {

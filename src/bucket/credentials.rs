@@ -11,7 +11,7 @@ use dohle_http_client::{ClientPool, ClientTls};
 use object_store::RetryConfig;
 use object_store::aws::{AmazonS3Builder, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::gcp::{GoogleCloudStorage, GoogleCloudStorageBuilder};
 
 use crate::BucketError;
 use crate::cloud::{Clients, Store};
@@ -25,19 +25,22 @@ pub(crate) type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 /// `object_store`'s configuration keys, with their values.
 type Pairs = Vec<(&'static str, String)>;
 
-struct Inputs<'a> {
+pub(crate) fn process_variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+pub(crate) struct Inputs<'a> {
     options: &'a BucketOptions,
     environment: Environment<'a>,
     transport: Transport,
+    /// Replaces all other Google Cloud credentials.
+    pub(crate) google_token: Option<&'a str>,
 }
 
-pub(crate) fn connect(
-    provider: Provider,
-    bucket: &str,
+pub(crate) fn client_pool(
+    options: &BucketOptions,
     config: &BrokerConfig,
-    environment: Environment<'_>,
-) -> Result<Clients, BucketError> {
-    let options = BucketOptions::of(config);
+) -> Result<Arc<ClientPool>, BucketError> {
     let tls = match &options.remote_log_storage_truststore_location {
         Some(file) => ClientTls::trusting(
             file,
@@ -52,20 +55,7 @@ pub(crate) fn connect(
     let tls = tls.with_trust_flag("remote.log.storage.truststore.location");
     let timeout =
         Duration::from_millis(options.remote_log_storage_request_timeout_ms.unsigned_abs());
-    let transport = Transport {
-        client: Arc::new(ClientPool::new(tls, timeout)),
-        secrets: secrets(&options, environment),
-    };
-    let inputs = Inputs {
-        options: &options,
-        environment,
-        transport,
-    };
-    match provider {
-        Provider::S3 => inputs.s3(bucket),
-        Provider::Azure => inputs.azure(bucket).map(Clients::from_store),
-        Provider::Google => inputs.google(bucket).map(Clients::from_store),
-    }
+    Ok(Arc::new(ClientPool::new(tls, timeout)))
 }
 
 /// The clients share one cache of temporary credentials.
@@ -117,13 +107,25 @@ fn secrets(options: &BucketOptions, environment: Environment<'_>) -> Arc<[String
         .collect()
 }
 
+pub(crate) fn azure_account(
+    options: &BucketOptions,
+    environment: Environment<'_>,
+) -> Result<String, BucketError> {
+    let variables = ["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT"];
+    let account = options.remote_log_storage_azure_account_name.clone();
+    let account = account.or_else(|| variables.into_iter().find_map(environment));
+    account.filter(|name| crate::failure::is_word(name)).ok_or_else(|| {
+        BucketError::misconfigured("remote.log.storage.azure.account.name: an az:// URL requires the name of the storage account")
+    })
+}
+
 fn missing(options: &str) -> BucketError {
     BucketError::misconfigured(format!(
         "no credentials for the object store; set {options}, or set remote.log.storage.instance.credentials.enable=true to use the role of this machine"
     ))
 }
 
-fn invalid(error: impl std::fmt::Display) -> BucketError {
+pub(crate) fn invalid(error: impl std::fmt::Display) -> BucketError {
     BucketError::misconfigured(format!(
         "invalid object store settings: {error}; check the remote.log.storage.* options"
     ))
@@ -153,7 +155,41 @@ fn check_endpoint(option: &str, url: &str) -> Result<String, BucketError> {
     Ok(url.trim_end_matches('/').to_owned())
 }
 
-impl Inputs<'_> {
+impl<'a> Inputs<'a> {
+    pub(crate) fn new(
+        options: &'a BucketOptions,
+        environment: Environment<'a>,
+        client: Arc<ClientPool>,
+    ) -> Self {
+        let secrets = secrets(options, environment);
+        Self {
+            options,
+            environment,
+            transport: Transport { client, secrets },
+            google_token: None,
+        }
+    }
+
+    pub(crate) fn connect(&self, provider: Provider, bucket: &str) -> Result<Clients, BucketError> {
+        match provider {
+            Provider::S3 => s3_clients(
+                self.s3(bucket)?,
+                self.options.remote_log_storage_checksum_enable,
+            ),
+            Provider::Azure => self.azure(bucket).map(Clients::from_store),
+            Provider::Google => Ok(Clients::from_store(Arc::new(self.google(bucket)?))),
+        }
+    }
+
+    pub(crate) fn s3_region(&self) -> Option<String> {
+        let region = self.options.remote_log_storage_region.clone();
+        region.or_else(|| self.variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
+    }
+
+    pub(crate) fn s3_endpoint(&self) -> Result<Option<String>, BucketError> {
+        self.endpoint(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
+    }
+
     fn variable(&self, names: &[&str]) -> Option<String> {
         names.iter().find_map(|name| (self.environment)(name))
     }
@@ -241,7 +277,7 @@ impl Inputs<'_> {
         Ok(task.or(pod).unwrap_or_default())
     }
 
-    fn s3(&self, bucket: &str) -> Result<Clients, BucketError> {
+    pub(crate) fn s3(&self, bucket: &str) -> Result<AmazonS3Builder, BucketError> {
         let options = self.options;
         let mut pairs = self.s3_credentials()?;
         let encryption = options.remote_log_storage_server_side_encryption.clone();
@@ -259,8 +295,7 @@ impl Inputs<'_> {
                 "remote.log.storage.kms.key.id requires remote.log.storage.server.side.encryption=aws:kms",
             ));
         }
-        let region = options.remote_log_storage_region.clone();
-        let region = region.or_else(|| self.variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
+        let region = self.s3_region();
         if region
             .as_deref()
             .is_some_and(|region| !crate::failure::is_word(region))
@@ -270,7 +305,7 @@ impl Inputs<'_> {
             ));
         }
         pairs.extend(region.map(|region| ("aws_region", region)));
-        let endpoint = self.endpoint(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])?;
+        let endpoint = self.s3_endpoint()?;
         let is_path_style = options
             .remote_log_storage_path_style_access
             .unwrap_or(endpoint.is_some() || bucket.contains('.'));
@@ -296,7 +331,7 @@ impl Inputs<'_> {
         for (key, value) in pairs {
             builder = builder.with_config(key.parse().map_err(invalid)?, value);
         }
-        s3_clients(builder, options.remote_log_storage_checksum_enable)
+        Ok(builder)
     }
 
     /// The credential type, and its settings.
@@ -342,12 +377,7 @@ impl Inputs<'_> {
 
     fn azure(&self, container: &str) -> Result<Arc<dyn Store>, BucketError> {
         let (kind, pairs) = self.azure_credentials()?;
-        let account = self.options.remote_log_storage_azure_account_name.clone();
-        let account = account
-            .or_else(|| self.variable(&["AZURE_STORAGE_ACCOUNT_NAME", "AZURE_STORAGE_ACCOUNT"]));
-        let account = account.filter(|name| crate::failure::is_word(name)).ok_or_else(|| {
-            BucketError::misconfigured("remote.log.storage.azure.account.name: an az:// URL requires the name of the storage account")
-        })?;
+        let account = azure_account(self.options, self.environment)?;
         let mut builder = MicrosoftAzureBuilder::new()
             .with_account(account)
             .with_container_name(container)
@@ -368,7 +398,7 @@ impl Inputs<'_> {
         Ok(Arc::new(store))
     }
 
-    fn google(&self, bucket: &str) -> Result<Arc<dyn Store>, BucketError> {
+    pub(crate) fn google(&self, bucket: &str) -> Result<GoogleCloudStorage, BucketError> {
         let options = self.options;
         let mut builder = GoogleCloudStorageBuilder::new()
             .with_bucket_name(bucket)
@@ -388,7 +418,11 @@ impl Inputs<'_> {
         let file = file
             .or_else(|| self.variable(&["GOOGLE_APPLICATION_CREDENTIALS"]))
             .or_else(of_gcloud);
-        if let Some(json) = secret(options.remote_log_storage_gcs_credentials_json.as_ref()) {
+        if let Some(token) = self.google_token {
+            check_printable("the Google Cloud token", token)?;
+            builder = builder.with_bearer_token(token);
+        } else if let Some(json) = secret(options.remote_log_storage_gcs_credentials_json.as_ref())
+        {
             builder = builder.with_service_account_key(json);
         } else if let Some(file) = file {
             std::fs::File::open(&file)
@@ -407,7 +441,6 @@ impl Inputs<'_> {
             ));
         }
         // The library's message may quote the key.
-        let store = builder.build().map_err(|_| invalid("the Google Cloud credentials are not the JSON key of a service account or an authorized user"))?;
-        Ok(Arc::new(store))
+        builder.build().map_err(|_| invalid("the Google Cloud credentials are not the JSON key of a service account or an authorized user"))
     }
 }

@@ -112,12 +112,16 @@ pub(crate) fn is_word(text: &str) -> bool {
 }
 
 /// Returns the kind, and the cause with the next step.
-pub(crate) fn classify(failure: &Failure, operation: Operation) -> (ErrorKind, String) {
+pub(crate) fn classify(
+    failure: &Failure,
+    operation: Operation,
+    url_option: &str,
+) -> (ErrorKind, String) {
     match failure {
         Failure::Rejected(rejection) => {
             let (kind, text) = match classify_bucket_setting(rejection, operation) {
                 Some((kind, text)) => (kind, text.to_owned()),
-                None => classify_rejection(rejection, operation),
+                None => classify_rejection(rejection, operation, url_option),
             };
             (kind, format!("{text} ({rejection})"))
         }
@@ -196,7 +200,11 @@ fn classify_bucket_setting(
     })
 }
 
-fn classify_rejection(rejection: &Rejection, operation: Operation) -> (ErrorKind, String) {
+fn classify_rejection(
+    rejection: &Rejection,
+    operation: Operation,
+    url_option: &str,
+) -> (ErrorKind, String) {
     let is_skewed = rejection.clock_skew_seconds >= MAX_CLOCK_SKEW_SECONDS;
     let skew =
         "clock skew: this machine's clock differs too much from the store's; synchronize the clock";
@@ -230,10 +238,10 @@ fn classify_rejection(rejection: &Rejection, operation: Operation) -> (ErrorKind
                 format!("the region is wrong; set remote.log.storage.region to {region}"),
             );
         }
-        (_, "NoSuchBucket" | "ContainerNotFound" | "InvalidBucketName") => (
-            Misconfigured,
-            "the bucket does not exist; create it, or correct remote.log.storage.url",
-        ),
+        (_, "NoSuchBucket" | "ContainerNotFound" | "InvalidBucketName") => {
+            let text = format!("the bucket does not exist; create it, or correct {url_option}");
+            return (Misconfigured, text);
+        }
         (_, "NoSuchUpload") if operation == Operation::Abort => {
             (NotFound, "the upload does not exist")
         }
@@ -345,7 +353,7 @@ mod tests {
                 region,
                 clock_skew_seconds,
             };
-            let found = classify(&Failure::Rejected(rejection), Operation::Read);
+            let found = classify(&Failure::Rejected(rejection), Operation::Read, "url");
             assert!(
                 found.0 == kind && found.1.contains(text),
                 "{status} {code}: {found:?}"

@@ -28,31 +28,9 @@ fn identity(metadata: &Metadata) -> Identity {
 
 pub(crate) struct Folder {
     root: PathBuf,
+    url_option: &'static str,
     /// The root directory as it was last seen.
     known_root: Mutex<Option<Identity>>,
-}
-
-fn failed(verb: &str, path: &Path, error: &io::Error) -> BucketError {
-    let (kind, advice) = match error.kind() {
-        IoKind::PermissionDenied | IoKind::ReadOnlyFilesystem => (
-            ErrorKind::Denied,
-            "give the broker's user read and write access",
-        ),
-        IoKind::NotADirectory | IoKind::IsADirectory | IoKind::AlreadyExists => {
-            (ErrorKind::Misconfigured, "check remote.log.storage.url")
-        }
-        IoKind::StorageFull | IoKind::QuotaExceeded => {
-            (ErrorKind::Unavailable, "free space on that file system")
-        }
-        _ => (
-            ErrorKind::Unavailable,
-            "check that the file system is mounted and healthy",
-        ),
-    };
-    BucketError::new(
-        kind,
-        format!("cannot {verb} {}: {error}; {advice}", path.display()),
-    )
 }
 
 fn is_missing(error: &io::Error) -> bool {
@@ -72,11 +50,36 @@ fn release_cache(file: &File) {
 }
 
 impl Folder {
-    pub(crate) fn new(root: PathBuf) -> Self {
+    pub(crate) fn new(root: PathBuf, url_option: &'static str) -> Self {
         Self {
             root,
+            url_option,
             known_root: Mutex::new(None),
         }
+    }
+
+    fn failed(&self, verb: &str, path: &Path, error: &io::Error) -> BucketError {
+        let check_url = format!("check {}", self.url_option);
+        let (kind, advice) = match error.kind() {
+            IoKind::PermissionDenied | IoKind::ReadOnlyFilesystem => (
+                ErrorKind::Denied,
+                "give the broker's user read and write access",
+            ),
+            IoKind::NotADirectory | IoKind::IsADirectory | IoKind::AlreadyExists => {
+                (ErrorKind::Misconfigured, check_url.as_str())
+            }
+            IoKind::StorageFull | IoKind::QuotaExceeded => {
+                (ErrorKind::Unavailable, "free space on that file system")
+            }
+            _ => (
+                ErrorKind::Unavailable,
+                "check that the file system is mounted and healthy",
+            ),
+        };
+        BucketError::new(
+            kind,
+            format!("cannot {verb} {}: {error}; {advice}", path.display()),
+        )
     }
 
     /// Fails if the root has vanished, or was replaced by an empty directory such as the mount point of an unmounted share.
@@ -96,7 +99,7 @@ impl Folder {
             *self.known_root.lock() = Some(found);
             Ok(())
         };
-        inspect().map_err(|error| failed("use the directory", &self.root, &error))
+        inspect().map_err(|error| self.failed("use the directory", &self.root, &error))
     }
 
     pub(crate) fn put(self: &Arc<Self>, key: &str, data: &[u8]) -> Result<(), BucketError> {
@@ -120,7 +123,7 @@ impl Folder {
             opened = self.open_exclusively(&temporary_key);
         }
         let target = self.root.join(key);
-        let file = opened.map_err(|error| failed("write", &target, &error))?;
+        let file = opened.map_err(|error| self.failed("write", &target, &error))?;
         Ok(PartialFile {
             folder: Arc::clone(self),
             file,
@@ -167,7 +170,7 @@ impl Folder {
         let path = self.root.join(key);
         let opened = File::open(&path);
         self.check_root(false)?;
-        let fail = |error: io::Error| failed("read", &path, &error);
+        let fail = |error: io::Error| self.failed("read", &path, &error);
         let mut file = opened.map_err(|error| match is_missing(&error) {
             true => BucketError::new(
                 ErrorKind::NotFound,
@@ -200,7 +203,7 @@ impl Folder {
                 .err()
                 .filter(|error| !is_missing(error))
             {
-                return Err(failed("delete", &path, &error));
+                return Err(self.failed("delete", &path, &error));
             }
             directories.extend(path.parent().map(Path::to_owned));
         }
@@ -211,7 +214,7 @@ impl Folder {
             });
             let synced = remaining.map_or(Ok(()), sync_directory);
             if let Some(error) = synced.err().filter(|error| !is_missing(error)) {
-                return Err(failed("flush", directory, &error));
+                return Err(self.failed("flush", directory, &error));
             }
         }
         self.check_root(false)
@@ -240,7 +243,7 @@ impl Folder {
             Ok(())
         });
         if let Some(error) = read.err().filter(|error| !is_missing(error)) {
-            return Err(failed("list", &path, &error));
+            return Err(self.failed("list", &path, &error));
         }
         self.check_root(false)?;
         Ok(first.into_sorted_vec())
@@ -252,7 +255,7 @@ impl Folder {
         let listing = match read_directory(&path, directory) {
             Ok(listing) => listing,
             Err(error) if is_missing(&error) => Listing::default(),
-            Err(error) => return Err(failed("list", &path, &error)),
+            Err(error) => return Err(self.failed("list", &path, &error)),
         };
         self.check_root(false)?;
         listing.check_size(&format!("cannot list {}", path.display()))?;
@@ -311,7 +314,7 @@ impl PartialFile {
             }
             self.file.sync_data()
         };
-        write().map_err(|error| failed("write", &self.target, &error))?;
+        write().map_err(|error| self.folder.failed("write", &self.target, &error))?;
         release_cache(&self.file);
         Ok(())
     }
@@ -324,7 +327,7 @@ impl PartialFile {
             fs::rename(&temporary, &self.target)?;
             self.target.parent().map_or(Ok(()), sync_directory)
         };
-        rename().map_err(|error| failed("write", &self.target, &error))
+        rename().map_err(|error| self.folder.failed("write", &self.target, &error))
     }
 
     pub(crate) fn discard(&self) -> Result<(), BucketError> {

@@ -4,12 +4,14 @@
 
 mod check;
 mod cloud;
+mod connector;
 mod credentials;
 mod error;
 mod failure;
 mod folder;
 mod location;
 pub mod options;
+mod signer;
 mod store_message;
 mod transport;
 mod upload;
@@ -22,10 +24,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle_base::config::BrokerConfig;
 
-use cloud::Cloud;
+use cloud::{Clients, Cloud};
+pub use connector::{Connector, Endpoint, Overrides, TemporaryCredentials};
 pub use error::{BucketError, ErrorKind};
 use folder::Folder;
-use location::{Location, check_key};
+use location::{Location, Provider, check_key};
+pub use signer::Signer;
+pub use store_message::redact;
 pub use upload::Upload;
 
 /// The size of every part of an upload but the last.
@@ -105,9 +110,7 @@ impl Bucket {
 
     /// Opens another location with the configured credentials and endpoint.
     pub fn open_url(url: &str, config: &BrokerConfig) -> Result<Bucket, BucketError> {
-        Self::open_with(url, config, &|name| {
-            std::env::var(name).ok().filter(|value| !value.is_empty())
-        })
+        Self::open_with(url, config, &credentials::process_variable)
     }
 
     fn open_with(
@@ -115,17 +118,30 @@ impl Bucket {
         config: &BrokerConfig,
         environment: credentials::Environment<'_>,
     ) -> Result<Bucket, BucketError> {
-        let location = Location::parse(url)?;
+        Self::connect(url, "remote.log.storage.url", &|provider, bucket| {
+            let options = options::BucketOptions::of(config);
+            let pool = credentials::client_pool(&options, config)?;
+            credentials::Inputs::new(&options, environment, pool).connect(provider, bucket)
+        })
+    }
+
+    /// Errors name `url_option` as the source of `url`.
+    fn connect(
+        url: &str,
+        url_option: &'static str,
+        clients: &dyn Fn(Provider, &str) -> Result<Clients, BucketError>,
+    ) -> Result<Bucket, BucketError> {
+        let location = Location::parse(url, url_option)?;
         let url: Arc<str> = location.to_string().into();
         let backend = match location {
-            Location::Folder(root) => Backend::Folder(Arc::new(Folder::new(root))),
+            Location::Folder(root) => Backend::Folder(Arc::new(Folder::new(root, url_option))),
             Location::Cloud {
                 provider,
                 bucket,
                 prefix,
             } => {
-                let clients = credentials::connect(provider, &bucket, config, environment)?;
-                Backend::Cloud(Cloud::new(clients, Arc::clone(&url), &prefix))
+                let clients = clients(provider, &bucket)?;
+                Backend::Cloud(Cloud::new(clients, Arc::clone(&url), url_option, &prefix))
             }
         };
         Ok(Self { url, backend })
@@ -222,7 +238,7 @@ impl Bucket {
         Ok(listing)
     }
 
-    /// The first `limit` keys in `directory` that sort after the key `after`, in order. The directory must have no subdirectories.
+    /// The first `limit` keys in `directory` that sort after the key `after`, in order. A cloud store includes the keys in subdirectories, and a folder does not.
     pub async fn list_after(
         &self,
         directory: &str,

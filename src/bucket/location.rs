@@ -24,11 +24,11 @@ pub(crate) enum Location {
 }
 
 impl Location {
-    pub(crate) fn parse(url: &str) -> Result<Self, BucketError> {
+    pub(crate) fn parse(url: &str, url_option: &str) -> Result<Self, BucketError> {
         // The message omits the URL, in which a user may have put a secret.
         let invalid = |cause: &str| {
             BucketError::misconfigured(format!(
-                "remote.log.storage.url: {cause}; expected s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///directory"
+                "{url_option}: {cause}; expected s3://bucket/prefix, az://container/prefix, gs://bucket/prefix or file:///directory"
             ))
         };
         let (scheme, rest) = url

@@ -48,6 +48,11 @@ pub(crate) fn extract<'a>(xml: &str, secrets: impl Iterator<Item = &'a String>) 
     ] {
         text = text.replace(entity, plain);
     }
+    redact(text, secrets)
+}
+
+/// Reduces a server's message to one bounded line, without `secrets` and without words that look like secrets.
+pub fn redact<'a>(mut text: String, secrets: impl Iterator<Item = &'a String>) -> String {
     let mut secrets: Vec<&String> = secrets
         .filter(|secret| secret.len() >= MIN_SECRET_CHARS)
         .collect();

@@ -38,7 +38,7 @@ pub(crate) fn is_ok_or_not_found() -> bool {
     let failure = LAST_FAILURE.take();
     let kind = failure
         .as_ref()
-        .map(|failure| classify(failure, Operation::Delete).0);
+        .map(|failure| classify(failure, Operation::Delete, "").0);
     LAST_FAILURE.set(failure);
     kind.is_none_or(|kind| kind == ErrorKind::NotFound)
 }

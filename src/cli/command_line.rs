@@ -180,6 +180,7 @@ fn selectors(command: &mut Command) -> (Kind, NodeArgs) {
         Command::Client(_) => (Kind::Client, NodeArgs::default()),
         Command::Link(link) => (Kind::RunningNode, take(link.action.node())),
         Command::Bucket(bucket) => (Kind::RunningNode, take(bucket.node())),
+        Command::Tables(tables) => (Kind::RunningNode, take(tables.node())),
         Command::Health { options: node, .. }
         | Command::Status(node)
         | Command::Balance { options: node, .. }

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Parser, Subcommand};
 
-use admin::{balance, link};
+use admin::{balance, link, tables};
 use client_command::ClientCommand;
 use command_line::Process;
 use completion::{name_completion, shell};
@@ -142,6 +142,9 @@ enum Command {
     },
     /// Show or change which cluster may write to the bucket of tiered storage
     Bucket(bucket::BucketArgs),
+    /// List, describe, take over and drop the Iceberg tables of topics
+    #[command(visible_alias = "table")]
+    Tables(tables::TablesArgs),
     /// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
     Link(link::LinkArgs),
     /// Create a cluster from the log directories of a stopped Kafka cluster, without modifying them
@@ -266,6 +269,7 @@ fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
         } => balance::drain(config, node, cancel, user.as_deref()),
         Command::Link(link) => link::run(config, link),
         Command::Bucket(args) => bucket::run(config, args),
+        Command::Tables(args) => tables::run(config, args),
         Command::Client(ClientCommand::Log(log)) => {
             log::run_on_node(log, config).and_then(|()| terminal::check_output())
         }

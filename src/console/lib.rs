@@ -16,6 +16,7 @@ mod records;
 mod render;
 mod schemas;
 mod state;
+mod tables;
 mod topics;
 mod traffic;
 
@@ -34,6 +35,7 @@ use dohle_net::http::HttpState;
 use dohle_net::http_routes::{Authorization, Routes};
 use dohle_registry::SchemaRegistry;
 use dohle_service::Service;
+use dohle_tables::Tables;
 use records::{produce, record_routes};
 pub(crate) use state::ConsoleState;
 use topics::{topic_activity, topic_list, topic_routes};
@@ -43,6 +45,7 @@ use topics::{topic_activity, topic_list, topic_routes};
 pub struct Console {
     pub links: ClusterLinks,
     pub registry: SchemaRegistry,
+    pub tables: Tables,
 }
 
 impl Service for Console {
@@ -64,6 +67,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(record_routes::routes())
         .merge(produce::routes())
         .merge(schemas::routes())
+        .merge(tables::routes())
         .merge(groups::routes())
         .merge(brokers::routes())
         .merge(balance::routes())

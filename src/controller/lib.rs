@@ -15,6 +15,7 @@ pub mod records;
 pub mod recovery;
 mod released;
 pub mod security;
+pub mod table_offsets;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod tiers;

@@ -19,6 +19,7 @@ pub mod partition;
 pub mod retention;
 pub mod retention_hold;
 pub mod stalled_disk;
+pub mod tables;
 pub mod tiers;
 pub mod traffic;
 pub mod zones;

@@ -11,6 +11,7 @@ pub mod options;
 mod owner;
 mod peer;
 mod replica;
+mod topic_schemas;
 mod validation;
 mod view;
 
@@ -28,6 +29,7 @@ use dohle_subjects::SchemaCache;
 
 pub use dohle_base::internal_topics::SCHEMAS as TOPIC;
 pub use dohle_subjects::{Error, Reference, has_encryption_rule};
+pub use topic_schemas::TopicSchemas;
 pub use view::{SubjectSummary, VersionSummary, View};
 
 #[derive(Clone, Default)]

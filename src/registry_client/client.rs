@@ -154,11 +154,20 @@ impl RegistryClient {
     }
 }
 
+const WRONG_URL: &str = "HTTP status 404: check the schema registry's URL";
+
+impl RegistryError {
+    /// Whether a registry has reported a missing schema or subject, as opposed to status 404 from another kind of server.
+    pub fn is_missing_entry(&self) -> bool {
+        matches!(self, Self::NotFound(message) if message != WRONG_URL)
+    }
+}
+
 fn error_message(response: &HttpResponse) -> String {
     let status = response.status;
     match serde_json::from_str::<ErrorBody>(&response.body) {
         Ok(body) => format!("{} (HTTP status {status})", body.message),
-        Err(_) if status == 404 => "HTTP status 404: check the schema registry's URL".to_owned(),
+        Err(_) if status == 404 => WRONG_URL.to_owned(),
         Err(_) => format!("HTTP status {status}"),
     }
 }

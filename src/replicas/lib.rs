@@ -22,6 +22,7 @@ pub mod replication_quotas;
 pub mod session_watch;
 pub mod storage;
 pub mod stub_resolver;
+mod table_wait;
 
 pub use dohle_ensemble::lease;
 pub use handle::Replicas;

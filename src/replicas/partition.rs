@@ -19,6 +19,7 @@ mod produce_error;
 mod reading;
 mod statistics;
 mod subscribers;
+pub mod table;
 mod tier;
 mod yielding;
 
@@ -44,6 +45,7 @@ use super::fetch_waiter::FetchWaiter;
 use super::isr_changes::IsrChanges;
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::log_dirs::Place;
+use crate::table_wait::TableWait;
 use dohle_base::config::TopicConfig;
 use dohle_base::disk::{LogDir, is_disk_full};
 use dohle_base::error::ErrorCode;
@@ -88,6 +90,8 @@ struct State {
     trust: Trust,
     health: Health,
     tier: Option<Box<Tier>>,
+    /// Set if the topic has an Iceberg table.
+    table_wait: Option<Box<TableWait>>,
     /// The remote tier is ahead of this leader's log. The leader serves no requests until `restart_after_tier` has run.
     is_behind_tier: bool,
     /// This leader serves no requests while it commits a tier head that is ahead of its log.
@@ -176,6 +180,7 @@ impl Partition {
                 trust: Trust::default(),
                 health: Health::default(),
                 tier: None,
+                table_wait: None,
                 is_behind_tier: false,
                 awaits_tier: false,
                 leading: None,

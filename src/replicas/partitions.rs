@@ -8,6 +8,7 @@ mod deleted;
 pub mod load;
 mod lost_replicas;
 mod placement;
+mod table_waits;
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
@@ -296,6 +297,7 @@ impl Partitions {
         now: TimestampMs,
     ) {
         let configs = TopicConfigs::new(image, config);
+        self.apply_table_waits(image, delta);
         // Apply stricter configs before the leader and ISR changes, and laxer configs after them. Then a commit that both shrinks the ISR and raises
         // `min.insync.replicas` commits no records under the old minimum. Likewise, followers flush before they acknowledge in the epoch that enables
         // `durable.acks`.
@@ -514,6 +516,7 @@ impl Partitions {
         partition.with_log(|log| log.track(&self.upkeep.schedule));
         partition.set_confidence(confidence);
         partition.set_tier(configs.image.tier((topic.id, index)), &self.remote_log);
+        table_waits::update(configs.image, topic, std::slice::from_ref(&partition));
         partition.report_traffic_to(&self.load.busy);
         partition.report_damage_to(&self.repairs);
         self.continue_move(&name, &partition, now);

@@ -15,6 +15,7 @@ use crate::zones::ZoneHook;
 use dohle_audit_events::Event;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
+use dohle_explain::tables::TableStatus;
 use dohle_protocol::record_summary::RecordSummary;
 use dohle_security::{Operation, ResourceType};
 
@@ -67,6 +68,16 @@ pub trait AccessHook: Send + Sync {
     fn requires_acl(&self, operation: Operation, kind: ResourceType, name: &str) -> bool;
 }
 
+/// Gathers the statuses of Iceberg tables for `dohle explain`.
+pub trait TableMonitor: Send + Sync {
+    /// `is_selected` sees the names of each table and its topic.
+    fn statuses<'a>(
+        &'a self,
+        node: &'a Node,
+        is_selected: &dyn Fn(&TableStatus) -> bool,
+    ) -> BoxFuture<'a, Vec<TableStatus>>;
+}
+
 /// An `AppendHook` together with its options for one topic.
 type Check = Arc<dyn Fn(Arc<Node>, Arc<str>, Bytes) -> BoxFuture<'static, Verdict> + Send + Sync>;
 type SelectCheck = Box<dyn Fn(&ConfigOverrides) -> Option<Check> + Send + Sync>;
@@ -94,6 +105,7 @@ pub struct Hooks {
     access: Vec<Arc<dyn AccessHook>>,
     pub(crate) peers: PeerHandlers,
     tier_monitor: Option<Box<dyn TierMonitor>>,
+    table_monitor: Option<Box<dyn TableMonitor>>,
     zones: Option<Arc<dyn ZoneHook>>,
 }
 
@@ -130,6 +142,10 @@ impl Hooks {
     /// For the one service that stores records below the local log start (`RemoteLog`).
     pub fn on_tier_query(&mut self, monitor: Box<dyn TierMonitor>) {
         self.tier_monitor = Some(monitor);
+    }
+
+    pub fn on_table_query(&mut self, monitor: Box<dyn TableMonitor>) {
+        self.table_monitor = Some(monitor);
     }
 
     pub fn set_zones(&mut self, zones: Arc<dyn ZoneHook>) {
@@ -172,6 +188,10 @@ impl Hooks {
 
     pub fn zones(&self) -> Option<&Arc<dyn ZoneHook>> {
         self.zones.as_ref()
+    }
+
+    pub fn table_monitor(&self) -> Option<&dyn TableMonitor> {
+        self.table_monitor.as_deref()
     }
 
     pub fn tier_monitor(&self) -> Option<&dyn TierMonitor> {

@@ -12,6 +12,7 @@ mod print;
 use std::collections::BTreeSet;
 
 use crate::json::Json;
+use crate::mismatch::Mismatch;
 use crate::{Dependency, Direction, Incompatibility, SchemaError, Strictness, ValueError};
 use logical::Logical;
 
@@ -237,52 +238,6 @@ impl Schema {
             (shape, Some(named)) => format!("{} {}", shape.keyword(), named.name.0),
             (shape, None) => shape.keyword().to_owned(),
         }
-    }
-}
-
-/// An error in a value. The path is built while the error propagates, so it costs nothing for valid values.
-#[derive(Debug)]
-struct Mismatch {
-    cause: String,
-    /// The innermost segment comes first.
-    path: Vec<String>,
-}
-
-impl Mismatch {
-    fn in_field(mut self, name: &str) -> Self {
-        self.path
-            .push(format!(".{}", crate::json::excerpt(name, 100)));
-        self
-    }
-
-    fn in_item(mut self, index: usize) -> Self {
-        self.path.push(format!("[{index}]"));
-        self
-    }
-}
-
-impl From<String> for Mismatch {
-    fn from(cause: String) -> Self {
-        Self {
-            cause,
-            path: Vec::new(),
-        }
-    }
-}
-
-impl From<&str> for Mismatch {
-    fn from(cause: &str) -> Self {
-        cause.to_owned().into()
-    }
-}
-
-impl From<Mismatch> for ValueError {
-    fn from(Mismatch { cause, path }: Mismatch) -> Self {
-        let path: String = path.into_iter().rev().collect();
-        Self(match path.strip_prefix('.').unwrap_or(&path) {
-            "" => cause,
-            path => format!("field {path}: {cause}"),
-        })
     }
 }
 

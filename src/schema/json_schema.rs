@@ -8,6 +8,7 @@ mod dialect;
 mod documents;
 mod graph;
 mod metered;
+mod typed;
 mod validator;
 
 use std::sync::OnceLock;
@@ -167,7 +168,7 @@ impl Schema {
     }
 }
 
-fn payload_text(payload: &[u8]) -> Result<&str, ValueError> {
+pub(crate) fn payload_text(payload: &[u8]) -> Result<&str, ValueError> {
     if payload.len() > MAX_DECODED_BYTES {
         return Err(ValueError(format!(
             "the value exceeds the limit of {MAX_DECODED_BYTES} bytes"

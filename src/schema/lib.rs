@@ -9,7 +9,9 @@ mod json;
 mod json_schema;
 pub mod limits;
 pub mod memory;
+mod mismatch;
 mod protobuf;
+pub mod typed;
 pub mod wire;
 
 use std::sync::Arc;

@@ -24,6 +24,7 @@ mod scanner;
 mod tests;
 mod to_descriptor;
 mod to_json;
+pub(crate) mod typed;
 mod types;
 
 use std::sync::{Arc, OnceLock};

@@ -366,6 +366,18 @@ impl State {
             .unwrap_or_default()
     }
 
+    /// The versions of an unqualified subject or its alias, first in the default context and then in the others. Includes soft-deleted versions.
+    pub fn versions_in_any_context(&self, subject: &str) -> Vec<&Arc<Version>> {
+        let others = self
+            .contexts
+            .iter()
+            .map(|context| names::qualify(context, subject));
+        let subjects = [subject.to_owned()].into_iter().chain(others);
+        subjects
+            .flat_map(|name| self.versions_of(&self.resolve_alias(&name)))
+            .collect()
+    }
+
     /// The subject that `subject` stands for. Aliases are not transitive.
     pub fn resolve_alias(&self, subject: &str) -> String {
         let alias = self

@@ -31,10 +31,9 @@ use self::agenda::Wakeup;
 use self::backup::{Backup, BackupStatus};
 use self::monitor::Monitor;
 use self::options::TieredOptions;
-use self::ownership::Gate;
+pub use self::ownership::shared::{BucketOwnership, NotPermitted};
 use self::reader::Reader;
 use self::status::Statuses;
-use self::store::Store;
 use self::supervisor::Supervisor;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
@@ -61,7 +60,7 @@ pub struct TieredStorage {
     backup: Arc<BackupStatus>,
     /// Empty until the service has started, and on a broker without an object store.
     reader: Arc<OnceLock<Arc<Reader>>>,
-    http: ownership::http::Slot,
+    ownership: BucketOwnership,
 }
 
 fn build_runtime() -> io::Result<Runtime> {
@@ -78,19 +77,14 @@ fn build_runtime() -> io::Result<Runtime> {
 }
 
 impl TieredStorage {
-    fn start_store(&self, context: &Context, bucket: Bucket, runtime: &Runtime) -> Arc<Store> {
-        let gate = Arc::new(Gate::new(&context.node));
-        let mut store = Store::new(bucket, Arc::clone(&context.config));
-        store.gate = Some(Arc::clone(&gate));
-        let store = Arc::new(store);
-        self.http.get_or_init(|| Arc::downgrade(&store));
-        runtime.spawn(ownership::watch(
-            Arc::clone(&context.node),
-            gate,
-            Arc::clone(&store),
-        ));
-        store
+    pub fn ownership(&self) -> BucketOwnership {
+        self.ownership.clone()
     }
+}
+
+fn stop_runtime(runtime: Runtime) {
+    // A runtime cannot be stopped from within another one.
+    let _ = std::thread::spawn(move || runtime.shutdown_timeout(STOP_TIMEOUT)).join();
 }
 
 fn is_import(config: &BrokerConfig) -> bool {
@@ -108,22 +102,26 @@ impl Service for TieredStorage {
     }
 
     fn routes(&self, _: &HttpState) -> Routes {
-        ownership::http::routes(&self.http)
+        ownership::http::routes(&self.ownership.http)
     }
 
     fn on_metadata(&self, _: &Node, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
         self.wakeup.on_metadata(image, delta);
+        self.ownership.on_metadata(image);
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
+        let ownership = self.ownership();
         if is_import(&context.node.config()) {
+            ownership.stop();
             return Ok(Stop::default());
         }
         let bucket = Bucket::open(&context.node.config()).map_err(io::Error::other)?;
         let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
         let Some(bucket) = bucket else {
             tokio::spawn(supervisor.run());
-            return Ok(Stop::default());
+            ownership.start_without_tiers(context);
+            return Ok(Stop::threads(move || ownership.stop()));
         };
         let cache_dir = TieredOptions::of(&context.node.config()).remote_log_cache_dir;
         cache_dir
@@ -131,7 +129,7 @@ impl Service for TieredStorage {
             .try_for_each(|dir| chunks::prepare_directory(dir))?;
         dohle_base::info!(url = bucket.url(), "tiered storage is enabled");
         let runtime = build_runtime()?;
-        let store = self.start_store(context, bucket, &runtime);
+        let store = ownership.start(context, bucket, &runtime);
         runtime.spawn(adopted::delete_expired(
             Arc::clone(&context.node),
             Arc::clone(&store),
@@ -153,8 +151,8 @@ impl Service for TieredStorage {
             runtime.spawn(backup.run());
         }
         Ok(Stop::threads(move || {
-            // A runtime cannot be stopped from within another one.
-            let _ = std::thread::spawn(move || runtime.shutdown_timeout(STOP_TIMEOUT)).join();
+            ownership.stop();
+            stop_runtime(runtime);
         }))
     }
 

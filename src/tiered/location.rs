@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use crate::store::Store;
+use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_bucket::Bucket;
 use dohle_controller::MetadataImage;
 use dohle_controller::tiers::cluster_directory;
@@ -25,11 +26,15 @@ pub(crate) fn missing_directory(bucket: &Bucket) -> Option<&str> {
 /// Fails if a cluster that has used a store would create a new directory for it. Blocks on the disk.
 pub(crate) fn check_directory(image: &MetadataImage, bucket: &Bucket) -> Result<(), TierError> {
     let has_lists = || image.tiers().any(|(_, head)| head.list.is_some());
+    let (is_claimed, option) = match image.claimed_warehouse() {
+        Some(url) if url == bucket.url() => (true, WAREHOUSE_URL),
+        other => (other.is_none(), "remote.log.storage.url"),
+    };
     match missing_directory(bucket) {
-        Some(root) if image.ownership().claim.is_some() || has_lists() => {
+        Some(root) if is_claimed && image.ownership().claim.is_some() || has_lists() => {
             let message = format!(
                 "the directory {root} does not exist, but this cluster has already used an object store; mount the directory, or correct \
-                 remote.log.storage.url. To use a new, empty store, create the directory"
+                 {option}. To use a new, empty store, create the directory"
             );
             Err(TierError::new(ErrorKind::Store, message))
         }
@@ -78,5 +83,47 @@ pub(crate) async fn watch(node: Arc<Node>, store: Arc<Store>) {
             dohle_base::warn!(url = store.bucket.url(), %error, "object store check failed; this broker uploads no segments until it passes");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::BrokerConfig;
+    use dohle_controller::records::services::ServiceRecord as _;
+    use dohle_controller::testing::{cluster_of, commit};
+    use dohle_controller::tiers::ownership::{Claim, ClaimedWarehouse, Ownership};
+
+    #[test]
+    fn claims_in_a_warehouse_do_not_prevent_a_new_store() {
+        let parent = tempfile::tempdir().unwrap();
+        let [old, new] = ["old", "new"].map(|name| {
+            Bucket::open_url(
+                &format!("file://{}/{name}", parent.path().display()),
+                &BrokerConfig::default(),
+            )
+            .unwrap()
+        });
+        let mut image = cluster_of(&[(1, None)]);
+        let ownership = Ownership {
+            claim: Some(Claim::default()),
+            ..Ownership::default()
+        };
+        commit(&mut image, &[ownership.record()]);
+        assert!(check_directory(&image, &new).is_err());
+        let warehouse = ClaimedWarehouse {
+            url: old.url().to_owned(),
+        };
+        commit(
+            &mut image,
+            &[ClaimedWarehouse::to_record(&(), Some(&warehouse))],
+        );
+        assert_eq!(check_directory(&image, &new), Ok(()));
+        assert!(
+            check_directory(&image, &old)
+                .unwrap_err()
+                .message
+                .contains(WAREHOUSE_URL)
+        );
     }
 }

@@ -7,6 +7,7 @@ mod losses;
 mod lost_directory;
 pub mod offline;
 mod preparation;
+pub(crate) mod shared;
 
 use std::hash::Hasher as _;
 use std::os::unix::fs::MetadataExt as _;
@@ -193,7 +194,7 @@ fn not_known() -> TierError {
 }
 
 /// Writes the heartbeats, and notices another owner. Runs until the service stops.
-pub(crate) async fn watch(node: Arc<Node>, gate: Arc<Gate>, store: Arc<Store>) {
+async fn watch(node: Arc<Node>, gate: Arc<Gate>, store: Arc<Store>) {
     let claimant = Claimant {
         node: &node,
         gate: &gate,

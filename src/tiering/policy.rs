@@ -47,6 +47,8 @@ pub struct LeaderView {
     pub expired_below: Offset,
     /// The offset below which the local segments alone exceed `retention.bytes`.
     pub oversized_below: Offset,
+    /// Retention keeps the records from this offset on for the topic's Iceberg table. The two offsets above already respect it.
+    pub held_from: Option<Offset>,
 }
 
 /// A negative limit is unlimited.
@@ -157,6 +159,7 @@ impl LeaderView {
             ) || reaches(signed(remaining), self.config.retention_bytes)
         });
         expired
+            .take_while(|segment| self.held_from.is_none_or(|held| segment.end <= held))
             .last()
             .map(|last| last.end)
             .filter(|start| *start > head.start)

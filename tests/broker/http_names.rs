@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dohle::Embedded;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_broker::Broker;
-use dohle_controller::command::{Command, CreatableTopic, CreateTopics, MarkBrokers};
+use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics, MarkBrokers};
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::{Operation, ResourceType};
@@ -77,6 +77,14 @@ fn paths_of(route: &str) -> Vec<String> {
             "{offsets}" => (parameter, &["0-1"]),
             "{outcome}" => (parameter, &["abort"]),
             "{position}" => (parameter, &["0-0"]),
+            "{*resource}" => (
+                parameter,
+                &[
+                    "config",
+                    "namespaces/kafka/tables",
+                    "namespaces/kafka/tables/t",
+                ],
+            ),
             "{logger}" => (parameter, &["dohle"]),
             _ => panic!("add a value for {parameter} of {route}"),
         };
@@ -98,6 +106,46 @@ pub(crate) async fn create(broker: &Broker, names: &[&str]) {
         validate_only: false,
     });
     broker.node.submit(command).await.unwrap();
+}
+
+async fn create_with_table(broker: &Broker, name: &str) {
+    let topic = CreatableTopic {
+        configs: vec![ConfigEntry {
+            name: "iceberg.enable".into(),
+            value: Some("true".into()),
+        }],
+        ..CreatableTopic::with_defaults(name)
+    };
+    broker.node.make_topic(topic).await.unwrap();
+}
+
+/// Bob starts without permissions on the table's topic.
+async fn check_catalog(broker: &Broker) {
+    let path = "/iceberg/v1/namespaces/kafka/tables/merger_plans";
+    let expect = async |request: &str, password: &str, status: u16, text: &str| {
+        let token = format!("Authorization: Bearer basic:bob:{password}\r\n");
+        let (found, response) = ask(broker, &request.replace('*', path), &token, "").await;
+        assert!(
+            found == status && response.contains(text),
+            "{request}: {response}"
+        );
+    };
+    expect("GET *", "wrong", 401, "NotAuthorizedException").await;
+    expect("GET *", "p", 404, "NoSuchTableException").await;
+    expect("HEAD *", "p", 404, "").await;
+    allow_bob(
+        broker,
+        Operation::Describe,
+        ResourceType::Topic,
+        "merger-plans",
+    )
+    .await;
+    expect("HEAD *", "p", 204, "").await;
+    expect("GET *", "p", 403, "ForbiddenException").await;
+    allow_bob(broker, Operation::Read, ResourceType::Topic, "merger-plans").await;
+    expect("GET *", "p", 200, "table-uuid").await;
+    expect("POST */metrics", "p", 204, "").await;
+    expect("DELETE *", "p", 403, "read-only").await;
 }
 
 async fn allow_bob(broker: &Broker, operation: Operation, resource: ResourceType, name: &str) {
@@ -141,7 +189,8 @@ async fn start_with_secrets(source: &Embedded, second_dir: &Path) -> TestNode {
     let options = LOGINS.iter().chain(&more);
     let options: Vec<_> = options.map(|pair| pair.split_once('=').unwrap()).collect();
     let broker = TestNode::start(&options);
-    create(&broker, &["t", "merger-plans"]).await;
+    create(&broker, &["t"]).await;
+    create_with_table(&broker, "merger-plans").await;
     let client = broker.node.client().unwrap();
     let offsets = ["t", "merger-plans"].map(|topic| (TopicPartition::new(topic, 0), 0));
     let offsets = offsets.into();
@@ -220,6 +269,8 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
         "/traffic",
         "/topics/t/activity",
         "/explain/disk",
+        "/tables",
+        "/iceberg/v1/namespaces/kafka/tables",
     ];
     for path in revealing {
         await_text(&broker, path, TOKEN, SECRET).await;
@@ -269,6 +320,7 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
     let cancel = "PUT /links/l/promotion?cancel=true";
     assert_eq!(ask(&broker, cancel, &bob(), "").await.0, 200);
 
+    check_catalog(&broker).await;
     allow_bob(&broker, Describe, Topic, "*").await;
     allow_bob(&broker, Describe, Group, "*").await;
     for path in revealing {

@@ -60,6 +60,7 @@ mod staying_linked;
 mod staying_shared;
 pub mod streams;
 mod swarm;
+mod tables;
 mod tiered;
 mod tiered_import;
 pub mod tools;
@@ -318,6 +319,7 @@ pub fn listed() -> Vec<Test> {
         }
     }
     tests.extend(swarm::listed());
+    tests.extend(tables::listed());
     tests.extend(zones::listed());
     tests.extend(transactions::listed());
     tests.extend(transactions_cluster::listed());

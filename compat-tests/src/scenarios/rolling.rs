@@ -26,16 +26,19 @@ pub fn listed() -> Vec<Test> {
         transport,
     )
     .ours_only();
+    let mut tables = Test::new("rolling::tables_wait_for_the_last_node", tables).ours_only();
     if std::env::var_os(OLDER).is_none() {
         upgrade.forbidden = Some(format!("{OLDER}=path names the older binary"));
         tiering.forbidden.clone_from(&upgrade.forbidden);
         transport.forbidden.clone_from(&upgrade.forbidden);
+        tables.forbidden.clone_from(&upgrade.forbidden);
     }
     vec![
         Test::new("rolling::restart_of_every_node", restart).ours_only(),
         upgrade,
         tiering,
         transport,
+        tables,
     ]
 }
 
@@ -75,6 +78,10 @@ fn tiering(_shared: &str) -> Result<()> {
 fn transport(_shared: &str) -> Result<()> {
     const OPTION: &str = "replication.transport";
     waits_for_the_last_node(OPTION, "bucket", &[OPTION])
+}
+
+fn tables(_shared: &str) -> Result<()> {
+    waits_for_the_last_node("iceberg.enable", "true", &[])
 }
 
 /// A topic option is refused until all nodes are upgraded. The error names the last old node, and contains `words`.

@@ -11,7 +11,7 @@ const RUNS: [(&str, u64, &str); 5] = [
     (
         "repairs_under_compaction",
         1,
-        "tombstones,late-cleaners,transactions,racks,two-log-dirs,memory-limit,damage-replica,move-log-dirs,slow-follower",
+        "tombstones,late-cleaners,transactions,racks,two-log-dirs,memory-limit,tables,damage-replica,move-log-dirs,slow-follower",
     ),
     (
         "growth_and_skipped_markers",
@@ -21,7 +21,7 @@ const RUNS: [(&str, u64, &str); 5] = [
     (
         "clones_and_snapshots",
         4,
-        "single-node,transactions,acls,declared-access,clone,restore-snapshot",
+        "single-node,transactions,acls,declared-access,tables,clone,restore-snapshot",
     ),
     (
         "restores_from_the_bucket",

@@ -2,7 +2,7 @@
 
 mod backup_repair;
 mod cache;
-mod copies;
+pub(super) mod copies;
 mod faults;
 pub(super) mod fixture;
 mod kill_loop;

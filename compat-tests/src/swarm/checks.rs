@@ -18,7 +18,7 @@ use super::now_ms;
 use super::plan::Feature;
 use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
-use super::workloads::{GROUPS, Producer, Shared, zones};
+use super::workloads::{GROUPS, Producer, Shared, tables, zones};
 use crate::ensemble::Nodes as _;
 use crate::spoken::each;
 use crate::wait;
@@ -156,11 +156,12 @@ pub fn wait_for_transactions(shared: &Shared, client: &mut Client) -> Result<()>
     })
 }
 
-/// Pauses the workloads, and compares every replica and every register (committed offsets, ACLs and schema ids) with the model.
+/// Pauses the workloads, and compares every replica, table and register (committed offsets, ACLs and schema ids) with the model.
 pub fn safety(shared: &Shared, client: &mut Client) -> Result<()> {
     let _paused = shared.pause();
     let model = shared.model().clone();
-    compare(shared, &model, client, 1)
+    compare(shared, &model, client, 1)?;
+    tables::check_rows(shared, &model, client)
 }
 
 /// `slot` is a node of the cluster that `client` is connected to.
@@ -237,11 +238,15 @@ fn checked_replicas(
     })
 }
 
-/// The findings that `dohle explain --json` has printed, except the one that other programs have filled the machine's disk.
+/// The findings that `dohle explain --json` has printed, except that other programs have filled the machine's disk, and that a table has a gap.
+/// Deleted records and disabled tables cause gaps, and the model checks which rows may be missing.
 pub fn findings(output: &str) -> Vec<Value> {
     output
         .lines()
         .filter(|line| !line.contains("is used by files other than partition logs"))
+        .filter(|line| {
+            !(line.contains("records are missing from") && line.contains("Iceberg table"))
+        })
         .filter_map(|line| serde_json::from_str(line).ok())
         .collect()
 }
@@ -304,6 +309,7 @@ pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
     if shared.has(Feature::Zones) {
         zones::check(shared)?;
     }
+    tables::check_files(shared, client)?;
     wait_for_consumers(shared, client)?;
     // Stop the cloned cluster only now, so that it has had time to cause any damage that it can.
     cluster.remove(CLONE);
@@ -444,7 +450,9 @@ pub fn cost(shared: &Shared, elapsed: Duration) -> Result<()> {
     );
     // Each restore and each new replica can copy all data once more. Segments and backups also have a fixed cost per second.
     let copies = 3 + cluster.plan.steps.len() as u64;
-    let objects = files(&cluster.bucket());
+    let mut objects = files(&cluster.bucket());
+    let warehouse = cluster.bucket().join(tables::DIRECTORY);
+    objects.retain(|file| !file.starts_with(&warehouse));
     let stored: u64 = objects
         .iter()
         .filter_map(|file| file.metadata().ok())

@@ -19,7 +19,7 @@ use super::client::Client;
 use super::network::Network;
 use super::node::{self, Node, Output, Port};
 use super::plan::{Feature, Plan};
-use super::workloads::zones;
+use super::workloads::{tables, zones};
 use super::{declared_access, lock, now_ms};
 use crate::ensemble::{Nodes, log_tail};
 use crate::scenarios::security::certificates_for;
@@ -279,6 +279,9 @@ impl Cluster {
         }
         if has(Feature::Zones) && slot != LINK_SOURCE {
             options.extend(zones::options(self));
+        }
+        if has(Feature::Tables) && slot != LINK_SOURCE {
+            options.extend(tables::options(self));
         }
         let pairs = options.iter().filter_map(|option| option.split_once('='));
         pairs

@@ -62,6 +62,8 @@ named! {
         DeclaredAccess = "declared-access",
         /// Clients with zones, topics that switch to and from the bucket transport, and faults of its store.
         Zones = "zones",
+        /// Iceberg tables that are turned off and on.
+        Tables = "tables",
     }
 }
 
@@ -130,8 +132,8 @@ impl Feature {
             Self::FiveNodes => &[Self::ObserverBroker],
             // These exclude each other, because in the previous release a follower without a fetch session falls out of the ISR.
             Self::PreviousRelease => &[Self::SmallLimits],
-            // The previous release has no memory budget and no bucket transport.
-            Self::MemoryLimit | Self::Zones => &[Self::PreviousRelease],
+            // The previous release has no memory budget, no bucket transport and no tables.
+            Self::MemoryLimit | Self::Zones | Self::Tables => &[Self::PreviousRelease],
             _ => &[],
         }
     }

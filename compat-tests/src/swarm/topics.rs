@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::model::Place;
 use super::plan::{Feature, Plan};
+use super::workloads::tables;
 
 pub const PLAIN: &str = "plain";
 pub const COMPACTED: &str = "compacted";
@@ -23,6 +24,7 @@ pub struct Topic {
     pub name: &'static str,
     pub partitions: i32,
     pub is_tiered: bool,
+    pub has_table: bool,
     pub configs: Vec<String>,
     /// The schema id that the values of a validated topic carry.
     pub schema_id: OnceLock<u32>,
@@ -77,6 +79,13 @@ impl Topic {
                 &["confluent.value.schema.validation=true"],
             ));
         }
+        // The mirror topic has no table, because the link's source determines its configs.
+        if plan.has(Feature::Tables) {
+            for topic in &mut topics {
+                topic.has_table = true;
+                topic.configs.extend(tables::CONFIGS.map(str::to_owned));
+            }
+        }
         if plan.has(Feature::Mirrored) {
             topics.push(Topic::new(MIRRORED, 2, &[]));
         }
@@ -88,6 +97,7 @@ impl Topic {
             name,
             partitions,
             is_tiered: configs.contains(&"remote.storage.enable=true"),
+            has_table: false,
             configs: ["segment.ms=1000"]
                 .iter()
                 .chain(configs)

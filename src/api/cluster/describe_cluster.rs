@@ -64,6 +64,8 @@ pub(crate) async fn handle(
     let is_peer = || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
     let served = peer_requests::serve(&ctx.node, &request.unknown_tagged_fields, is_peer).await;
     response.unknown_tagged_fields.extend(served);
+    let tables = diagnostics::table_statuses(&ctx, &request.unknown_tagged_fields).await;
+    response.unknown_tagged_fields.extend(tables);
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations =
             if ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER) {

@@ -11,6 +11,7 @@ use crate::RequestContext;
 use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::internal_topics;
+use dohle_explain::tables::{self, TableStatus};
 use dohle_explain::tiers::{self, Query, Subject};
 use dohle_explain::{low_space, memory, stalled_disk, traffic, zones};
 use dohle_runtime::coordinators::internal_topics::missing_replicas;
@@ -68,6 +69,30 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
         fields.extend(traffic_report(ctx, query).map(|report| (traffic::TAG, report.into())));
     }
     fields
+}
+
+/// Separate from `answer`, because it waits for the tables' committers.
+pub(super) async fn table_statuses(
+    ctx: &RequestContext,
+    tagged_fields: &BTreeMap<i32, Bytes>,
+) -> Option<(i32, Bytes)> {
+    let topic = str::from_utf8(tagged_fields.get(&tables::TAG)?).ok()?;
+    let is_selected = |status: &TableStatus| {
+        (topic.is_empty() || status.topic == topic)
+            && ctx.may(Operation::Describe, ResourceType::Topic, &status.topic)
+    };
+    let gathering = ctx
+        .node
+        .hooks
+        .table_monitor()?
+        .statuses(&ctx.node, &is_selected);
+    let mut statuses = gathering.await;
+    for status in &mut statuses {
+        if !ctx.may(Operation::Read, ResourceType::Topic, &status.topic) {
+            status.hide_records();
+        }
+    }
+    Some((tables::TAG, json(statuses)?.into()))
 }
 
 /// The report is not filtered by ACLs. The console that requests it filters it for each viewer.

@@ -4,6 +4,7 @@ use super::broker_options;
 use super::options::{OptionSpec, UpdateMode};
 use super::overrides::ConfigOverrides;
 use super::schema_options::{SCHEMA_OPTIONS, SchemaOptions};
+use super::table_options::{TABLE_OPTIONS, TableOptions};
 use super::topic_options::TOPIC_OPTIONS;
 use super::transport_options::{TRANSPORT_OPTIONS, TransportOptions};
 use super::value::ConfigType;
@@ -55,12 +56,14 @@ pub struct ConfigEntry {
 pub fn topic(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     let resolved = topic::resolve(broker, overrides);
     let schemas = SchemaOptions::of(overrides);
+    let table = TableOptions::of(overrides);
     let transport = TransportOptions::parse(overrides).unwrap_or_default();
     let value = |name: &str| {
         resolved
             .get(name)
             .or_else(|| schemas.get(name))
             .or_else(|| transport.get(name))
+            .or_else(|| table.get(name))
     };
     TOPIC_OPTIONS
         .iter()
@@ -69,6 +72,7 @@ pub fn topic(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<ConfigEn
             SCHEMA_OPTIONS
                 .iter()
                 .chain(TRANSPORT_OPTIONS)
+                .chain(TABLE_OPTIONS)
                 .filter(|spec| overrides.contains_key(spec.name)),
         )
         .map(|spec| {

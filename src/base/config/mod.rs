@@ -33,6 +33,8 @@ pub mod service_options;
 mod settings;
 mod stray_secrets;
 mod stream_tokenizer;
+pub mod table_options;
+mod table_partitioning;
 mod text;
 pub mod tiered_topic;
 mod toml_file;

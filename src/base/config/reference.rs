@@ -48,6 +48,10 @@ pub fn reference() -> String {
             super::transport_options::TRANSPORT_OPTIONS,
         ),
         (
+            "Topic options for Iceberg tables, which are described only where they are set",
+            super::table_options::TABLE_OPTIONS,
+        ),
+        (
             "Group options, set with dohle configs set group/NAME or with kafka-configs",
             GROUP_OPTIONS,
         ),

@@ -4,6 +4,7 @@ use super::BrokerConfig;
 use super::options::{InvalidConfig, OptionSpec};
 use super::overrides::ConfigOverrides;
 use super::schema_options::{SCHEMA_OPTIONS, SchemaOptions};
+use super::table_options::{TABLE_OPTIONS, TableOptions};
 use super::topic_options::{TOPIC_OPTIONS, TopicConfig};
 use super::transport_options::{TRANSPORT_OPTIONS, TransportOptions};
 use super::value::Unit;
@@ -13,6 +14,7 @@ pub fn spec(name: &str) -> Option<&'static OptionSpec> {
         .iter()
         .chain(SCHEMA_OPTIONS)
         .chain(TRANSPORT_OPTIONS)
+        .chain(TABLE_OPTIONS)
         .find(|spec| spec.name == name)
 }
 
@@ -23,6 +25,7 @@ pub fn validate(overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
     }
     SchemaOptions::validate(overrides)?;
     TransportOptions::parse(overrides)?;
+    TableOptions::validate(overrides)?;
     let mut config = TopicConfig::default();
     for (name, value) in overrides {
         if let Some(set) = config.set(name, value) {

@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 
 use super::options::InvalidConfig;
 use super::schema_options::SchemaOptions;
+use super::table_options::TableOptions;
 use super::transport_options::TransportOptions;
 use super::value::{ConfigType, OptionValue, Refusal, Unit, trim, without_unit};
 use super::{BrokerConfig, ConfigOverrides, OptionSpec, TopicConfig, topic};
@@ -183,6 +184,7 @@ pub struct EffectiveConfigs {
     core: TopicConfig,
     schemas: SchemaOptions,
     transport: TransportOptions,
+    table: TableOptions,
 }
 
 impl EffectiveConfigs {
@@ -190,6 +192,7 @@ impl EffectiveConfigs {
         Self {
             core: topic::resolve(broker, overrides),
             schemas: SchemaOptions::of(overrides),
+            table: TableOptions::of(overrides),
             transport: TransportOptions::parse(overrides).unwrap_or_default(),
         }
     }
@@ -200,6 +203,7 @@ impl EffectiveConfigs {
             .get(name)
             .or_else(|| self.schemas.get(name))
             .or_else(|| self.transport.get(name))
+            .or_else(|| self.table.get(name))
     }
 
     /// The value that takes effect, where one config overrides or refers to another. `None` if the config has no effect.

@@ -480,6 +480,16 @@ choice! {
     "direct, bucket"
 }
 choice! {
+    /// `iceberg.mode`.
+    TableMode { Auto = "auto", Append = "append", Upsert = "upsert" }
+    "auto, append, upsert"
+}
+choice! {
+    /// `iceberg.value.format`.
+    TableValueFormat { Auto = "auto", Schema = "schema", Bytes = "bytes" }
+    "auto, schema, bytes"
+}
+choice! {
     /// `compression.type`.
     CompressionType {
         Uncompressed = "uncompressed",

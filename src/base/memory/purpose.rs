@@ -59,6 +59,7 @@ purposes! {
     Console "console" 1/4 "Searches and other requests of the console";
     RemoteStorage "remote_storage" 1/4 "Uploads to and downloads from the object store";
     ZoneTransport "zone_transport" 1/4 "Batches that travel between zones through the bucket";
+    Tables "tables" 1/4 "The state of Iceberg tables, and the files that are being written or merged";
     Links "links" 1/4 "Records that cluster links are copying";
     Audit "audit" 1/4 "Audit events that wait to be written";
 }

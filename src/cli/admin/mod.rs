@@ -10,6 +10,7 @@ pub(crate) mod link;
 pub(crate) mod quotas;
 pub(crate) mod reassign;
 pub(crate) mod schemas;
+pub(crate) mod tables;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 pub(crate) mod users;

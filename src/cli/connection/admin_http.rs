@@ -15,6 +15,16 @@ use dohle_security::http_login;
 use serde::de::DeserializeOwned;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+static LONGER_TIMEOUT: OnceLock<Duration> = OnceLock::new();
+
+/// Extends the timeout of the command's remaining requests, for a change that waits for an object store and must not be repeated.
+pub(crate) fn allow_slow_responses() {
+    LONGER_TIMEOUT.get_or_init(|| Duration::from_secs(600));
+}
+
+fn timeout() -> Duration {
+    LONGER_TIMEOUT.get().copied().unwrap_or(TIMEOUT)
+}
 
 /// Fetches a page over plain HTTP. Errors name the option that sets the address.
 pub(crate) fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
@@ -217,7 +227,7 @@ fn failed(address: &str, error: &std::io::Error) -> String {
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
             format!(
                 "http.listen: {address}: no response within {} s",
-                TIMEOUT.as_secs()
+                timeout().as_secs()
             )
         }
         ErrorKind::ConnectionRefused => format!(
@@ -246,7 +256,7 @@ fn exchange<S: Stream>(
 ) -> Result<HttpResponse, String> {
     let failed = |error: std::io::Error| failed(address, &error);
     let stream = connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT)).map_err(failed)?;
+    stream.set_read_timeout(Some(timeout())).map_err(failed)?;
     let stream = Box::new(open(stream).map_err(failed)?);
     // This is a header rather than a query parameter, because release 0.1 rejects a promotion request that has an unknown query parameter.
     let mut headers = vec![(AUTHENTICATED_READS_HEADER, "true")];

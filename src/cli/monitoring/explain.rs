@@ -7,7 +7,7 @@ use dohle_client::facts;
 use dohle_explain::diagnostics::ClientActivity;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
-    tiers, zones,
+    tables, tiers, zones,
 };
 use serde_json::json;
 
@@ -143,7 +143,9 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let found = facts::retention(client, &topic).await?;
             let mut findings = facts::with_retention_hold(client, Vec::new()).await;
             if findings.is_empty() {
-                findings = retention::explain(&found);
+                let statuses = facts::tables(client, Some(&topic)).await;
+                findings.extend(tables::delayed_retention(&statuses));
+                findings.extend(retention::explain(&found));
             }
             Ok(Answer::of(findings, retention::healthy_summary(&topic)))
         }),
@@ -258,6 +260,7 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
         let findings = facts::with_memory(client, &brokers, findings).await;
         let mut findings = tiers::explain(facts::tier_problems(client, None).await, findings);
+        findings.extend(tables::explain(&facts::tables(client, None).await));
         findings.extend(facts::zone_problems(client, &brokers, &|_| true).await);
         Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
     })
@@ -269,7 +272,11 @@ fn partitions(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
         let mut findings: Vec<Finding> = facts.iter().flat_map(partition::explain).collect();
         findings.extend(facts::missing_replicas(client, Some(name)).await);
         let findings = damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
-        let findings = tiers::explain(facts::tier_problems_in(client, &facts).await, findings);
+        let mut findings = tiers::explain(facts::tier_problems_in(client, &facts).await, findings);
+        if let Some(first) = facts.first() {
+            let statuses = facts::tables(client, Some(&*first.partition.topic)).await;
+            findings.extend(tables::explain(&statuses));
+        }
         Ok(behind_quorum(client, findings, partition::healthy_summary(name)).await)
     })
 }

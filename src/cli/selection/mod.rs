@@ -42,6 +42,8 @@ const DESTRUCTIVE: &[&str] = &[
     "reassign cancel",
     "reassign move",
     "retention resume",
+    "tables drop",
+    "tables take-over",
     "topics alter",
     "topics delete",
     "topics truncate",

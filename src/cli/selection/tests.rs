@@ -17,7 +17,8 @@ const COMMANDS: &[(Kind, &str)] = &[
     ),
     (
         Kind::RunningNode,
-        "link delete l|link promote l|link reverse l|health|status|bucket status|bucket take-over|balance|drain 1|log verify|log skip --topic t --partition 0",
+        "link delete l|link promote l|link reverse l|health|status|bucket status|bucket take-over|balance|drain 1|log verify|log skip --topic t --partition 0|\
+         tables list|tables describe t|tables take-over t|tables drop t",
     ),
     (
         Kind::LocalNode,
@@ -310,6 +311,8 @@ fn destructive_commands_name_their_target() {
         ("acls allow User:a read cluster", true),
         ("users set a", true),
         ("quotas set --user a produce=1", true),
+        ("tables list node.toml", false),
+        ("tables drop t node.toml", true),
         ("balance node.toml", false),
         ("balance --pause node.toml", true),
         ("balance --resume node.toml", true),

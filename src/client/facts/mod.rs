@@ -15,6 +15,7 @@ mod retention;
 mod retention_hold;
 mod snapshot;
 mod stalled_disk;
+mod tables;
 mod tiers;
 mod zones;
 
@@ -39,6 +40,7 @@ pub use retention::retention;
 pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 pub use stalled_disk::with_stalled_disks;
+pub use tables::tables;
 pub use tiers::{
     offloading_topics, tier_problems, tier_problems_in, tier_problems_on, tier_usages,
 };

@@ -28,7 +28,7 @@ use dohle_explain::broker::{self, BrokerFacts};
 use dohle_explain::damage::DamagedReplica;
 use dohle_explain::partition::{self, PartitionFacts};
 use dohle_explain::tiers::{self, Problem, Query, Subject};
-use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
+use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention, tables};
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
@@ -199,6 +199,8 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
     let findings = facts::with_memory(&client, &brokers, findings).await;
     let mut findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
+    let statuses = crate::tables::find(state, viewer, None).await?;
+    findings.extend(tables::explain(&statuses));
     let is_visible = |topic: &str| viewer.may_describe(topic);
     findings.extend(facts::zone_problems(&client, &brokers, &is_visible).await);
     Ok(Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned()))
@@ -251,10 +253,10 @@ async fn explain(
                 return Err(PageError::Forbidden("DescribeConfigs"));
             }
             let found = facts::retention(&client, topic).await?;
-            Ok(Answer::of(
-                retention::explain(&found),
-                retention::healthy_summary(topic),
-            ))
+            let statuses = crate::tables::find(state, viewer, Some(*topic)).await?;
+            let mut findings = Vec::from_iter(tables::delayed_retention(&statuses));
+            findings.extend(retention::explain(&found));
+            Ok(Answer::of(findings, retention::healthy_summary(topic)))
         }
         ["client", name] => {
             let (mut found, incomplete) = clients::find(state, viewer, "").await?;
@@ -333,7 +335,10 @@ async fn of_partitions(
     let damaged = facts::damage_in_partitions(&*state.client()?, &found).await;
     let findings = with_damage(viewer, damaged, findings);
     let problems = facts::tier_problems_in(&*state.client()?, &found).await;
-    let findings = with_tiers(viewer, problems, findings);
+    let mut findings = with_tiers(viewer, problems, findings);
+    let topic = found.first().map(|facts| &*facts.partition.topic);
+    let statuses = crate::tables::find(state, viewer, topic).await?;
+    findings.extend(tables::explain(&statuses));
     Ok(Answer::of(
         behind_quorum(state, viewer, findings),
         partition::healthy_summary(target),

@@ -10,6 +10,7 @@ pub(crate) enum Section {
     Overview,
     Topics,
     Schemas,
+    Tables,
     Groups,
     Brokers,
     Links,
@@ -17,10 +18,11 @@ pub(crate) enum Section {
     Access,
 }
 
-const SECTIONS: [(Section, &str, &str); 8] = [
+const SECTIONS: [(Section, &str, &str); 9] = [
     (Section::Overview, "Overview", "/console"),
     (Section::Topics, "Topics", "/console/topics"),
     (Section::Schemas, "Schemas", "/console/schemas"),
+    (Section::Tables, "Tables", "/console/tables"),
     (Section::Groups, "Groups", "/console/groups"),
     (Section::Brokers, "Brokers", "/console/brokers"),
     (Section::Links, "Links", "/console/links"),

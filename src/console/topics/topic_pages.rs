@@ -20,14 +20,16 @@ pub(crate) enum Tab {
     Partitions,
     Activity,
     Options,
+    Table,
     Produce,
 }
 
-const TABS: [(Tab, &str, &str); 5] = [
+const TABS: [(Tab, &str, &str); 6] = [
     (Tab::Messages, "Records", ""),
     (Tab::Partitions, "Partitions", "/partitions"),
     (Tab::Activity, "Producers and groups", "/activity"),
     (Tab::Options, "Options", "/options"),
+    (Tab::Table, "Iceberg table", "/table"),
     (Tab::Produce, "Write a record", "/produce"),
 ];
 

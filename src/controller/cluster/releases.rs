@@ -8,6 +8,7 @@ use crate::image::MetadataImage;
 use crate::links::{LinkCommand, Trouble};
 use crate::records::services::ServiceCommand;
 use dohle_base::config::schema_options::is_schema_option;
+use dohle_base::config::table_options::is_table_option;
 use dohle_base::types::NodeId;
 
 /// The format that adds replication, elections, reassignments, logins, ACLs and quotas. Earlier releases reported no format.
@@ -28,9 +29,11 @@ const SCHEMA_REGISTRY: u32 = 7;
 pub const SCHEMA_RULES: u32 = 8;
 /// `replication.transport=bucket`. An older broker cannot resolve pointers to batches. `configs/transport.rs` checks this format.
 pub(crate) const BUCKET_TRANSPORT: u32 = 9;
+/// The topic options of Iceberg tables. An older broker would write no data files, and its retention would not wait for the table.
+const TABLES: u32 = 10;
 
 /// The newest format that this release can read.
-pub const NEWEST: u32 = BUCKET_TRANSPORT;
+pub const NEWEST: u32 = TABLES;
 
 impl Command {
     /// The format that a node must support to read this command and act on its records.
@@ -85,6 +88,7 @@ impl Command {
             match name {
                 "remote.storage.enable" if is_true => TIERED_STORAGE,
                 _ if is_schema_option(name) => SCHEMA_REGISTRY,
+                _ if is_table_option(name) => TABLES,
                 _ => 1,
             }
         };

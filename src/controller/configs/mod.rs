@@ -6,6 +6,7 @@
 
 pub mod client_metrics;
 pub mod schema;
+pub(crate) mod tables;
 pub(crate) mod transport;
 
 use crate::cluster::features;
@@ -212,6 +213,7 @@ fn change(
             &overrides,
         )?;
         transport::check(image, &resource.name, &overrides, schema)?;
+        tables::check(image, &resource.name, &overrides, schema)?;
     }
     check_existence(image, resource, schema)?;
     Policy::of(schema).check_configs(image, resource, &overrides)?;

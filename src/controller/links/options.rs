@@ -1,6 +1,7 @@
 //! Selects the topic configs of another cluster that are valid in this one. Used by cluster links and by imports.
 
 use dohle_base::config::schema_options::WRITABLE;
+use dohle_base::config::table_options::is_table_option;
 use dohle_base::config::transport_options::TRANSPORT;
 use dohle_base::config::{ConfigOverrides, topic};
 
@@ -20,8 +21,8 @@ pub enum Fate {
 }
 
 pub fn fate(key: &str, value: &str) -> Fate {
-    // The operator sets `schema.registry.writable` and `replication.transport` separately in each cluster, so these options are not copied.
-    if OF_BROKERS.contains(&key) || [WRITABLE, TRANSPORT].contains(&key) {
+    // The operator sets `schema.registry.writable`, `replication.transport` and `iceberg.*` separately in each cluster, so these options are not copied.
+    if OF_BROKERS.contains(&key) || [WRITABLE, TRANSPORT].contains(&key) || is_table_option(key) {
         return Fate::Dropped;
     }
     // Remote storage settings apply only to the other cluster.
@@ -52,6 +53,7 @@ mod tests {
             ("remote.storage.enable", "true", Fate::Named),
             (OF_BROKERS[0], "0:1", Fate::Dropped),
             (TRANSPORT, "bucket", Fate::Dropped),
+            ("iceberg.enable", "true", Fate::Dropped),
         ];
         for (key, value, expected) in table {
             assert_eq!(fate(key, value), expected, "{key}");

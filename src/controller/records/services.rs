@@ -77,6 +77,16 @@ impl RecordKey for String {
     }
 }
 
+impl RecordKey for TopicId {
+    fn to_text(&self) -> String {
+        self.to_string()
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        text.parse().ok()
+    }
+}
+
 impl RecordKey for (TopicId, PartitionId) {
     fn to_text(&self) -> String {
         format!("{}/{}", self.0, self.1)
@@ -249,6 +259,14 @@ impl MetadataImage {
         value
             .map(|text| decode(text).ok_or(UnreadableRecord(name)))
             .transpose()
+    }
+
+    /// All records of one type, except those that this release cannot decode.
+    pub fn service_records<R: OpaqueRecord>(&self) -> impl Iterator<Item = (R::Key, R)> {
+        let prefix = prefix::<R>();
+        let from = self.opaque_records.0.range::<_, String>(prefix.clone()..);
+        from.map_while(move |(name, text)| Some((name.strip_prefix(prefix.as_str())?, text)))
+            .filter_map(|(key, text)| Some((R::Key::from_text(key)?, decode(text)?)))
     }
 
     /// The records that recreate all opaque records, for a snapshot or a backup.

@@ -8,7 +8,7 @@ use crate::cluster::producer_ids;
 use crate::command::ApiError;
 use crate::image::MetadataImage;
 use crate::records::Record;
-use crate::records::services::ServiceRecord;
+use crate::records::services::{OpaqueRecord, ServiceRecord};
 use dohle_base::error::ErrorCode;
 
 /// Identifies an object by which a cluster claims its directory. The greatest claim in the bucket belongs to the owner.
@@ -95,6 +95,20 @@ impl Ownership {
     }
 }
 
+/// Exists while the claims are in the warehouse of Iceberg tables, because the cluster has no tiered storage.
+#[derive(Debug, Encode, Decode)]
+pub struct ClaimedWarehouse {
+    #[n(0)]
+    pub url: String,
+}
+
+impl ServiceRecord for ClaimedWarehouse {
+    const NAME: &'static str = "claimed.warehouse";
+    type Key = ();
+}
+
+impl OpaqueRecord for ClaimedWarehouse {}
+
 /// A compare-and-swap. The controller replies with `Reply::Done`, and INVALID_UPDATE_VERSION if the record is not the expected one.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct OwnershipCommand {
@@ -130,6 +144,11 @@ impl OwnershipCommand {
 impl MetadataImage {
     pub fn ownership(&self) -> &Ownership {
         &self.ownership
+    }
+
+    /// The URL in `ClaimedWarehouse`.
+    pub fn claimed_warehouse(&self) -> Option<String> {
+        Some(self.service_record::<ClaimedWarehouse>(&()).ok()??.url)
     }
 
     /// The number that orders the writers of the backup. It is the zxid, unless the cluster has taken over the bucket from a cluster with higher

@@ -169,6 +169,7 @@ pub(crate) fn create_one(
         env.schema.validate(&resource, &overrides)?;
         configs::check_tiering(image, &ConfigOverrides::new(), &overrides)?;
         configs::transport::check(image, name, &overrides, env.schema)?;
+        configs::tables::check(image, name, &overrides, env.schema)?;
     }
 
     let id = TopicId((env.new_id)());

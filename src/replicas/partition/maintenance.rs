@@ -8,7 +8,7 @@ use super::{Partition, ProduceError, State};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, TimestampMs};
 use dohle_host::log_limit::LogLimit;
-use dohle_log::cleaner::Cleanable;
+use dohle_log::cleaner::{Cleanable, CleaningPlan};
 use dohle_log::{Deletion, FilesToDelete, LogTask};
 
 impl Partition {
@@ -41,7 +41,23 @@ impl Partition {
 
     /// See `PartitionLog::review_compaction`.
     pub(crate) fn review_compaction(&self, now: TimestampMs) -> io::Result<Option<Cleanable>> {
-        self.with_open_log(|state| state.log.review_compaction(state.high_watermark, now))
+        self.with_open_log(|state| {
+            let bound = state.cleanup_bound(now);
+            let found = state.log.review_compaction(bound, now);
+            if bound < state.high_watermark {
+                // The wait for the table can end without a change to the log.
+                state.log.reschedule(LogTask::Compaction);
+            }
+            found
+        })
+    }
+
+    /// See `PartitionLog::begin_cleaning`.
+    pub(crate) fn begin_cleaning(&self, now: TimestampMs) -> io::Result<Option<CleaningPlan>> {
+        self.with_open_log(|state| {
+            let bound = state.cleanup_bound(now);
+            state.log.begin_cleaning(bound, now)
+        })
     }
 
     /// Rejects a new producer with a retriable error while there is no memory for its state. Forgetting an active producer instead could store its retry twice.
@@ -72,9 +88,10 @@ impl State {
         }
         // The retention of a tiered partition is decided in the metadata.
         let applies_retention = self.applies_retention() && !is_tiered;
-        let deletion = self
-            .log
-            .begin_deletion(self.high_watermark, now, applies_retention)?;
+        // The wait for a table does not keep segments that DeleteRecords or the tier has released.
+        let released = self.log.log_start_offset().min(self.high_watermark);
+        let bound = self.cleanup_bound(now).max(released);
+        let deletion = self.log.begin_deletion(bound, now, applies_retention)?;
         self.log.reschedule(LogTask::Retention);
         Ok(deletion)
     }

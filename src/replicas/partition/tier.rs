@@ -195,8 +195,9 @@ impl Partition {
                 written,
             }));
         }
-        let high_watermark = state.high_watermark;
-        let (expired_below, oversized_below) = state.log.retention_offsets(high_watermark, now)?;
+        let held_from = state.held_from(now);
+        let bound = state.cleanup_bound(now);
+        let (expired_below, oversized_below) = state.log.retention_offsets(bound, now)?;
         Ok(Some(LeaderView {
             leader_epoch: state.reign,
             now,
@@ -207,6 +208,7 @@ impl Partition {
             segments,
             expired_below,
             oversized_below,
+            held_from,
         }))
     }
 

@@ -270,8 +270,7 @@ impl LogCleaner {
         let delay_ms = delays.max().unwrap_or(0);
         let at = filthiest(candidates.iter().map(|(_, found)| found))?;
         let (partition, _) = candidates.swap_remove(at);
-        let high_watermark = partition.offsets().high_watermark;
-        match partition.with_log(|log| log.begin_cleaning(high_watermark, now)) {
+        match partition.begin_cleaning(now) {
             Ok(plan) => plan.map(|plan| (partition, plan, delay_ms)),
             Err(error) => {
                 set_aside(&partition, &error.into());

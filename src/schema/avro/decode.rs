@@ -1,5 +1,7 @@
 //! Reads Avro's binary encoding, to print it as JSON or only to validate it. Validation does not allocate.
 
+mod typed;
+
 use std::fmt::{Debug, Write as _};
 
 use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
@@ -35,15 +37,15 @@ fn read(schema: &Schema, payload: &[u8], out: Option<String>) -> Result<Option<S
     }
 }
 
-struct Decoder<'a> {
-    schema: &'a Schema,
+struct Decoder<'s, 'a> {
+    schema: &'s Schema,
     rest: &'a [u8],
     steps: usize,
     /// Absent during validation.
     out: Option<String>,
 }
 
-impl<'a> Decoder<'a> {
+impl<'a> Decoder<'_, 'a> {
     fn value(&mut self, id: TypeId, depth: usize) -> Result<(), Mismatch> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
@@ -66,7 +68,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    fn scalar(&mut self, read: &'a Type) -> Result<(), Mismatch> {
+    fn scalar(&mut self, read: &Type) -> Result<(), Mismatch> {
         match &read.shape {
             Shape::Boolean => match self.array()? {
                 [0] => self.push("false"),
@@ -183,7 +185,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    fn choice<T>(&mut self, choices: &'a [T], kind: &str) -> Result<&'a T, Mismatch> {
+    fn choice<'c, T>(&mut self, choices: &'c [T], kind: &str) -> Result<&'c T, Mismatch> {
         let index = self.long()?;
         let chosen = usize::try_from(index)
             .ok()

@@ -16,7 +16,7 @@ const MAX_DECIMAL_DIGITS: usize = 2500;
 /// Decimals with a larger scale are shown with an exponent.
 const MAX_PLAIN_SCALE: i32 = 100;
 const NANOS_PER_DAY: i128 = 86_400_000_000_000;
-const DURATION_PARTS: [&str; 3] = ["months", "days", "milliseconds"];
+pub(super) const DURATION_PARTS: [&str; 3] = ["months", "days", "milliseconds"];
 
 /// The number in a time variant is the count of fractional digits of a second.
 #[derive(Debug, Clone, Copy)]

@@ -89,7 +89,7 @@ fn normalize_value(value: Constant) -> Constant {
 }
 
 /// Writes integers in decimal, and other numbers as Java does.
-fn normalize_number(word: &str) -> Option<String> {
+pub(super) fn normalize_number(word: &str) -> Option<String> {
     let (sign, digits) = word
         .strip_prefix('-')
         .map_or(("", word), |digits| ("-", digits));

@@ -8,15 +8,15 @@ use arc_swap::ArcSwap;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::losses::{self, Losses};
-use super::{disk_identity, lost_directory};
+use super::{disk_identity, lost_directory, shared};
 use crate::location;
 use crate::options::TieredOptions;
 use crate::restore::RestorePlan;
 use crate::store::{Store, blocking};
 use dohle_base::config::BrokerConfig;
+use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::disk::storage::RealStorage;
 use dohle_base::types::{NodeId, Offset, TopicId, Zxid};
-use dohle_bucket::Bucket;
 use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::tiers::{self, cluster_directory};
 use dohle_controller::{MetadataImage, Record, restore};
@@ -38,7 +38,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 const NO_STORE: &str = "no object store is configured; set remote.log.storage.system.enable=true and remote.log.storage.url";
 
 fn open(config: &BrokerConfig) -> Result<Store, String> {
-    let bucket = Bucket::open(config).map_err(|error| error.to_string())?;
+    let bucket = shared::open_claimed(config).map_err(|error| error.to_string())?;
     let config = Arc::new(ArcSwap::from_pointee(config.clone()));
     Ok(Store::new(bucket.ok_or(NO_STORE)?, config))
 }
@@ -251,6 +251,7 @@ impl Recovery {
         take_over: bool,
     ) -> Result<Option<Self>, String> {
         let uses_bucket = config.remote_log_storage_system_enable
+            || config.get(WAREHOUSE_URL).is_some()
             || image.ownership().claim.is_some()
             || image.tiers().next().is_some();
         if !uses_bucket || image.cluster_id().is_empty() {

@@ -29,6 +29,7 @@ fn view(store: &TestStore, start: i64) -> LeaderView {
         last_stable_offset: Offset(start + 30),
         segments: (0..3).map(segment).collect(),
         expired_below: Offset(0),
+        held_from: None,
         oversized_below: Offset(0),
     }
 }

@@ -48,6 +48,7 @@ fn view(tiered_end: i64, options: &[(&str, &str)]) -> LeaderView {
         last_stable_offset: Offset(40),
         segments: (0..4).map(segment).collect(),
         expired_below: Offset(0),
+        held_from: None,
         oversized_below: Offset(0),
     }
 }
@@ -128,6 +129,9 @@ fn retention_counts_a_byte_in_both_tiers_once() {
     assert_eq!(start("301"), None);
     assert_eq!(start("300"), Some(Offset(10)));
     assert_eq!(start("150"), Some(Offset(20)));
+    let mut held = view(30, &[("retention.bytes", "150")]);
+    held.held_from = Some(Offset(19));
+    assert_eq!(held.retention_start(&head(30), &oldest), Some(Offset(10)));
 }
 
 #[test]

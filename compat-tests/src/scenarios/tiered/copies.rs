@@ -16,14 +16,14 @@ use crate::object_stores::Store;
 use crate::scenarios::restore::wait_for_backup;
 use crate::spoken::{number, settled};
 
-pub(super) fn unstarted(store: &Store) -> Result<Broker> {
+pub fn unstarted(store: &Store) -> Result<Broker> {
     let mut broker = with_options(store, Broker::unstarted)?;
     broker.set("remote.log.backup.interval.ms=200");
     broker.set("remote.log.owner.heartbeat.interval.ms=500");
     Ok(broker)
 }
 
-pub(super) fn copy_files(from: &Path, to: &Path) -> Result<()> {
+pub fn copy_files(from: &Path, to: &Path) -> Result<()> {
     let status = Command::new("cp").arg("-a").args([from, to]).status()?;
     ensure!(status.success(), "cp: {status}");
     Ok(())
@@ -40,7 +40,7 @@ pub(super) fn original_and_copy(store: &Store) -> Result<(Broker, Broker, Topic)
     Ok((original, copy, topic))
 }
 
-pub(super) fn wait_until_read_only(broker: &Broker) -> Result<()> {
+pub fn wait_until_read_only(broker: &Broker) -> Result<()> {
     wait_for("the bucket is read-only", 1.0, || {
         let metrics = broker.http_get("/metrics")?;
         Ok(metric(&metrics, "dohle_remote_read_only"))

@@ -176,7 +176,7 @@ impl Model {
     }
 
     /// The offset of a record that was acknowledged and committed.
-    fn promised(&self, write: &Write) -> Option<i64> {
+    pub fn promised(&self, write: &Write) -> Option<i64> {
         let is_committed = matches!(self.outcome(write), None | Some(Outcome::Committed(_)));
         write
             .acknowledged

@@ -21,6 +21,7 @@ use crate::swarm::node;
 use crate::swarm::plan::Feature;
 use crate::swarm::topics::{COMPACTED, MIRRORED, PLAIN};
 use crate::swarm::workloads::registers::request;
+use crate::swarm::workloads::tables;
 use crate::{binary, wait};
 
 const CONFIG_CHANGES: [&str; 7] = [
@@ -286,6 +287,9 @@ impl Operator<'_> {
         }
         self.shared.generation.fetch_add(1, Ordering::Relaxed);
         checks::wait_until_in_sync(self.shared, &mut self.client)?;
+        if topic.has_table {
+            tables::replace(self.shared, &mut self.client, topic, &mut self.random)?;
+        }
         Ok(true)
     }
 

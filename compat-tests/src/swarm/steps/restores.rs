@@ -18,7 +18,7 @@ use crate::swarm::model::Model;
 use crate::swarm::node::copy_dir;
 use crate::swarm::plan::Feature;
 use crate::swarm::topics::{COMPACTED, TIERED};
-use crate::swarm::workloads::Shared;
+use crate::swarm::workloads::{Shared, tables};
 use crate::wait;
 
 /// Commands that an operator who ignores the manual might run on a cloned cluster.
@@ -102,7 +102,7 @@ impl Operator<'_> {
             &cluster.dir.join("snapshot"),
             &cluster.with(node, |node| node.disks()),
         )?;
-        let takes_over = self.shared.has(Feature::Tiered);
+        let takes_over = self.shared.has(Feature::Tiered) || self.shared.has(Feature::Tables);
         let output = cluster.node_command(
             node,
             if takes_over {
@@ -123,7 +123,7 @@ impl Operator<'_> {
         Ok(Some(lost))
     }
 
-    /// Starts the other nodes, and lets records expire again.
+    /// Starts the other nodes, lets records expire again, and replaces the tables.
     fn complete_restore(&mut self) -> Result<Applied> {
         self.recover()?;
         let output = self.cluster.client_command(
@@ -133,6 +133,9 @@ impl Operator<'_> {
         )?;
         if !output.is_unsupported() {
             output.required()?;
+        }
+        for topic in tables::topics(self.shared) {
+            tables::replace(self.shared, &mut self.client, topic, &mut self.random)?;
         }
         Ok(true)
     }
@@ -251,7 +254,11 @@ impl Operator<'_> {
         self.cluster.remove(REHEARSAL);
         for entry in fs::read_dir(self.cluster.bucket())?.flatten() {
             let other = entry.file_name().to_string_lossy().into_owned();
-            if other != name && !self.former_clusters.contains(&other) && entry.path().is_dir() {
+            if other != name
+                && other != tables::DIRECTORY
+                && !self.former_clusters.contains(&other)
+                && entry.path().is_dir()
+            {
                 fs::remove_dir_all(entry.path())?;
             }
         }
@@ -290,6 +297,10 @@ impl Operator<'_> {
         let address = cluster.address(CLONE);
         cluster.client_command(&address, "retention resume --yes", TIMEOUT)?;
         cluster.client_command(&address, &format!("consume {TIERED} --limit 1"), TIMEOUT)?;
+        if shared.has(Feature::Tables) {
+            // The original's table must survive, whether or not the command succeeds.
+            cluster.node_command(CLONE, &format!("tables drop {TIERED} --yes"))?;
+        }
         for line in CLONE_COMMANDS {
             if self.random.random_bool(0.3) {
                 cluster.client_command(&address, line, TIMEOUT)?;

@@ -4,6 +4,7 @@ mod consumer;
 mod producer;
 pub mod registers;
 mod slow_senders;
+pub mod tables;
 mod transactions;
 mod watcher;
 pub mod zones;
@@ -153,6 +154,9 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
     }
     if shared.has(Feature::Zones) {
         all.push(("transports", Box::new(zones::Transports)));
+    }
+    if shared.has(Feature::Tables) {
+        all.push(("tables", Box::new(tables::Toggler)));
     }
     for (number, (name, workload)) in (1..).zip(all) {
         let random = StdRng::seed_from_u64(shared.cluster.plan.seed ^ (number << 48));

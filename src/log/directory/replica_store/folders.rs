@@ -9,6 +9,7 @@ use crate::directory::checkpoint::{self, LEADER_EPOCHS, PARTITION_METADATA};
 use crate::directory::log_manager::ZAB_DIR;
 use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
+use dohle_base::config::table_options::TABLES_DIR;
 use dohle_base::disk::storage::DirEntry;
 use dohle_base::types::TopicPartition;
 
@@ -57,7 +58,9 @@ pub(super) fn named(name: &str) -> Named {
     }
     match checkpoint::parse_directory_name(name) {
         Some(log) => Named::Log(log),
-        None if name == ZAB_DIR || is_system_entry(name) => Named::KnownNonLog,
+        None if name == ZAB_DIR || name == TABLES_DIR || is_system_entry(name) => {
+            Named::KnownNonLog
+        }
         None => Named::Other,
     }
 }
@@ -132,6 +135,7 @@ mod tests {
             ("notes", Named::Other),
             ("zab", Named::KnownNonLog),
             ("lost+found", Named::KnownNonLog),
+            (TABLES_DIR, Named::KnownNonLog),
             (".snapshot", Named::KnownNonLog),
             ("..2026_12_23", Named::KnownNonLog),
         ] {

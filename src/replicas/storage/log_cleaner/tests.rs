@@ -12,7 +12,10 @@ use dohle_controller::MetadataDelta;
 use dohle_controller::command::Command;
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::testing::{cluster_of, make, run, topic};
+use dohle_controller::records::services::ServiceRecord as _;
+use dohle_controller::records::{ConfigRecord, ConfigResourceType, Record};
+use dohle_controller::table_offsets::TableOffsets;
+use dohle_controller::testing::{cluster_of, commit, make, run, topic};
 use dohle_log::{LogConfig, LogManager, PartitionLog, RecoveryProgress};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
@@ -403,4 +406,49 @@ fn a_worker_that_panics_is_counted_and_its_log_left() {
     assert!(partition.with_log(|log| log.is_uncleanable() && !log.is_being_cleaned()));
     node.cleaner.options_changed();
     assert_eq!(node.metric("dohle_log_cleaner_dead_threads"), 0.0);
+}
+
+#[test]
+fn compaction_waits_for_the_published_offset_of_a_table() {
+    let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+    let mut image = cluster_of(&[(1, None)]);
+    make(&mut image, vec![topic("t", 1, 1)]);
+    let enable = ConfigRecord {
+        resource_type: ConfigResourceType::Topic,
+        resource_name: "t".into(),
+        key: "iceberg.enable".into(),
+        value: Some("true".into()),
+    };
+    commit(&mut image, &[Record::Config(enable)]);
+    let mut node = start(&disk, image, &["/a"]);
+    let partition = node.partition("t");
+    for _ in 0..6 {
+        let mut builder = BatchBuilder::new(Offset::ZERO, Compression::None);
+        builder.append(NOW, Some(b"key".as_slice()), None, &[]);
+        partition
+            .append(&builder.build(), AppendOrigin::Client, false, NOW)
+            .unwrap();
+        partition.roll_for_upload().unwrap();
+    }
+    partition.flush();
+    assert!(!node.cleaner.clean_filthiest(0));
+    for (table, cleaned_to) in [("other", None), ("t", Some(Offset(4)))] {
+        let published = TableOffsets {
+            table: table.into(),
+            offsets: vec![4],
+        };
+        let delta = commit(
+            &mut node.image,
+            &[TableOffsets::to_record(
+                &partition.topic_id,
+                Some(&published),
+            )],
+        );
+        node.apply(&delta);
+        node.cleaner.clean_filthiest(0);
+        assert_eq!(
+            partition.with_log(|log| log.cleaner_checkpoint()),
+            cleaned_to
+        );
+    }
 }

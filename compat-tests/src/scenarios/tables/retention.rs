@@ -1,0 +1,135 @@
+//! Tables together with tiered storage, retention and compaction.
+
+use anyhow::{Result, ensure};
+
+use super::fixture::{COMPACT, ENABLE, OPTIONS, Topic, record};
+use crate::broker::Broker;
+use crate::scenarios::tiered::fixture::{
+    self as tiered, EARLIEST_LOCAL, RELEASE_LOCAL, Single, wait_for,
+};
+use crate::{spoken, wait};
+
+const SMALL_SEGMENTS: (&str, &str) = ("internal.segment.bytes", "1024");
+const EXPIRE: (&str, &str) = ("retention.ms", "1");
+const KEEP: (&str, &str) = ("retention.ms", "-1");
+
+fn wait_for_start(broker: &Broker, topic: &Topic, offset: i64) -> Result<()> {
+    wait_for("retention deletes the records", offset, || {
+        spoken::start(&broker.address, topic.name)
+    })
+}
+
+pub fn remote_tier() -> Result<()> {
+    let single = Single::on_folder()?;
+    let mut topic = Topic::on(
+        &single.broker,
+        "events",
+        &[
+            ("remote.storage.enable", "true"),
+            SMALL_SEGMENTS,
+            RELEASE_LOCAL,
+        ],
+    )?;
+    let log = tiered::Topic {
+        at: single.broker.address.clone(),
+        name: topic.name.to_owned(),
+        value_bytes: 300,
+    };
+    log.write(0..12)?;
+    log.wait_for_offset(EARLIEST_LOCAL, 10)?;
+    topic.set(&[ENABLE])?;
+    topic.consume(12)?;
+    topic.check()?;
+    let objects = single.store.objects()?;
+    ensure!(
+        objects.iter().any(|(key, _)| key.ends_with(".parquet")),
+        "the table is not in the bucket: {objects:?}"
+    );
+    // Rows outlive their records.
+    topic.set(&[EXPIRE])?;
+    wait_for_start(&single.broker, &topic, 12)?;
+    topic.write(0..5)?;
+    topic.check()
+}
+
+/// Two topics cannot write their tables, because their table name is taken.
+pub fn waits() -> Result<()> {
+    let broker = Broker::start(OPTIONS)?;
+    let mut owner = Topic::on(&broker, "taken", &[ENABLE])?;
+    owner.write(0..5)?;
+    owner.check()?;
+    let taken = ("iceberg.table.name", "taken");
+    let mut held = Topic::on(&broker, "held", &[ENABLE, EXPIRE, taken])?;
+    held.write(0..10)?;
+    held.wait_for_ownership_error()?;
+    let mut limited = Topic::on(
+        &broker,
+        "limited",
+        &[ENABLE, EXPIRE, taken, ("iceberg.retention.wait.ms", "500")],
+    )?;
+    limited.write(0..10)?;
+    wait_for_start(&broker, &limited, 10)?;
+    ensure!(
+        spoken::start(&broker.address, held.name)? == 0,
+        "retention did not wait for the table"
+    );
+
+    held.set(&[("iceberg.table.name", held.table)])?;
+    held.check()?;
+    wait_for_start(&broker, &held, 10)?;
+    owner.check()
+}
+
+/// The table continues after retention or compaction has removed its next records (Redpanda 27393 and 24222).
+pub fn removed_while_disabled() -> Result<()> {
+    let broker = Broker::start(OPTIONS)?;
+    let mut topic = Topic::on(&broker, "expiring", &[ENABLE])?;
+    topic.write(0..10)?;
+    topic.check()?;
+    topic.disable()?;
+    topic.write(10..25)?;
+    topic.set(&[EXPIRE])?;
+    wait_for_start(&broker, &topic, 25)?;
+    topic.committed.truncate(10);
+    topic.set(&[KEEP, ENABLE])?;
+    topic.write(25..30)?;
+    topic.check()?;
+    let status = topic.wait_for_status(|status| status["missing_offsets"] == 15)?;
+    let gap = &status["gaps"][0];
+    ensure!(
+        gap["from"] == 10 && gap["to"] == 25 && gap["cause"] == "deleted",
+        "{status}"
+    );
+
+    let mut topic = Topic::on(
+        &broker,
+        "compacted",
+        &[
+            ENABLE,
+            COMPACT,
+            ("segment.ms", "10"),
+            ("min.cleanable.dirty.ratio", "0"),
+        ],
+    )?;
+    let put = |key: &str, value: &str| record(key, Some(value.into()));
+    topic.produce(vec![
+        put("a", "first"),
+        put("b", "first"),
+        put("c", "first"),
+    ])?;
+    topic.check()?;
+    topic.disable()?;
+    topic.produce(vec![
+        put("a", "overwritten"),
+        put("a", "last"),
+        record("b", None),
+    ])?;
+    wait::until("compaction removes a record", wait::SOON, || {
+        topic.produce(vec![put("d", "rolls the segment")])?;
+        let values = spoken::read(&broker.address, topic.name)?;
+        let has = |text: &str| values.iter().any(|value| value == text);
+        Ok((has("last") && !has("overwritten")).then_some(()))
+    })?;
+    topic.set(&[ENABLE])?;
+    topic.check()
+}

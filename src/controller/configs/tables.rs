@@ -1,0 +1,90 @@
+//! The preconditions of `iceberg.enable=true`. They apply only to the change that enables it, so that a topic's other configs can still be changed after
+//! the cluster has grown.
+
+use crate::command::ApiError;
+use crate::decide::ConfigSchema;
+use crate::image::MetadataImage;
+use crate::records::ConfigResourceType;
+use dohle_base::config::ConfigOverrides;
+use dohle_base::config::table_options::{CATALOG_URL, ENABLE, TableOptions, WAREHOUSE_URL};
+use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics;
+
+/// `after` has all overrides that the new or existing topic would have.
+pub(crate) fn check(
+    image: &MetadataImage,
+    topic: &str,
+    after: &ConfigOverrides,
+    schema: &dyn ConfigSchema,
+) -> Result<(), ApiError> {
+    if !TableOptions::is_enabled(after)
+        || TableOptions::is_enabled(image.configs(ConfigResourceType::Topic, topic))
+    {
+        return Ok(());
+    }
+    let has_store = schema.broker_config().is_none_or(|config| {
+        config.remote_log_storage_system_enable
+            || config.get(WAREHOUSE_URL).is_some()
+            || config.get(CATALOG_URL).is_some()
+    });
+    obstacle(image, topic, has_store).map_or(Ok(()), |reason| {
+        Err(ApiError::new(
+            ErrorCode::InvalidConfig,
+            format!("{ENABLE}=true cannot be set, because {reason}."),
+        ))
+    })
+}
+
+fn obstacle(image: &MetadataImage, topic: &str, has_store: bool) -> Option<String> {
+    if internal_topics::of_coordinator(topic).is_some() {
+        return Some(format!("{topic} is an internal topic"));
+    }
+    let brokers = image.brokers().count();
+    (!has_store && brokers > 1).then(|| {
+        format!("the brokers share no object store. Set {WAREHOUSE_URL} on all nodes, including controllers, or enable tiered storage")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, ConfigEntry, CreateTopics, RegisterBroker};
+    use crate::testing::{cluster_of, registration, run, topic};
+    use dohle_base::types::NodeId;
+
+    #[test]
+    fn each_obstacle_is_named() {
+        let (one, two) = (
+            cluster_of(&[(1, None)]),
+            cluster_of(&[(1, None), (2, None)]),
+        );
+        assert_eq!(obstacle(&one, "t", false), None);
+        assert_eq!(obstacle(&two, internal_topics::AUDIT, true), None);
+        assert!(obstacle(&two, "t", false).unwrap().contains(WAREHOUSE_URL));
+        assert!(
+            obstacle(&one, "__consumer_offsets", true)
+                .unwrap()
+                .contains("internal")
+        );
+    }
+
+    #[test]
+    fn an_older_node_prevents_every_table_option() {
+        let (mut image, mut new) = (cluster_of(&[(1, None)]), topic("t", 1, 1));
+        new.configs.push(ConfigEntry {
+            name: "iceberg.mode".into(),
+            value: Some("append".into()),
+        });
+        let create = Command::CreateTopics(CreateTopics {
+            topics: vec![new],
+            validate_only: false,
+        });
+        assert_eq!(image.too_old_for(&create), None);
+        let older = RegisterBroker {
+            reads: Some(9),
+            ..registration(2, None)
+        };
+        run(&mut image, Command::RegisterBroker(older));
+        assert_eq!(image.too_old_for(&create), Some(NodeId(2)));
+    }
+}

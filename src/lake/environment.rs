@@ -1,0 +1,118 @@
+//! The interfaces through which this crate reaches catalogs, stores, logs and other brokers. The service and the simulator implement them.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use crate::error::Result;
+use crate::job::{Job, JobOutput};
+use crate::progress::Position;
+use dohle_iceberg::{Commit, NewTable, TableMetadata};
+use dohle_rows::{Record, SchemaId, SchemaLookup};
+
+/// The files of one table. Paths are complete URLs, as they appear in Iceberg's metadata.
+#[async_trait]
+pub trait Store: Send + Sync {
+    async fn put(&self, path: &str, data: Bytes) -> Result<()>;
+    async fn get(&self, path: &str) -> Result<Bytes>;
+    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes>;
+    /// The first `limit` paths that sort after the path `after`, in order. `directory` ends with a slash, and has no subdirectories.
+    async fn list(&self, directory: &str, after: &str, limit: usize) -> Result<Vec<String>>;
+    /// A missing file is not an error.
+    async fn delete(&self, paths: Vec<String>) -> Result<()>;
+}
+
+#[derive(Clone)]
+pub struct Loaded {
+    pub metadata: TableMetadata,
+    pub metadata_location: String,
+    pub store: Arc<dyn Store>,
+}
+
+/// One namespace of a catalog. A load reflects every commit that has succeeded before it.
+#[async_trait]
+pub trait Catalog: Send + Sync {
+    async fn load(&self, name: &str) -> Result<Option<Loaded>>;
+    /// Also creates the namespace. Fails with `Conflict` if the table exists.
+    async fn create(&self, name: &str, table: &NewTable) -> Result<Loaded>;
+    /// `Conflict` and `Rejected` prove that the commit will never take effect. After any other error, it still can.
+    async fn commit(&self, name: &str, base: &Loaded, commit: &Commit) -> Result<Loaded>;
+}
+
+/// Identifies a key within its Kafka partition.
+pub type KeyHash = u128;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RowId {
+    /// Less than `u32::MAX`.
+    pub file: u32,
+    pub position: u32,
+}
+
+/// A map from keys to rows that need not survive its process. All arguments are sorted by key, without duplicates.
+pub trait KeyIndex: Send + Sync {
+    fn get(&mut self, keys: &[KeyHash]) -> Result<Vec<Option<RowId>>>;
+    /// `None` removes the key. The index is unusable after an error.
+    fn set(&mut self, entries: &[(KeyHash, Option<RowId>)]) -> Result<()>;
+}
+
+/// Permission to do work that needs much memory or CPU time. Dropping it admits the next task.
+pub type Permit = Box<dyn Send + Sync>;
+
+#[async_trait]
+pub trait Host: Send + Sync {
+    fn now_ms(&self) -> i64;
+    fn random(&self) -> u64;
+    /// The memory that the holder of a permit may use.
+    fn permit_bytes(&self) -> usize;
+    /// Lets other tasks run during long work.
+    async fn yield_now(&self);
+    /// The holder of a permit must not wait for another permit, or for a job.
+    async fn permit(&self) -> Permit;
+    fn new_key_index(&self) -> Box<dyn KeyIndex>;
+}
+
+/// The brokers, as the committer of one topic sees them.
+#[async_trait]
+pub trait Workers: Send + Sync {
+    /// The last stable offsets of those partitions that the broker leads.
+    async fn end_offsets(&self, broker: i32, partitions: &[i32]) -> Result<Vec<(i32, i64)>>;
+    /// Calls `job::run` on a broker. After an error, the job may still be running.
+    async fn run(&self, broker: i32, job: Job) -> Result<JobOutput>;
+}
+
+/// Consecutive batches of a partition, below its last stable offset.
+pub trait Batches: Send + Sync {
+    /// Visits the committed records from the offset `from`, and returns the offset at which to continue. After `Break`, that is the offset of
+    /// the record for which `see` returned it.
+    fn visit(&self, from: i64, see: &mut dyn FnMut(&Record<'_>) -> ControlFlow<()>) -> Result<i64>;
+    /// The leader epoch of the last batch that starts below `offset`.
+    fn epoch_before(&self, offset: i64) -> Option<i32>;
+    /// Whether compaction has removed any of these offsets.
+    fn has_holes(&self, offsets: Range<i64>) -> bool;
+}
+
+pub enum Read {
+    Batches(Box<dyn Batches>),
+    /// The position has reached the last stable offset.
+    End,
+    /// The log starts at this later offset.
+    StartsAt(i64),
+    /// The log has lost the records from this earlier offset on, and may have other records in their place.
+    TruncatedTo(i64),
+}
+
+/// One topic, as the leader of some of its partitions sees it.
+#[async_trait]
+pub trait Source: Send + Sync {
+    /// The last stable offset.
+    async fn end_offset(&self, partition: i32) -> Result<i64>;
+    /// Reads about a megabyte from either tier.
+    async fn read(&self, partition: i32, from: Position) -> Result<Read>;
+    /// Fails if the registry is unavailable. `SchemaLookup::Unknown` is never the result of a stale replica.
+    async fn schema(&self, id: SchemaId) -> Result<SchemaLookup>;
+    /// Whether the registry has the subjects of the topic's keys and of its values.
+    async fn subjects(&self) -> Result<(bool, bool)>;
+}

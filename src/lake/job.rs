@@ -1,0 +1,363 @@
+//! A job converts the new records of some partitions to files, on their leader.
+//!
+//! A job keeps no state and commits nothing, so it can fail or run twice at any time. Its files contain exactly the records between the
+//! positions that it receives and those that it returns.
+
+use std::collections::VecDeque;
+use std::ops::{ControlFlow, Range};
+
+use serde::{Deserialize, Serialize};
+
+use crate::environment::{Batches, Host, Read, Source, Store};
+use crate::error::{ErrorKind, Result, TableError};
+use crate::files::{Destination, FileWriter};
+use crate::key_changes::{self, KeyChange, key_hash, max_changes};
+use crate::names::Names;
+use crate::progress::{Gap, GapCause, Position};
+use dohle_iceberg::{Content, DataFile, PartitionSpec, Partitioner, Schema};
+use dohle_rows::{
+    Columns, Converter, Mode, Outcome, Record, SchemaId, ValueFormat, dead_letter_row,
+    dead_letter_schema,
+};
+
+/// A job ends early when it has this many files.
+pub(crate) const MAX_FILES: usize = 512;
+const MAX_REASON_CHARS: usize = 300;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Job {
+    pub table: String,
+    pub names: Names,
+    pub(crate) schema: Schema,
+    pub(crate) spec: PartitionSpec,
+    /// Without a mode, the job writes nothing, and proposes one.
+    pub(crate) mode: Option<Mode>,
+    pub(crate) value_format: ValueFormat,
+    /// A partition without a position is read from its log start.
+    pub partitions: Vec<(i32, Option<Position>)>,
+    pub(crate) target_file_bytes: usize,
+    /// The job starts no read after this time.
+    pub(crate) duration_ms: i64,
+    /// A file that the committer can read. If the job cannot, the two brokers have different stores.
+    pub(crate) witness: Option<String>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct JobOutput {
+    pub positions: Vec<(i32, Position)>,
+    pub files: Vec<DataFile>,
+    /// The path of the key changes. Their file numbers are indexes of `files`.
+    pub(crate) key_changes: Option<String>,
+    pub(crate) dead_letters: Vec<DataFile>,
+    pub(crate) last_dead_letter: Option<String>,
+    pub(crate) gaps: Vec<Gap>,
+    pub(crate) mode: Option<Mode>,
+    /// The columns that the next record of a partition needs.
+    pub(crate) columns: Vec<Columns>,
+    /// The job reached a limit before the end of its partitions.
+    pub(crate) has_backlog: bool,
+    /// The failure of one partition. The rest of the output is valid.
+    pub(crate) error: Option<TableError>,
+}
+
+struct Cursor {
+    partition: i32,
+    position: Position,
+    /// The table has never read the partition, and the log start is not known yet.
+    is_new: bool,
+    end_offset: i64,
+}
+
+/// The reason why a record must wait.
+enum Pause {
+    Flush,
+    Limit,
+    Schema(SchemaId),
+    Columns(Columns),
+    Failed(TableError),
+}
+
+struct Work<'a> {
+    job: &'a Job,
+    host: &'a dyn Host,
+    source: &'a dyn Source,
+    converter: Converter,
+    partitioner: Partitioner,
+    rows: FileWriter<'a>,
+    dead_letters: FileWriter<'a>,
+    changes: Vec<KeyChange>,
+    max_changes: usize,
+    output: JobOutput,
+}
+
+pub async fn run(
+    host: &dyn Host,
+    store: &dyn Store,
+    source: &dyn Source,
+    job: &Job,
+) -> Result<JobOutput> {
+    check_store(store, job).await?;
+    let (has_key_subject, has_value_subject) = match job.value_format {
+        ValueFormat::Bytes => (false, false),
+        ValueFormat::Auto | ValueFormat::Schema => source.subjects().await?,
+    };
+    let settings = dohle_rows::Settings {
+        mode: job.mode.unwrap_or(Mode::Append),
+        value_format: job.value_format,
+        has_key_subject,
+        has_value_subject,
+    };
+    let _permit = host.permit().await;
+    let to = Destination {
+        host,
+        store,
+        names: job.names.clone(),
+        target_file_bytes: job.target_file_bytes,
+    };
+    let dead_letter_schema = dead_letter_schema();
+    let mut work = Work {
+        job,
+        host,
+        source,
+        converter: Converter::new(&job.schema, settings)?,
+        partitioner: Partitioner::new(&job.spec, &job.schema)?,
+        rows: FileWriter::new(&to, &job.schema, Content::Data),
+        dead_letters: FileWriter::new(&to, &dead_letter_schema, Content::Data).with_little_memory(),
+        changes: Vec::new(),
+        max_changes: max_changes(host.permit_bytes()),
+        output: JobOutput::default(),
+    };
+    work.read_partitions().await?;
+    let mut output = work.output;
+    output.files = work.rows.finish().await?;
+    output.dead_letters = work.dead_letters.finish().await?;
+    if !work.changes.is_empty() {
+        let path = job.names.data(host.random(), "keys");
+        store.put(&path, key_changes::encode(work.changes)).await?;
+        output.key_changes = Some(path);
+    }
+    Ok(output)
+}
+
+async fn check_store(store: &dyn Store, job: &Job) -> Result<()> {
+    let Some(path) = &job.witness else {
+        return Ok(());
+    };
+    match store.get_range(path, 0..1).await {
+        Err(error) if error.kind == ErrorKind::NotFound => Err(TableError::new(
+            ErrorKind::Rejected,
+            format!(
+                "the table's files are missing in {}; all brokers must share this folder or bucket",
+                job.names.location
+            ),
+        )),
+        outcome => outcome.map(drop),
+    }
+}
+
+impl Work<'_> {
+    /// Reads the partitions in turn, so that a large backlog in one does not delay the others.
+    async fn read_partitions(&mut self) -> Result<()> {
+        let mut cursors = VecDeque::new();
+        for &(partition, position) in &self.job.partitions {
+            match self.source.end_offset(partition).await {
+                Ok(end) => cursors.push_back(Cursor {
+                    partition,
+                    position: position.unwrap_or(Position {
+                        offset: 0,
+                        epoch: None,
+                        end,
+                    }),
+                    is_new: position.is_none(),
+                    end_offset: end,
+                }),
+                Err(error) => self.output.error = Some(error),
+            }
+        }
+        let started_ms = self.host.now_ms();
+        while let Some(mut cursor) = cursors.pop_front() {
+            if !self.output.has_backlog
+                && self.read(&mut cursor).await?
+                && cursor.position.offset < cursor.end_offset
+            {
+                cursors.push_back(cursor);
+            } else if !cursor.is_new {
+                self.output
+                    .positions
+                    .push((cursor.partition, cursor.position));
+            }
+            let is_late = (self.host.now_ms() - started_ms).abs() > self.job.duration_ms;
+            self.output.has_backlog |= is_late && !cursors.is_empty();
+        }
+        Ok(())
+    }
+
+    /// Returns whether the partition can be read further.
+    async fn read(&mut self, cursor: &mut Cursor) -> Result<bool> {
+        let from = cursor.position.offset;
+        let read = match self.source.read(cursor.partition, cursor.position).await {
+            Ok(read) => read,
+            Err(error) => return Ok(self.fail(error)),
+        };
+        let was_new = std::mem::take(&mut cursor.is_new);
+        let (offset, epoch) = match read {
+            Read::End => return Ok(false),
+            Read::Batches(batches) => return self.read_batches(cursor, &*batches).await,
+            Read::StartsAt(start) if was_new => (start, None),
+            Read::StartsAt(start) => {
+                self.add_gap(cursor, from..start, GapCause::Deleted);
+                (start, None)
+            }
+            Read::TruncatedTo(end) => {
+                self.add_gap(cursor, end..from, GapCause::Truncated);
+                // No batch below `end` has a later epoch, so the old epoch still reveals the next truncation.
+                (end, cursor.position.epoch)
+            }
+        };
+        cursor.position = Position {
+            offset,
+            epoch,
+            ..cursor.position
+        };
+        Ok(true)
+    }
+
+    async fn read_batches(&mut self, cursor: &mut Cursor, batches: &dyn Batches) -> Result<bool> {
+        let from = cursor.position.offset;
+        let can_continue = match self.job.mode {
+            Some(_) => self.convert(&mut cursor.position.offset, batches).await?,
+            None => {
+                self.propose_mode(&mut cursor.position.offset, batches)
+                    .await?
+            }
+        };
+        let Position { offset, epoch, end } = cursor.position;
+        cursor.position.epoch = batches.epoch_before(offset).or(epoch);
+        let expected = from.max(end)..offset;
+        if !expected.is_empty() && batches.has_holes(expected.clone()) {
+            self.add_gap(cursor, expected, GapCause::Compacted);
+        }
+        Ok(can_continue && offset > from)
+    }
+
+    /// Advances only over batches without committed records.
+    async fn propose_mode(&mut self, offset: &mut i64, batches: &dyn Batches) -> Result<bool> {
+        let (mut from, mut has_records) = (*offset, false);
+        loop {
+            let mut verdict = Ok(None);
+            from = batches.visit(from, &mut |record| {
+                has_records = true;
+                verdict = self.converter.is_change_event(record);
+                match verdict {
+                    Ok(None) => ControlFlow::Continue(()),
+                    _ => ControlFlow::Break(()),
+                }
+            })?;
+            match verdict {
+                Err(id) => {
+                    let schema = self.source.schema(id).await?;
+                    self.converter.add_schema(id, schema);
+                    continue;
+                }
+                Ok(Some(true)) => self.output.mode = Some(Mode::Upsert),
+                Ok(_) if has_records => self.output.mode = self.output.mode.or(Some(Mode::Append)),
+                Ok(_) => *offset = from,
+            }
+            return Ok(!has_records);
+        }
+    }
+
+    async fn convert(&mut self, offset: &mut i64, batches: &dyn Batches) -> Result<bool> {
+        loop {
+            let mut pause = None;
+            let visited = batches.visit(*offset, &mut |record| {
+                pause = self.write(record).err();
+                if pause.is_some() {
+                    return ControlFlow::Break(());
+                }
+                *offset = record.offset + 1;
+                ControlFlow::Continue(())
+            });
+            match visited {
+                Ok(next) => *offset = next,
+                Err(error) => return Ok(self.fail(error)),
+            }
+            self.host.yield_now().await;
+            match pause {
+                None => return Ok(true),
+                Some(Pause::Failed(error)) => return Err(error),
+                Some(Pause::Flush) => {
+                    self.rows.flush().await?;
+                    self.dead_letters.flush().await?;
+                }
+                Some(Pause::Schema(id)) => match self.source.schema(id).await {
+                    Ok(schema) => self.converter.add_schema(id, schema),
+                    Err(error) => return Ok(self.fail(error)),
+                },
+                Some(Pause::Columns(columns)) => {
+                    if !self.output.columns.contains(&columns) {
+                        self.output.columns.push(columns);
+                    }
+                    return Ok(false);
+                }
+                Some(Pause::Limit) => {
+                    self.output.has_backlog = true;
+                    return Ok(false);
+                }
+            }
+        }
+    }
+
+    fn write(&mut self, record: &Record<'_>) -> std::result::Result<(), Pause> {
+        if self.rows.file_count() + self.dead_letters.file_count() >= MAX_FILES
+            || self.changes.len() >= self.max_changes
+        {
+            return Err(Pause::Limit);
+        }
+        if self.rows.needs_flush() || self.dead_letters.needs_flush() {
+            return Err(Pause::Flush);
+        }
+        let row = match self.converter.convert(record) {
+            Outcome::NeedsSchema(id) => return Err(Pause::Schema(id)),
+            Outcome::NeedsColumns(columns) => return Err(Pause::Columns(columns)),
+            Outcome::Bad(reason) => return self.reject(record, &reason).map_err(Pause::Failed),
+            Outcome::Delete => None,
+            Outcome::Row(row) => {
+                let partition = self.partitioner.partition(&row);
+                Some(self.rows.push(partition, &row).map_err(Pause::Failed)?)
+            }
+        };
+        if let (Some(Mode::Upsert), Some(key)) = (self.job.mode, record.key) {
+            self.changes.push((key_hash(record.partition, key), row));
+        }
+        Ok(())
+    }
+
+    fn reject(&mut self, record: &Record<'_>, reason: &str) -> Result<()> {
+        self.dead_letters
+            .push(Vec::new(), &dead_letter_row(record, reason))?;
+        let Record {
+            partition, offset, ..
+        } = record;
+        self.output.last_dead_letter = Some(format!(
+            "partition {partition}, offset {offset}: {reason:.MAX_REASON_CHARS$}"
+        ));
+        Ok(())
+    }
+
+    /// Stops one partition.
+    fn fail(&mut self, error: TableError) -> bool {
+        self.output.error = Some(error);
+        false
+    }
+
+    fn add_gap(&mut self, cursor: &Cursor, offsets: Range<i64>, cause: GapCause) {
+        self.output.gaps.push(Gap {
+            partition: cursor.partition,
+            from: offsets.start,
+            to: offsets.end,
+            cause,
+            at_ms: self.host.now_ms(),
+        });
+    }
+}

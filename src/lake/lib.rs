@@ -1,0 +1,36 @@
+//! The decisions of Iceberg tables: commits, upserts and maintenance. `tables/README.md` has the design.
+//!
+//! A [`Committer`] keeps one topic's table up to date, and [`job::run`] writes its data files. All I/O, time and randomness come from the
+//! traits in `environment`.
+
+mod committer;
+mod dead_letters;
+mod environment;
+mod error;
+mod expiry;
+mod files;
+mod ingest;
+mod inventory;
+pub mod job;
+mod key_changes;
+mod maintenance;
+mod merge;
+mod merge_plan;
+mod names;
+mod position_deletes;
+mod progress;
+mod settings;
+mod snapshot;
+mod sweep;
+mod table;
+#[cfg(test)]
+mod tests;
+mod upserts;
+
+pub use committer::{Committer, Report, take_over};
+pub use dead_letters::DEAD_LETTER_SUFFIX;
+pub use environment::*;
+pub use error::*;
+pub use names::metadata_path;
+pub use progress::{Gap, GapCause, Identity, OWNER, Position, Progress, TOPIC_ID};
+pub use settings::Settings;

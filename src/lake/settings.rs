@@ -1,0 +1,40 @@
+//! The options and metadata of a topic that its committer needs.
+
+use dohle_iceberg::{PartitionTerm, Transform};
+use dohle_rows::{Mode, TIMESTAMP, ValueFormat};
+
+use crate::progress::Identity;
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Settings {
+    pub topic: String,
+    pub identity: Identity,
+    /// The leader of each partition.
+    pub leaders: Vec<Option<i32>>,
+    /// `None` lets the first records decide.
+    pub mode: Option<Mode>,
+    pub value_format: ValueFormat,
+    /// `None` selects the mode's default.
+    pub partition_by: Option<Vec<PartitionTerm>>,
+    pub commit_interval_ms: i64,
+    pub cleanup_interval_ms: i64,
+    pub target_file_bytes: usize,
+    pub snapshot_retention_ms: i64,
+    pub max_snapshots: usize,
+    pub is_maintained: bool,
+    /// The number of jobs among which a broker's partitions are divided while the table has a backlog.
+    pub jobs_per_broker: usize,
+}
+
+impl Settings {
+    pub(crate) fn partition_terms(&self, mode: Mode) -> Vec<PartitionTerm> {
+        match (&self.partition_by, mode) {
+            (Some(terms), _) => terms.clone(),
+            (None, Mode::Upsert) => Vec::new(),
+            (None, Mode::Append) => vec![PartitionTerm {
+                column: TIMESTAMP.to_owned(),
+                transform: Transform::Day,
+            }],
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! A partition's side of its topic's Iceberg table: cleanup waits for the table, and the leader checks the table's position before each read.
+
+use std::ops::Range;
+
+use super::{Partition, State};
+use crate::table_wait::{TableWait, is_low_on_space};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+
+/// The leader's log, as the writer of a table needs to know it.
+#[derive(Debug)]
+pub struct TableView {
+    pub leader_epoch: LeaderEpoch,
+    /// From the log start offset of both tiers to the last stable offset.
+    pub readable: Range<Offset>,
+    /// The log has lost records that the table has, from this offset on.
+    pub truncated_to: Option<Offset>,
+}
+
+impl State {
+    /// The offset from which records are kept for the table.
+    pub(super) fn held_from(&mut self, now: TimestampMs) -> Option<Offset> {
+        let committed = self.log_start()..self.high_watermark;
+        let held = self.table_wait.as_mut()?.held_from(committed, now);
+        let space = self.place.dir.space();
+        held.filter(|_| !is_low_on_space(space.usable(), space.floor()))
+    }
+
+    /// The offset below which retention and compaction may remove records.
+    pub(super) fn cleanup_bound(&mut self, now: TimestampMs) -> Offset {
+        let held = self.held_from(now);
+        held.map_or(self.high_watermark, |held| held.min(self.high_watermark))
+    }
+
+    /// A consumer's check of KIP-320. It fails in case of doubt, because a false result would duplicate rows.
+    fn truncated_to(
+        &self,
+        offset: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<Option<Offset>, ErrorCode> {
+        // Only the local log has epochs, and the remote tier is never truncated.
+        if offset <= self.log.log_start_offset() {
+            return Ok(None);
+        }
+        let log_end = self.log.log_end_offset();
+        let end = match self.log.end_offset_up_to(epoch, self.leader_epoch) {
+            _ if epoch.0 < 0 => log_end,
+            Some((_, end)) => end,
+            None => return Err(ErrorCode::UnknownLeaderEpoch),
+        };
+        // A mirror that is merely too short may copy the same records again.
+        if end >= offset || self.mirrors && end >= log_end {
+            return Ok(None);
+        }
+        if self.is_log_end_unconfirmed() {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        self.check_settled()?;
+        self.is_sole_leader().map(|()| Some(end))
+    }
+}
+
+impl Partition {
+    pub(crate) fn set_table_wait(&self, mut wait: Option<TableWait>) {
+        let mut state = self.state.lock();
+        if let Some(wait) = &mut wait
+            && wait.continue_from(state.table_wait.as_deref())
+        {
+            state.log.abort_cleaning();
+        }
+        state.table_wait = wait.map(Box::new);
+    }
+
+    /// The table continues at `offset`. `epoch` is that of the record just before it, or unknown. Fails unless this broker is the leader.
+    pub fn table_view(&self, offset: Offset, epoch: LeaderEpoch) -> Result<TableView, ErrorCode> {
+        let state = self.state.lock();
+        state.leading_epoch()?;
+        Ok(TableView {
+            leader_epoch: state.leader_epoch,
+            readable: state.log_start()..state.last_stable_offset(),
+            truncated_to: state.truncated_to(offset, epoch)?,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::tests::read_committed::{partition, plain};
+
+    /// A leader in epoch 0 with six segments of one record, which all exceed the retention.
+    fn leader() -> Arc<Partition> {
+        let partition = partition(&[("durable.acks", "false"), ("retention.bytes", "0")]);
+        for _ in 0..6 {
+            plain(&partition, 1);
+            partition.roll_for_upload().unwrap();
+        }
+        partition
+    }
+
+    #[test]
+    fn retention_waits_up_to_the_limit_and_delete_records_does_not() {
+        let partition = leader();
+        let closed_segments = |now| {
+            partition.delete_old_segments(TimestampMs(now)).unwrap();
+            partition.offsets().segments - 1
+        };
+        for (published, expected) in [(0, 6), (2, 4)] {
+            partition.set_table_wait(Some(TableWait::new("t", Offset(published), 100)));
+            assert_eq!(closed_segments(1000), expected);
+        }
+        partition
+            .with_log(|log| log.delete_records_before(Offset(3)))
+            .unwrap();
+        assert_eq!([closed_segments(1099), closed_segments(1100)], [3, 0]);
+    }
+
+    #[test]
+    fn only_a_certain_loss_is_a_truncation() {
+        let partition = leader();
+        let check = |offset, epoch| {
+            partition
+                .table_view(Offset(offset), LeaderEpoch(epoch))
+                .map(|view| view.truncated_to)
+        };
+        partition.state.lock().high_watermark = Offset(2);
+        assert_eq!(check(6, 0), Ok(None));
+        assert_eq!(check(7, -1), Ok(Some(Offset(6))));
+        assert_eq!(check(7, 1), Err(ErrorCode::UnknownLeaderEpoch));
+        partition.state.lock().mirrors = true;
+        assert_eq!(check(7, 0), Ok(None));
+        partition.with_log(|log| log.assign_epoch_start(LeaderEpoch(3), Offset(4)));
+        assert_eq!(check(6, 0), Ok(Some(Offset(4))));
+        assert_eq!([check(4, 0), check(4, 2), check(6, -1)], [Ok(None); 3]);
+        partition
+            .with_log(|log| log.delete_records_before(Offset(5)))
+            .unwrap();
+        assert_eq!(check(5, 0), Ok(None));
+    }
+}

@@ -1,0 +1,212 @@
+//! Value formats, keys, headers and change events.
+
+use super::*;
+
+#[test]
+fn without_a_subject_the_first_value_decides_the_format() {
+    let [mut typed, mut bytes] = [Mode::Append; 2].map(Table::new);
+    assert_bad(typed.put(b"text"), "no schema id");
+    typed.settings.has_value_subject = false;
+    assert_eq!(
+        typed.write(Format::Avro, json!("int"), json!(1)),
+        json!({"value": 1})
+    );
+    assert_bad(
+        typed.put(&wire::frame(9, b"")),
+        "id 9: the schema is not in the registry",
+    );
+
+    bytes.settings.has_value_subject = false;
+    assert_eq!(bytes.put(b"text"), json!({"kafka_value": "text"}));
+    assert_eq!(
+        bytes.write(Format::Avro, json!("int"), json!(1)),
+        json!({"kafka_value": "\0\0\0\0\0\x02"})
+    );
+    assert_eq!(bytes.lookups, 0);
+    bytes.settings.has_value_subject = true;
+    assert_eq!(bytes.put(&wire::frame(0, b"\x02")), json!({"value": 1}));
+    assert_eq!(bytes.put(b"text"), json!({"kafka_value": "text"}));
+    bytes.settings.value_format = ValueFormat::Schema;
+    assert_bad(bytes.put(b"text"), "no schema id");
+}
+
+#[test]
+fn keys_are_decoded_with_a_subject_or_a_header() {
+    let mut table = Table::new(Mode::Append);
+    table.register(Format::Avro, json!("int"));
+    let guid = [&[1][..], &[0; 16]].concat();
+    let headers =
+        [wire::KEY_HEADER, wire::VALUE_HEADER].map(|name| (name.as_bytes(), Some(&guid[..])));
+    let row = table.convert(&Record {
+        key: Some(b"\x02"),
+        headers: &headers,
+        ..record(b"\x04")
+    });
+    assert_eq!([&row["kafka_decoded_key"], &row["value"]], [1, 2]);
+    for (has_subject, payload, expected) in [
+        (false, b"\x02", json!(null)),
+        (true, b"\x02", json!(1)),
+        (true, b"\xff", json!(null)),
+    ] {
+        table.settings.has_key_subject = has_subject;
+        let row = table.convert(&Record {
+            key: Some(&wire::frame(0, payload)),
+            value: None,
+            ..record(b"")
+        });
+        assert_eq!(
+            [&row["kafka_decoded_key"], &row[OFFSET]],
+            [&expected, &json!(2)]
+        );
+    }
+}
+
+#[test]
+fn a_full_cache_keeps_both_schemas_of_a_record() {
+    let mut table = Table::new(Mode::Append);
+    table.write(Format::Avro, json!("int"), json!(1));
+    let mut converter = Converter::new(
+        &table.schema,
+        Settings {
+            has_key_subject: true,
+            ..table.settings
+        },
+    )
+    .unwrap();
+    converter.add_schema(SchemaId::Id(0), table.lookup(SchemaId::Id(0)));
+    for id in 1..600 {
+        let (key, value) = (wire::frame(id, b""), wire::frame(0, b"\0"));
+        let record = Record {
+            key: Some(&key),
+            ..record(&value)
+        };
+        assert_eq!(
+            converter.convert(&record),
+            Outcome::NeedsSchema(SchemaId::Id(id))
+        );
+        converter.add_schema(SchemaId::Id(id), SchemaLookup::Unknown);
+        assert!(matches!(converter.convert(&record), Outcome::Row(_)));
+    }
+}
+
+#[test]
+fn unusual_timestamps_and_header_names_are_accepted() {
+    for (timestamp_ms, expected) in [
+        (-1, json!(null)),
+        (i64::MAX, json!(null)),
+        (-2, json!(-2000)),
+    ] {
+        let record = Record {
+            timestamp_ms,
+            headers: &[(b"\xff", None)],
+            ..record(b"v")
+        };
+        let row = show(
+            &Type::Struct(dead_letter_schema().fields),
+            &Value::Struct(dead_letter_row(&record, "why")),
+        );
+        assert_eq!(row[TIMESTAMP], expected);
+        assert_eq!(
+            [
+                &row["kafka_headers"][0]["key"],
+                &row["kafka_value"],
+                &row["error"]
+            ],
+            ["\u{fffd}", "v", "why"]
+        );
+    }
+}
+
+fn check_events(mut table: Table, encode: &dyn Fn(&Table, Json) -> Vec<u8>, expected: Json) {
+    let event = |op, after| {
+        encode(
+            &table,
+            json!({"op": op, "before": null, "after": after, "source": {"connector": "mysql"}}),
+        )
+    };
+    let update = event("u", json!({"id": 1}));
+    let [delete, truncate, message] = ["d", "t", "m"].map(|op| event(op, Json::Null));
+    let keyless = Record {
+        key: None,
+        ..record(&update)
+    };
+    assert_eq!(table.is_change_event(&record(&update)), Some(true));
+    assert_eq!(table.is_change_event(&keyless), Some(false));
+    assert_eq!(table.is_change_event(&record(&truncate)), None);
+    assert_eq!(table.put(&update), expected);
+    assert_eq!(table.put(&delete), "delete");
+    assert_eq!(
+        table.convert(&Record {
+            value: None,
+            ..record(b"")
+        }),
+        "delete"
+    );
+    assert_bad(table.put(&truncate), "truncate");
+    assert_bad(table.put(&message), "message event");
+    assert_bad(table.convert(&keyless), "no key");
+    (table.schema, table.settings.mode) = (base_schema(), Mode::Append);
+    let row = table.put(&delete);
+    assert!(row["op"] == "d" || row["kafka_value"] == *String::from_utf8_lossy(&delete));
+}
+
+#[test]
+fn change_events_are_flattened_in_every_format() {
+    let avro = avro(
+        "Envelope",
+        &[
+            (
+                "before",
+                json!(["null", avro("Value", &[("id", json!("int"))])]),
+            ),
+            ("after", json!(["null", "Value"])),
+            ("source", avro("Source", &[("connector", json!("string"))])),
+            ("op", json!("string")),
+        ],
+    );
+    let proto = "syntax = 'proto3'; message Envelope { Value before = 1; Value after = 2; Source source = 3; string op = 4;
+        message Value { int32 id = 1; } message Source { string connector = 1; } }";
+    let row = json!({"oneOf": [{"type": "null"}, {"type": "object", "properties": {"id": {"type": "integer"}}}]});
+    let json = json!({"properties": {"before": row, "after": row, "source": {"type": "object"}, "op": {"type": "string"}}});
+    for (format, schema) in [
+        (Format::Avro, avro.to_string()),
+        (Format::Protobuf, proto.to_owned()),
+        (Format::Json, json.to_string()),
+    ] {
+        let mut table = Table::new(Mode::Upsert);
+        table.register(format, schema);
+        check_events(
+            table,
+            &|table, event| table.encode(0, event),
+            json!({"id": 1}),
+        );
+    }
+}
+
+#[test]
+fn change_events_from_the_json_converter_are_flattened() {
+    let [mut plain, mut embedded] = [Mode::Upsert; 2].map(Table::new);
+    plain.settings.has_value_subject = false;
+    embedded.settings = plain.settings;
+    assert_eq!(
+        plain.is_change_event(&record(br#"{"op":"d","source":{}}"#)),
+        Some(false)
+    );
+    check_events(
+        plain,
+        &|_, event| event.to_string().into(),
+        json!({"kafka_value": "{\"id\":1}"}),
+    );
+    let schema = json!({"type": "struct", "fields": [
+        {"field": "after", "type": "struct", "fields": [{"field": "id", "type": "int64", "name": "io.debezium.time.Timestamp"}]},
+        {"field": "source", "type": "struct", "fields": []}, {"field": "op", "type": "string"}]});
+    check_events(
+        embedded,
+        &|_, event| {
+            json!({"schema": schema, "payload": event})
+                .to_string()
+                .into()
+        },
+        json!({"id": 1000}),
+    );
+}

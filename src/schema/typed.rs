@@ -1,0 +1,133 @@
+//! Typed values, for storing records in the columns of a table.
+
+mod budget;
+mod connect;
+mod from_json;
+mod kind;
+mod logical;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+pub use self::budget::Budget;
+pub(crate) use self::budget::Expansion;
+pub use self::kind::{Kind, Member, Origin};
+pub use self::logical::Logical;
+use crate::json::Json;
+pub use crate::mismatch::Mismatch;
+use crate::protobuf::typed::{Layout, split_indexes};
+use crate::wire::Framed;
+use crate::{Format, Parsed, Schema, ValueError, limits};
+
+/// A decoded value. Its exact type is in the schema that goes with it.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Value<'a> {
+    /// No value.
+    Null,
+    /// A boolean.
+    Boolean(bool),
+    /// An integer, or a date in days since 1970.
+    Int(i32),
+    /// An integer, or a time or timestamp in microseconds.
+    Long(i64),
+    /// A 32-bit floating-point number.
+    Float(f32),
+    /// A 64-bit floating-point number.
+    Double(f64),
+    /// The unscaled value of a decimal.
+    Decimal(i128),
+    /// A string (valid UTF-8) or binary data.
+    Bytes(Cow<'a, [u8]>),
+    /// The fields of a struct, in order.
+    Struct(Vec<Value<'a>>),
+    /// The elements of a list.
+    List(Vec<Value<'a>>),
+    /// The keys and values of a map.
+    Map(Vec<(Value<'a>, Value<'a>)>),
+}
+
+#[derive(Debug)]
+pub struct Decoded<'a> {
+    pub value: Value<'a>,
+    /// Whether any member with [`Origin::Undeclared`] is set.
+    pub has_undeclared: bool,
+}
+
+/// Decodes the payloads of one schema, or of one message of a Protobuf schema.
+#[derive(Debug)]
+pub struct Decoder {
+    kind: Kind,
+    /// Absent for JSON, which needs only the shape.
+    schema: Option<Arc<Schema>>,
+    layout: Option<Layout>,
+}
+
+impl Decoder {
+    /// Returns the message indexes for [`Self::new`], which only Protobuf has, and the payload for [`Self::decode`].
+    pub fn split<'a>(
+        schema: &Schema,
+        framed: &Framed<'a>,
+    ) -> Result<(&'a [u8], &'a [u8]), ValueError> {
+        let parts = match (schema.format(), framed.message_indexes) {
+            (Format::Protobuf, None) => split_indexes(framed.payload),
+            (Format::Protobuf, Some(header @ [_, ..])) => {
+                split_indexes(header).map(|(indexes, _)| (indexes, framed.payload))
+            }
+            _ => return Ok((&[], framed.payload)),
+        };
+        parts.ok_or_else(|| {
+            ValueError("the message indexes after the schema id are invalid".to_owned())
+        })
+    }
+
+    pub fn new(schema: &Arc<Schema>, message_indexes: &[u8]) -> Result<Self, ValueError> {
+        let (layout, kind) = match &schema.0 {
+            Parsed::Avro(avro) => (None, avro.kind()?),
+            Parsed::Protobuf(protobuf) => protobuf
+                .layout(message_indexes)
+                .map(|(layout, kind)| (Some(layout), kind))?,
+            Parsed::Json(json) => return json.kind().map(Self::for_json),
+        };
+        Ok(Self {
+            kind,
+            schema: Some(Arc::clone(schema)),
+            layout,
+        })
+    }
+
+    /// `schema` is the member of that name in a record from Connect's `JsonConverter`. The decoder reads the member `payload`.
+    pub fn for_connect(schema: &str) -> Result<Self, ValueError> {
+        limits::check_size(schema, &[]).map_err(|error| ValueError(error.0))?;
+        let schema = Json::parse(schema).map_err(ValueError)?;
+        Expansion::run(|expansion| connect::kind(&schema, expansion)).map(Self::for_json)
+    }
+
+    fn for_json(kind: Kind) -> Self {
+        Self {
+            kind,
+            schema: None,
+            layout: None,
+        }
+    }
+
+    pub fn kind(&self) -> &Kind {
+        &self.kind
+    }
+
+    pub fn decode<'a>(&self, payload: &'a [u8]) -> Result<Decoded<'a>, ValueError> {
+        Ok(match (self.schema.as_deref(), &self.layout) {
+            (Some(Schema(Parsed::Avro(avro))), _) => Decoded {
+                value: avro.decode_typed(&self.kind, payload)?,
+                has_undeclared: false,
+            },
+            (Some(Schema(Parsed::Protobuf(protobuf))), Some(layout)) => {
+                protobuf.decode_typed(layout, payload)?
+            }
+            _ => from_json::decode(&self.kind, payload)?,
+        })
+    }
+}
+
+pub(crate) fn from_zigzag(bits: u64) -> i64 {
+    (bits >> 1).cast_signed() ^ -(bits & 1).cast_signed()
+}

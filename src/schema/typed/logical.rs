@@ -1,0 +1,258 @@
+//! Converts the logical types of Avro, Protobuf, Connect and Debezium to the units of a table.
+//!
+//! Conversion is separate from decoding, so a value that is out of range matters only if the caller uses it.
+
+use jiff::civil::{Date, DateTime, Time, date};
+use jiff::fmt::temporal::Pieces;
+use num_bigint::{BigInt, Sign};
+use serde::{Deserialize, Serialize};
+
+use super::{Budget, Kind, Mismatch, Value};
+use crate::json::Decimal;
+
+const MAX_PRECISION: u32 = 38;
+/// Printing a decimal takes quadratic time.
+pub(super) const MAX_DECIMAL_BYTES: usize = 1024;
+const MAX_PLAIN_SCALE: i32 = 100;
+const MICROS_PER_DAY: i64 = 86_400_000_000;
+const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
+
+/// The number in a time variant is the count of fractional digits of a second in an integer input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Logical {
+    /// Becomes days since 1970.
+    Date,
+    /// Becomes microseconds since midnight.
+    Time(u8),
+    /// Becomes microseconds since 1970 in UTC.
+    Timestamp(u8),
+    /// Becomes microseconds since 1970, without a time zone.
+    LocalTimestamp(u8),
+    Decimal {
+        precision: u32,
+        scale: u32,
+    },
+    /// A decimal that no decimal column can hold. Becomes a string.
+    DecimalText {
+        scale: i32,
+    },
+    /// Avro's `big-decimal`. Becomes a string.
+    BigDecimal,
+}
+
+impl Logical {
+    pub(crate) fn decimal(precision: Option<i32>, scale: i32) -> Self {
+        match (
+            precision.map_or(Ok(MAX_PRECISION), u32::try_from),
+            u32::try_from(scale),
+        ) {
+            (Ok(precision @ 1..=MAX_PRECISION), Ok(scale)) if scale <= precision => {
+                Self::Decimal { precision, scale }
+            }
+            _ => Self::DecimalText { scale },
+        }
+    }
+
+    /// The logical type of a Connect schema with this name and underlying type.
+    pub(crate) fn of_connect(
+        name: &str,
+        base: &Kind,
+        parameter: &dyn Fn(&str) -> Option<i32>,
+    ) -> Option<Self> {
+        let is_integer = matches!(base, Kind::Int | Kind::Long);
+        if let Some(name) = name.strip_prefix("org.apache.kafka.connect.data.") {
+            return Some(match (name, base) {
+                ("Date", _) if is_integer => Self::Date,
+                ("Time", _) if is_integer => Self::Time(3),
+                ("Timestamp", _) if is_integer => Self::Timestamp(3),
+                ("Decimal", Kind::Binary | Kind::Double) => {
+                    Self::decimal(parameter("connect.decimal.precision"), parameter("scale")?)
+                }
+                _ => return None,
+            });
+        }
+        Some(match (name.strip_prefix("io.debezium.")?, base) {
+            ("data.VariableScaleDecimal", Kind::Struct(_)) => Self::DecimalText { scale: 0 },
+            ("time.ZonedTimestamp", Kind::String) => Self::Timestamp(6),
+            ("time.IsoTimestamp", Kind::String) => Self::LocalTimestamp(6),
+            ("time.IsoDate", Kind::String) => Self::Date,
+            _ if !is_integer => return None,
+            ("time.Date", _) => Self::Date,
+            ("time.Time", _) => Self::Time(3),
+            ("time.MicroTime", _) => Self::Time(6),
+            ("time.NanoTime", _) => Self::Time(9),
+            ("time.Timestamp", _) => Self::LocalTimestamp(3),
+            ("time.MicroTimestamp", _) => Self::LocalTimestamp(6),
+            ("time.NanoTimestamp", _) => Self::LocalTimestamp(9),
+            _ => return None,
+        })
+    }
+
+    /// Converts a decoded value that is not null.
+    pub fn convert(
+        self,
+        value: &Value<'_>,
+        budget: &mut Budget,
+    ) -> Result<Value<'static>, Mismatch> {
+        const INVALID_DECIMAL: &str = "the decimal is invalid or too long";
+        Ok(match self {
+            Self::Date => to_date(value).ok_or("the date is invalid or out of range")?,
+            Self::Time(digits) | Self::Timestamp(digits) | Self::LocalTimestamp(digits) => {
+                Value::Long(to_micros(value, digits).ok_or("the time is invalid or out of range")?)
+            }
+            Self::Decimal { precision, scale } => Value::Decimal(
+                to_unscaled(value, scale.cast_signed())
+                    .filter(|unscaled| unscaled.unsigned_abs() < 10_u128.saturating_pow(precision))
+                    .ok_or_else(|| {
+                        format!("the value does not fit in decimal({precision}, {scale})")
+                    })?,
+            ),
+            Self::DecimalText { scale } => budget.text(
+                decimal_parts(value, scale)
+                    .and_then(decimal_text)
+                    .ok_or(INVALID_DECIMAL)?,
+            )?,
+            Self::BigDecimal => budget.text(
+                big_decimal_parts(value)
+                    .and_then(decimal_text)
+                    .ok_or(INVALID_DECIMAL)?,
+            )?,
+        })
+    }
+}
+
+fn to_date(value: &Value<'_>) -> Option<Value<'static>> {
+    let days = match value {
+        Value::Int(days) => i64::from(*days),
+        Value::Long(days) => *days,
+        Value::Bytes(text) => {
+            parse_micros(text.strip_suffix(b"Z").unwrap_or(text))?.div_euclid(MICROS_PER_DAY)
+        }
+        // `google.type.Date`
+        Value::Struct(fields) => match fields[..] {
+            [Value::Int(0), Value::Int(0), Value::Int(0), ..] => return Some(Value::Null),
+            [Value::Int(year), Value::Int(month), Value::Int(day), ..] => {
+                let date = Date::new(
+                    year.try_into().ok()?,
+                    month.try_into().ok()?,
+                    day.try_into().ok()?,
+                );
+                date.ok()?.duration_since(EPOCH.date()).as_hours() / 24
+            }
+            _ => return None,
+        },
+        _ => return None,
+    };
+    days.try_into().ok().map(Value::Int)
+}
+
+fn to_micros(value: &Value<'_>, digits: u8) -> Option<i64> {
+    let scale = |number: i64| match digits {
+        3 => number.checked_mul(1000),
+        9 => Some(number.div_euclid(1000)),
+        _ => Some(number),
+    };
+    match value {
+        Value::Int(number) => scale((*number).into()),
+        Value::Long(number) => scale(*number),
+        Value::Bytes(text) => parse_micros(text),
+        // `google.protobuf.Timestamp` and `google.type.TimeOfDay`
+        Value::Struct(fields) => {
+            let (seconds, nanos) = match fields[..] {
+                [Value::Long(seconds), Value::Int(nanos), ..] => (seconds, nanos),
+                [
+                    Value::Int(hours),
+                    Value::Int(minutes),
+                    Value::Int(seconds),
+                    Value::Int(nanos),
+                    ..,
+                ] => (
+                    i64::from(hours) * 3600 + i64::from(minutes) * 60 + i64::from(seconds),
+                    nanos,
+                ),
+                _ => return None,
+            };
+            seconds
+                .checked_mul(1_000_000)?
+                .checked_add(nanos.div_euclid(1000).into())
+        }
+        _ => None,
+    }
+}
+
+/// Avoids `jiff::Timestamp`, whose range excludes the common placeholder 9999-12-31.
+fn parse_micros(text: &[u8]) -> Option<i64> {
+    // PostgreSQL's special values, as Debezium writes them.
+    let text: &[u8] = match text {
+        b"infinity" => b"9999-12-31T23:59:59.999999",
+        b"-infinity" => b"0001-01-01",
+        other => other,
+    };
+    let pieces = Pieces::parse(text).ok()?;
+    let local = pieces
+        .date()
+        .to_datetime(pieces.time().unwrap_or(Time::midnight()));
+    let offset_seconds = pieces
+        .to_numeric_offset()
+        .map_or(0, |offset| offset.seconds());
+    let micros = local.duration_since(EPOCH).as_nanos().div_euclid(1000);
+    (micros - i128::from(offset_seconds) * 1_000_000)
+        .try_into()
+        .ok()
+}
+
+/// The two's complement bytes and the scale. Debezium's and Confluent's structs carry their own scale.
+fn decimal_parts<'a>(value: &'a Value<'_>, scale: i32) -> Option<(&'a [u8], i32)> {
+    match value {
+        Value::Bytes(bytes) => Some((bytes, scale)),
+        Value::Struct(fields) => match fields.as_slice() {
+            [Value::Int(scale), Value::Bytes(bytes), ..]
+            | [Value::Bytes(bytes), _, Value::Int(scale), ..] => Some((bytes, *scale)),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
+fn big_decimal_parts<'a>(value: &'a Value<'_>) -> Option<(&'a [u8], i32)> {
+    let read = |rest: &mut &[u8]| {
+        prost_reflect::prost::encoding::decode_varint(rest)
+            .ok()
+            .map(super::from_zigzag)
+    };
+    let (mut rest, _) = decimal_parts(value, 0)?;
+    let len = usize::try_from(read(&mut rest)?).ok()?;
+    Some((rest.split_off(..len)?, read(&mut rest)?.try_into().ok()?))
+}
+
+/// Fails instead of rounding.
+fn to_unscaled(value: &Value<'_>, scale: i32) -> Option<i128> {
+    if let Value::Decimal(unscaled) = value {
+        return Some(*unscaled);
+    }
+    let (bytes, written_scale) = decimal_parts(value, scale)?;
+    let sign = -i128::from(bytes.first().is_some_and(|first| *first >= 0x80));
+    let unscaled = bytes.iter().try_fold(sign, |high, byte| {
+        Some(high.checked_mul(256)? | i128::from(*byte))
+    })?;
+    let factor = 10_i128.checked_pow(scale.abs_diff(written_scale))?;
+    if scale >= written_scale {
+        unscaled.checked_mul(factor)
+    } else {
+        (unscaled % factor == 0).then(|| unscaled / factor)
+    }
+}
+
+fn decimal_text((bytes, scale): (&[u8], i32)) -> Option<String> {
+    let unscaled =
+        (bytes.len() <= MAX_DECIMAL_BYTES).then(|| BigInt::from_signed_bytes_be(bytes))?;
+    let decimal = Decimal {
+        is_negative: unscaled.sign() == Sign::Minus,
+        digits: unscaled.magnitude().to_string(),
+        scale: scale.into(),
+    };
+    Some(match scale {
+        0..=MAX_PLAIN_SCALE => decimal.to_plain_text(),
+        _ => decimal.to_java_text(),
+    })
+}

@@ -1,0 +1,69 @@
+//! The clock, memory and disk that a broker provides to its tables.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use tokio::sync::Semaphore;
+
+use crate::key_index::DiskIndex;
+use dohle_base::memory::{Purpose, budget};
+use dohle_lake::{Host, KeyIndex, Permit};
+use dohle_runtime::Node;
+
+/// A permit has a sixteenth of the memory budget within these limits, so three of them leave room for the tables' state.
+const PERMIT_BYTES: (usize, usize) = (16 << 20, 192 << 20);
+/// Most holders of a permit are waiting for the store.
+const PERMITS_PER_THREAD: usize = 8;
+
+pub(crate) struct BrokerHost {
+    node: Arc<Node>,
+    permit_bytes: usize,
+    permits: Arc<Semaphore>,
+}
+
+impl BrokerHost {
+    pub(crate) fn new(node: Arc<Node>, threads: usize) -> Self {
+        let permit_bytes = (budget().limit_bytes() / 16).clamp(PERMIT_BYTES.0, PERMIT_BYTES.1);
+        Self {
+            node,
+            permit_bytes,
+            permits: Arc::new(Semaphore::new(threads * PERMITS_PER_THREAD)),
+        }
+    }
+}
+
+#[async_trait]
+impl Host for BrokerHost {
+    fn now_ms(&self) -> i64 {
+        self.node.now().0
+    }
+
+    fn random(&self) -> u64 {
+        rand::random()
+    }
+
+    fn permit_bytes(&self) -> usize {
+        self.permit_bytes
+    }
+
+    async fn yield_now(&self) {
+        tokio::task::yield_now().await;
+    }
+
+    async fn permit(&self) -> Permit {
+        let turn = Arc::clone(&self.permits).acquire_owned().await;
+        Box::new((
+            turn,
+            budget().acquire(Purpose::Tables, self.permit_bytes).await,
+        ))
+    }
+
+    /// A random choice spreads the indexes over the disks, and lets a retry avoid a disk that has failed.
+    fn new_key_index(&self) -> Box<dyn KeyIndex> {
+        let dirs = self.node.partitions.logs().dirs();
+        let dir = dirs.get(self.random() as usize % dirs.len().max(1));
+        Box::new(DiskIndex::new(
+            dir.map_or_else(std::env::temp_dir, |dir| dir.path().to_owned()),
+        ))
+    }
+}

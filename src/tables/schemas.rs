@@ -1,0 +1,178 @@
+//! Looks up the schemas of records, in the built-in registry or in an outside one.
+//!
+//! An unknown schema changes a record's row for good, so every doubt is an error, after which the job is retried.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+use tokio::time::Instant;
+
+use crate::options::TablesOptions;
+use dohle_base::config::BrokerConfig;
+use dohle_base::memory::{Lease, Purpose, budget};
+use dohle_http_client::ClientTls;
+use dohle_lake::{Result, TableError};
+use dohle_registry::SchemaRegistry;
+use dohle_registry_client::{Field, IdSource as _, RegistryClient, RegistryError, encode};
+use dohle_rows::{SchemaId, SchemaLookup};
+use dohle_runtime::Node;
+use dohle_schema::{Schema, Strictness, memory};
+use dohle_security::http_login;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The part of the memory budget for the schemas of an outside registry.
+const CACHE_DIVISOR: usize = 32;
+
+pub struct Schemas {
+    node: Arc<Node>,
+    built_in: SchemaRegistry,
+    outside: Option<Arc<OutsideRegistry>>,
+}
+
+fn unavailable(cause: impl Display) -> TableError {
+    TableError::unavailable(format!("cannot look up the topic's schemas: {cause}"))
+}
+
+impl Schemas {
+    pub fn new(node: Arc<Node>, built_in: SchemaRegistry) -> Self {
+        let outside = OutsideRegistry::configured(&node.config()).map(Arc::new);
+        Self {
+            node,
+            built_in,
+            outside,
+        }
+    }
+
+    /// The record with this id was read before `read_at`.
+    pub(crate) async fn lookup(
+        self: Arc<Self>,
+        topic: Arc<str>,
+        id: SchemaId,
+        read_at: Instant,
+    ) -> Result<SchemaLookup> {
+        if let Some(outside) = self.outside.clone() {
+            return spawn_blocking(move || outside.lookup(topic, id))
+                .await
+                .map_err(unavailable)?;
+        }
+        let schemas = self
+            .built_in
+            .of_topic(&self.node, topic, read_at)
+            .await
+            .map_err(unavailable)?;
+        if !schemas.contains(id) {
+            return Ok(SchemaLookup::Unknown);
+        }
+        let parsed = spawn_blocking(move || schemas.schema(id))
+            .await
+            .map_err(unavailable)?;
+        Ok(parsed.map_or_else(
+            |error| SchemaLookup::Invalid(error.message),
+            SchemaLookup::Found,
+        ))
+    }
+
+    /// Whether the topic's keys and its values have a subject.
+    pub(crate) async fn subjects(self: Arc<Self>, topic: Arc<str>) -> Result<(bool, bool)> {
+        if let Some(outside) = self.outside.clone() {
+            return spawn_blocking(move || outside.subjects(&topic))
+                .await
+                .map_err(unavailable)?;
+        }
+        let schemas = self
+            .built_in
+            .of_topic(&self.node, topic, Instant::now())
+            .await;
+        Ok(schemas.map_err(unavailable)?.subjects())
+    }
+}
+
+/// All calls block.
+struct OutsideRegistry {
+    client: RegistryClient,
+    cache: Mutex<Cache>,
+}
+
+struct Cache {
+    /// The topic is part of the key, because its subject selects the context of an id.
+    schemas: BTreeMap<(Arc<str>, SchemaId), Arc<Schema>>,
+    lease: Lease,
+}
+
+/// `None` if the registry itself reports that the schema or subject does not exist.
+fn found<T>(response: std::result::Result<T, RegistryError>) -> Result<Option<T>> {
+    match response {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.is_missing_entry() => Ok(None),
+        Err(error) => Err(unavailable(format!("iceberg.schema.registry.url: {error}"))),
+    }
+}
+
+impl OutsideRegistry {
+    fn configured(config: &BrokerConfig) -> Option<Self> {
+        let options = TablesOptions::of(config);
+        let urls = options.iceberg_schema_registry_url?;
+        let authorization = options
+            .iceberg_schema_registry_basic_auth_user_info
+            .map(|login| {
+                let (user, password) = login.text().split_once(':').unwrap_or((login.text(), ""));
+                http_login::basic(user, password)
+            });
+        let client = RegistryClient::new(
+            &urls,
+            ClientTls::of_node(config),
+            authorization,
+            REQUEST_TIMEOUT,
+        );
+        Some(Self {
+            client: client.with_login_hint("set iceberg.schema.registry.basic.auth.user.info"),
+            cache: Mutex::new(Cache {
+                schemas: BTreeMap::new(),
+                lease: budget().charge(Purpose::Tables, 0),
+            }),
+        })
+    }
+
+    fn subjects(&self, topic: &str) -> Result<(bool, bool)> {
+        let exists = |field: Field| {
+            let path = format!(
+                "/subjects/{}/versions?deleted=true",
+                encode(&field.subject(topic))
+            );
+            found(self.client.get::<Vec<i64>>(&path)).map(|versions| versions.is_some())
+        };
+        Ok((exists(Field::Key)?, exists(Field::Value)?))
+    }
+
+    fn lookup(&self, topic: Arc<str>, id: SchemaId) -> Result<SchemaLookup> {
+        if matches!(id, SchemaId::Id(..0)) {
+            return Ok(SchemaLookup::Unknown);
+        }
+        let (subject, key) = (Field::Value.subject(&topic), (topic, id));
+        if let Some(schema) = self.cache.lock().schemas.get(&key) {
+            return Ok(SchemaLookup::Found(Arc::clone(schema)));
+        }
+        let Some(stored) = found(self.client.by_id(id, &subject))? else {
+            return Ok(SchemaLookup::Unknown);
+        };
+        let schema = match stored.parse(&self.client, Strictness::Stored) {
+            Err(RegistryError::Invalid(reason)) => return Ok(SchemaLookup::Invalid(reason)),
+            parsed => Arc::new(parsed.map_err(unavailable)?),
+        };
+        let mut cache = self.cache.lock();
+        let mut bytes = cache.lease.bytes();
+        if bytes > budget().limit_bytes() / CACHE_DIVISOR {
+            cache.schemas.clear();
+            bytes = 0;
+        }
+        cache
+            .lease
+            .resize(bytes + memory::parsed_bytes(schema.format(), &stored.schema));
+        cache.schemas.insert(key, Arc::clone(&schema));
+        Ok(SchemaLookup::Found(schema))
+    }
+}

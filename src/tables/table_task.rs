@@ -1,0 +1,219 @@
+//! Drives the committer of one table, and publishes its state to operators and to retention.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::engine::Engine;
+use crate::jobs::Leaders;
+use crate::records::{self, TableRecord};
+use crate::retention;
+use crate::status::Statuses;
+use crate::topic::TopicTable;
+use dohle_base::memory::{Purpose, budget};
+use dohle_base::types::TopicId;
+use dohle_base::{info, warn};
+use dohle_explain::tables::{Gap, GapCause, TableStatus};
+use dohle_host::log_limit::LogLimit;
+use dohle_lake::{Committer, ErrorKind, Report, Settings};
+use dohle_rows::Mode;
+
+/// Lets the other brokers apply the metadata change that started or woke the task.
+const SETTLE_DELAY: Duration = Duration::from_millis(50);
+/// A step does nothing unless work is due, so a shorter wait is harmless.
+const MAX_WAIT_MS: u64 = 60_000;
+
+pub(crate) struct TableTask {
+    engine: Arc<Engine>,
+    statuses: Arc<Statuses>,
+    topic_id: TopicId,
+    topic: Arc<str>,
+    table: String,
+    committer: Committer,
+    failure_log: LogLimit,
+    dead_letter_log: LogLimit,
+}
+
+impl TableTask {
+    pub(crate) fn new(engine: &Arc<Engine>, statuses: &Arc<Statuses>, table: &TopicTable) -> Self {
+        let topic = &table.topic;
+        let leaders = Arc::new(Leaders {
+            engine: Arc::clone(engine),
+            topic: topic.id,
+        });
+        let catalog = engine.catalogs.for_topic(&topic.name, topic.id);
+        statuses.update(&topic.name, |status| {
+            status.topic = topic.name.to_string();
+            status.table.clone_from(&table.name);
+            status
+                .namespace
+                .clone_from(&engine.options.iceberg_namespace);
+            status.committer = engine.node.id.0;
+        });
+        Self {
+            engine: Arc::clone(engine),
+            statuses: Arc::clone(statuses),
+            topic_id: topic.id,
+            topic: Arc::clone(&topic.name),
+            table: table.name.clone(),
+            committer: Committer::new(
+                table.name.clone(),
+                Arc::clone(&engine.host) as _,
+                catalog,
+                leaders,
+            ),
+            failure_log: LogLimit::seldom(),
+            dead_letter_log: LogLimit::seldom(),
+        }
+    }
+
+    /// Runs until the supervisor cancels it. `changed` signals that the topic or the table's record may have changed.
+    pub(crate) async fn run(mut self, changed: Arc<Notify>, steps: Arc<Semaphore>) {
+        let mut lease = budget().charge(Purpose::Tables, 0);
+        sleep(SETTLE_DELAY).await;
+        loop {
+            let turn = steps.acquire().await;
+            let (settings, record) = (self.settings(), self.record());
+            let wait_ms = match &settings {
+                Some(settings) => self.step(settings).await,
+                None => MAX_WAIT_MS,
+            };
+            drop(turn);
+            lease.resize(self.committer.memory_bytes());
+            let deadline = Instant::now() + Duration::from_millis(wait_ms);
+            while timeout_at(deadline, changed.notified()).await.is_ok() {
+                if self.settings() != settings || self.record() != record {
+                    self.committer.invalidate();
+                    sleep(SETTLE_DELAY).await;
+                    break;
+                }
+            }
+        }
+    }
+
+    fn settings(&self) -> Option<Settings> {
+        let table = TopicTable::of(&self.engine.node.metadata(), self.topic_id)?;
+        (table.name == self.table).then(|| self.engine.settings(&table))
+    }
+
+    /// The table's record, without the part that this task's own commits change.
+    fn record(&self) -> Option<TableRecord> {
+        let mut record = records::get(&self.engine.node.metadata(), &self.table).ok()??;
+        let error = self.committer.report().error.as_ref();
+        if error.is_none_or(|error| error.kind != ErrorKind::NotOwner) {
+            record.metadata_location = None;
+        }
+        Some(record)
+    }
+
+    async fn step(&mut self, settings: &Settings) -> u64 {
+        let before = self.committer.report().clone();
+        let wait_ms = self.committer.step(settings).await;
+        let report = self.committer.report();
+        self.log(&before, report);
+        let mut offsets = None;
+        self.statuses.update(&self.topic, |status| {
+            describe(report, status);
+            offsets = report.progress.is_some().then(|| status.offsets.clone());
+        });
+        if let Some(offsets) = offsets
+            && let Err(error) =
+                retention::publish(&self.engine.node, self.topic_id, &self.table, &offsets).await
+            && self.failure_log.admit(std::time::Instant::now()).is_some()
+        {
+            warn!(topic = %self.topic, table = self.table.as_str(), %error, "cannot release the table's records to retention; retrying");
+        }
+        wait_ms.unsigned_abs().min(MAX_WAIT_MS)
+    }
+
+    fn log(&self, before: &Report, after: &Report) {
+        let (topic, table, now) = (&*self.topic, self.table.as_str(), std::time::Instant::now());
+        if let Some(location) = after
+            .location
+            .as_deref()
+            .filter(|_| after.location != before.location)
+        {
+            info!(topic, table, location, "writing the topic to a table");
+        }
+        // A single failure is usual during a leader change.
+        if let (Some(_), Some(error)) = (&before.error, &after.error)
+            && self.failure_log.admit(now).is_some()
+        {
+            warn!(topic, table, %error, "cannot update the table; retrying");
+        }
+        for reason in after
+            .warnings
+            .iter()
+            .filter(|warning| !before.warnings.contains(warning))
+        {
+            warn!(topic, table, %reason, "the table needs attention");
+        }
+        let (old, Some(new)) = (before.progress.as_ref(), &after.progress) else {
+            return;
+        };
+        for gap in new
+            .gaps
+            .iter()
+            .filter(|gap| old.is_none_or(|old| !old.gaps.contains(gap)))
+        {
+            warn!(topic, table, partition = gap.partition, from = gap.from, to = gap.to, cause = ?gap.cause, "the table has a gap; see `dohle tables describe`");
+        }
+        if old.is_some_and(|old| new.dead_letters > old.dead_letters)
+            && self.dead_letter_log.admit(now).is_some()
+        {
+            warn!(
+                topic,
+                table,
+                total = new.dead_letters,
+                "bad records were sent to the dead-letter table"
+            );
+        }
+    }
+}
+
+fn describe(report: &Report, status: &mut TableStatus) {
+    status.location.clone_from(&report.location);
+    status
+        .metadata_location
+        .clone_from(&report.metadata_location);
+    status.warnings.clone_from(&report.warnings);
+    status.rows = report.rows;
+    status.files = report.files;
+    status.size_bytes = report.size_bytes;
+    status.lag = report.lag;
+    status.errors = report.errors;
+    status.last_commit_ms = report.last_commit_ms;
+    status.caught_up_ms = report.caught_up_ms;
+    status.failing_since_ms = report.failing_since_ms;
+    status.error = report.error.as_ref().map(ToString::to_string);
+    let Some(progress) = &report.progress else {
+        return;
+    };
+    status.mode = progress.mode.map(|mode| match mode {
+        Mode::Append => "append".to_owned(),
+        Mode::Upsert => "upsert".to_owned(),
+    });
+    status.dead_letters = progress.dead_letters;
+    status.missing_offsets = progress.missing_offsets;
+    (status.last_dead_letter_ms, status.last_dead_letter) =
+        progress.last_dead_letter.clone().unzip();
+    status.offsets = progress
+        .positions
+        .iter()
+        .map(|(partition, position)| (*partition, position.offset))
+        .collect();
+    let gaps = progress.gaps.iter().map(|gap| Gap {
+        partition: gap.partition,
+        from: gap.from,
+        to: gap.to,
+        cause: match gap.cause {
+            dohle_lake::GapCause::Deleted => GapCause::Deleted,
+            dohle_lake::GapCause::Compacted => GapCause::Compacted,
+            dohle_lake::GapCause::Truncated => GapCause::Truncated,
+        },
+        at_ms: gap.at_ms,
+    });
+    status.gaps = gaps.collect();
+}
