@@ -37,6 +37,7 @@ mod shares;
 #[cfg(test)]
 mod soak;
 mod stats;
+mod tables;
 mod tiered;
 mod trace_format;
 #[cfg(test)]
