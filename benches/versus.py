@@ -23,6 +23,7 @@ import published
 import registry_work
 import replication_work
 import scaling
+import tables
 import tiered_work
 import work
 import write_path
@@ -41,6 +42,7 @@ def main():
         signal.signal(ending, lambda number, _: sys.exit(128 + number))
     parser = argument_parser(__doc__.splitlines()[0])
     zones.add_arguments(parser)
+    tables.add_arguments(parser)
     replication_work.add_arguments(parser)
     write_path.add_arguments(parser)
     parser.add_argument("--published", action="store_true", help="measure the tables of benches/README.md; takes only --this, --rounds and --result")
@@ -49,7 +51,10 @@ def main():
         for option, value in vars(options).items():
             if option not in ("published", "this", "rounds", "result") and value != parser.get_default(option):
                 parser.error(f"--{option.replace('_', '-')} does not apply to --published")
+    tables.check_arguments(parser, options)
     write_path.check_arguments(parser, options)
+    if options.tables:
+        sys.exit(tables.compare(options))
     if options.zones:
         sys.exit(zones.compare(parser, options))
     if options.write_path:
