@@ -110,15 +110,25 @@ impl Bucket {
 
     /// Opens another location with the configured credentials and endpoint.
     pub fn open_url(url: &str, config: &BrokerConfig) -> Result<Bucket, BucketError> {
-        Self::open_with(url, config, &credentials::process_variable)
+        Self::open_option("remote.log.storage.url", url, config)
+    }
+
+    /// Like `open_url`. Errors name `url_option` as the source of `url`.
+    pub fn open_option(
+        url_option: &'static str,
+        url: &str,
+        config: &BrokerConfig,
+    ) -> Result<Bucket, BucketError> {
+        Self::open_with(url_option, url, config, &credentials::process_variable)
     }
 
     fn open_with(
+        url_option: &'static str,
         url: &str,
         config: &BrokerConfig,
         environment: credentials::Environment<'_>,
     ) -> Result<Bucket, BucketError> {
-        Self::connect(url, "remote.log.storage.url", &|provider, bucket| {
+        Self::connect(url, url_option, &|provider, bucket| {
             let options = options::BucketOptions::of(config);
             let pool = credentials::client_pool(&options, config)?;
             credentials::Inputs::new(&options, environment, pool).connect(provider, bucket)

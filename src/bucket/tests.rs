@@ -15,7 +15,7 @@ fn open(url: &str, options: &[(&str, &str)]) -> Result<Bucket, BucketError> {
             .set_static(&format!("remote.log.storage.{name}"), value, Origin::File)
             .unwrap();
     }
-    Bucket::open_with(url, &config, &|_| None)
+    Bucket::open_with("remote.log.storage.url", url, &config, &|_| None)
 }
 
 fn folder(root: &std::path::Path) -> Bucket {

@@ -352,14 +352,9 @@ fn check_zone_bucket(config: &BrokerConfig) -> Result<(), String> {
     let Some(url) = config.get(BUCKET_URL) else {
         return Ok(());
     };
-    // The store's errors name the option of tiered storage.
-    let reword = |error: dohle_bucket::BucketError| {
-        error
-            .to_string()
-            .replace("remote.log.storage.url", BUCKET_URL)
-    };
-    let bucket = dohle_bucket::Bucket::open_url(&url, config).map_err(reword)?;
-    let outcome = run_store_test(async { bucket.check().await.map_err(reword) });
+    let bucket = dohle_bucket::Bucket::open_option(BUCKET_URL, &url, config)
+        .map_err(|error| error.to_string())?;
+    let outcome = run_store_test(async { bucket.check().await.map_err(|error| error.to_string()) });
     outcome.map_err(|error| format!("{BUCKET_URL}: {error}"))
 }
 

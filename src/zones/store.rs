@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::options::ZoneOptions;
+use dohle_base::config::transport_options::BUCKET_URL;
 use dohle_bucket::{Bucket, BucketError, ErrorKind, RetryPolicy};
 use dohle_controller::tiers::cluster_directory;
 use dohle_runtime::Node;
@@ -32,7 +33,7 @@ impl Store {
         let config = node.config();
         let own = ZoneOptions::of(&config).zone_bucket_url;
         let bucket = match &own {
-            Some(url) => Some(Bucket::open_url(url, &config)?),
+            Some(url) => Some(Bucket::open_option(BUCKET_URL, url, &config)?),
             // Tiered storage reports the errors of its own options.
             None => Bucket::open(&config).ok().flatten(),
         };

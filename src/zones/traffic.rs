@@ -17,7 +17,7 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use crate::failure::{Failure, Failures};
 use crate::options::ZoneOptions;
 use classify::{Peer, classify};
-use dohle_base::config::transport_options::{BUCKET_URL, uses_bucket};
+use dohle_base::config::transport_options::uses_bucket;
 use dohle_base::config::{CompressionType, ReplicaSelector, topic};
 use dohle_base::metrics::{Samples, table};
 use dohle_base::state_machine::Tick;
@@ -271,15 +271,6 @@ impl Traffic {
                 _ => true,
             }
         });
-        if options.zone_bucket_url.is_some() {
-            for error in report
-                .transfer_error
-                .iter_mut()
-                .chain(&mut report.cleanup_error)
-            {
-                error.message = error.message.replace("remote.log.storage.url", BUCKET_URL);
-            }
-        }
         report
     }
 }

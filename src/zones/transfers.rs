@@ -44,13 +44,7 @@ struct Driver {
 }
 
 pub(crate) fn start(shared: &Arc<Shared>, context: &Context) -> io::Result<Stop> {
-    let store = Store::open(&context.node).map_err(|error| {
-        io::Error::other(
-            error
-                .to_string()
-                .replace("remote.log.storage.url", "zone.bucket.url"),
-        )
-    })?;
+    let store = Store::open(&context.node).map_err(|error| io::Error::other(error.to_string()))?;
     let mut tasks = JoinSet::new();
     let (configured, config, mut changed) = (
         Arc::clone(shared),
