@@ -6,6 +6,7 @@ pub mod forwarder;
 pub mod object;
 pub mod pointer;
 pub mod proxy;
+pub mod reading;
 pub mod routing;
 pub mod sweep;
 pub mod uploader;

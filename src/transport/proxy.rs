@@ -27,6 +27,27 @@ pub fn choose(
         .find(|node| isr.contains(node) && is_in_zone(*node))
 }
 
+/// A request that shows that its client needs the real leaders.
+pub enum ExemptionTrigger {
+    /// A share consumer loses its pending acknowledgments if it sees another leader, so its heartbeats keep it exempt.
+    ShareHeartbeat,
+    /// A request that only the partition's leader serves.
+    LeaderRequest { uses_bucket: bool, is_leader: bool },
+}
+
+impl ExemptionTrigger {
+    /// `None` if the client needs no exemption. Otherwise the age at which an exemption is sent again, because another broker may have missed it.
+    pub fn repeat_after_ms(&self, has_proxies: bool) -> Option<u64> {
+        match *self {
+            Self::ShareHeartbeat => has_proxies.then_some(30_000),
+            Self::LeaderRequest {
+                uses_bucket,
+                is_leader,
+            } => (has_proxies && uses_bucket && !is_leader).then_some(1_000),
+        }
+    }
+}
+
 /// The clients that must see the real leaders, because they send requests that no proxy serves. A client whose entry is lost adds it again with
 /// its next such request.
 #[derive(Debug, Default)]

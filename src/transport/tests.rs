@@ -11,7 +11,8 @@ use crate::cache::BatchCache;
 use crate::forwarder::{self, Batch, Forwarder, Path, UNRESOLVED};
 use crate::object::{self, Entry, Section};
 use crate::pointer::{self, ObjectId, Pointer};
-use crate::proxy::{self, ExemptClients};
+use crate::proxy::{self, ExemptClients, ExemptionTrigger};
+use crate::reading::{Lookup, RangeCheck, needs_leader};
 use crate::sweep::{ForeignSweeper, Sweeper, object_name};
 use crate::uploader::{Action, Fallback, Limits, Uploader};
 use dohle_base::error::ErrorCode;
@@ -595,4 +596,39 @@ fn a_batch_of_an_unknown_producer_is_rejected_at_most_once() {
     assert!(admits(REMEMBER_MS, 1));
     assert!(!admits(REMEMBER_MS, MAX_REJECTED + 2));
     assert!(admits(REMEMBER_MS, MAX_REJECTED + 2));
+}
+
+#[test]
+fn a_proxy_replaces_only_offsets_that_it_has_deleted() {
+    let choose = |found, is_by_time| Lookup::choose(Offset(found), Offset(5), is_by_time);
+    assert_eq!(choose(-1, true), Lookup::Leader);
+    assert_eq!(choose(0, false), Lookup::LogStart);
+    assert_eq!(choose(4, true), Lookup::LocalSearch);
+    assert_eq!(choose(5, true), Lookup::Leader);
+    assert!(needs_leader(ErrorCode::NotLeaderOrFollower.code()));
+    assert!(!needs_leader(ErrorCode::TopicAuthorizationFailed.code()));
+}
+
+#[test]
+fn only_the_leader_rejects_a_position_beyond_a_proxys_log() {
+    assert!(RangeCheck::start(Offset(4), Offset(5), false).is_none());
+    assert!(RangeCheck::start(Offset(9), Offset(5), true).is_none());
+    let check = RangeCheck::start(Offset(9), Offset(5), false).unwrap();
+    assert_eq!(check.error(None), ErrorCode::NotLeaderOrFollower);
+    assert_eq!(check.error(Some(Offset(9))), ErrorCode::NotLeaderOrFollower);
+    assert_eq!(check.error(Some(Offset(8))), ErrorCode::OffsetOutOfRange);
+}
+
+#[test]
+fn only_clients_that_proxies_can_mislead_are_exempted() {
+    let request = |uses_bucket, is_leader| ExemptionTrigger::LeaderRequest {
+        uses_bucket,
+        is_leader,
+    };
+    assert_eq!(request(false, false).repeat_after_ms(true), None);
+    assert_eq!(request(true, true).repeat_after_ms(true), None);
+    for trigger in [request(true, false), ExemptionTrigger::ShareHeartbeat] {
+        assert!(trigger.repeat_after_ms(true).is_some());
+        assert_eq!(trigger.repeat_after_ms(false), None);
+    }
 }

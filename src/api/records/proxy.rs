@@ -24,6 +24,8 @@ use dohle_runtime::peers::broker_connection::InterBrokerRequest;
 use dohle_runtime::replicas::fetch::{FetchResult, FetchTarget};
 use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::zones::{Client, Flow, ZoneHook};
+use dohle_transport::proxy::ExemptionTrigger;
+use dohle_transport::reading::{Lookup, RangeCheck, needs_leader};
 
 const LATEST: i64 = -1;
 
@@ -87,26 +89,27 @@ impl RequestContext {
 
     /// For a request that no proxy serves. If the client has a proxy for this partition, it sees the real leaders from now on.
     pub(crate) fn require_real_leader(&self, topic: TopicId, index: PartitionId) {
-        let Some((zones, client)) = self.zones() else {
-            return;
-        };
         let image = self.node.metadata();
         let state = image
             .topic_by_id(topic)
             .and_then(|topic| topic.partition(index));
-        // This broker may have exempted the client already, while another one has not.
-        if zones.uses_bucket(topic)
-            && zones.has_proxies(client)
-            && state.is_some_and(|state| state.leader != self.node.id)
-        {
-            zones.exempt(&self.node, client, 1_000);
+        if let Some(state) = state {
+            self.exempt(&ExemptionTrigger::LeaderRequest {
+                uses_bucket: self.uses_bucket(topic),
+                is_leader: state.leader == self.node.id,
+            });
         }
     }
 
-    /// A share consumer loses its pending acknowledgments if it sees another leader, so its heartbeats keep it exempt.
     pub(crate) fn keep_real_leaders(&self) {
-        if let Some((zones, client)) = self.zones().filter(|_| self.has_proxies()) {
-            zones.exempt(&self.node, client, 30_000);
+        self.exempt(&ExemptionTrigger::ShareHeartbeat);
+    }
+
+    fn exempt(&self, trigger: &ExemptionTrigger) {
+        if let Some((zones, client)) = self.zones()
+            && let Some(period_ms) = trigger.repeat_after_ms(zones.has_proxies(client))
+        {
+            zones.exempt(&self.node, client, period_ms);
         }
     }
 
@@ -138,7 +141,7 @@ impl<'a, Q: Clone, A> Misdirected<'a, Q, A> {
         requested: &Q,
         result: &'a mut A,
     ) {
-        if error == ErrorCode::NotLeaderOrFollower.code()
+        if needs_leader(error)
             && let Some(leader) = ctx.proxied_leader(topic, PartitionId(index))
         {
             self.requested
@@ -219,14 +222,19 @@ pub(super) async fn list_offsets(
         for mut found in topic.partitions {
             // Retention can run here before it does on the leader, and the client will fetch from this log.
             let index = found.partition_index;
-            if let Ok(partition) = ctx.node.partition_by_name(&topic.name, PartitionId(index))
-                && let start = partition.offsets().log_start.0
-                && (0..start).contains(&found.offset)
-            {
-                (found.offset, found.leader_epoch) = (start, -1);
-                if let Some(&requested) = searches.get(&(topic.name.clone(), index)) {
-                    found =
-                        search_follower(ctx, partition, requested, request.isolation_level).await;
+            if let Ok(partition) = ctx.node.partition_by_name(&topic.name, PartitionId(index)) {
+                let start = partition.offsets().log_start;
+                let search = searches.get(&(topic.name.clone(), index));
+                match (
+                    Lookup::choose(Offset(found.offset), start, search.is_some()),
+                    search,
+                ) {
+                    (Lookup::Leader, _) => {}
+                    (Lookup::LocalSearch, Some(&requested)) => {
+                        found = search_follower(ctx, partition, requested, request.isolation_level)
+                            .await;
+                    }
+                    _ => (found.offset, found.leader_epoch) = (start.0, -1),
                 }
             }
             if ctx.version < 4 {
@@ -345,11 +353,14 @@ pub(super) async fn confirm_out_of_range(
     targets: &[FetchTarget],
     results: &mut [FetchResult],
 ) {
-    let (mut misdirected, mut positions) = (Misdirected::new(), HashMap::new());
+    let (mut misdirected, mut checks) = (Misdirected::new(), HashMap::new());
     for (target, result) in targets.iter().zip(results) {
         if let (Ok(partition), Err(ErrorCode::OffsetOutOfRange)) = (&target.partition, &result)
-            && partition.leader_epoch().is_err()
-            && target.request.fetch_offset >= partition.offsets().log_start
+            && let Some(check) = RangeCheck::start(
+                target.request.fetch_offset,
+                partition.offsets().log_start,
+                partition.leader_epoch().is_ok(),
+            )
         {
             let (topic, index) = (
                 TopicName(StrBytes::from_string(partition.topic.to_string())),
@@ -361,14 +372,14 @@ pub(super) async fn confirm_out_of_range(
                 timestamp: LATEST,
                 ..Default::default()
             };
-            *result = Err(ErrorCode::NotLeaderOrFollower);
+            *result = Err(check.error(None));
             misdirected.add(
                 ctx,
                 (&topic, index, ErrorCode::NotLeaderOrFollower.code()),
                 &requested,
                 result,
             );
-            positions.insert((topic, index), target.request.fetch_offset.0);
+            checks.insert((topic, index), check);
         }
     }
     for topic in misdirected
@@ -383,12 +394,10 @@ pub(super) async fn confirm_out_of_range(
             .filter(|found| found.error_code == 0)
         {
             let index = found.partition_index;
-            if positions
-                .get(&(topic.name.clone(), index))
-                .is_some_and(|offset| *offset > found.offset)
+            if let Some(check) = checks.get(&(topic.name.clone(), index))
                 && let Some(result) = misdirected.result(&topic.name, index)
             {
-                *result = Err(ErrorCode::OffsetOutOfRange);
+                *result = Err(check.error(Some(Offset(found.offset))));
             }
         }
     }

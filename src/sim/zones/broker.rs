@@ -40,6 +40,7 @@ pub(super) struct Broker {
     pub(super) sweeper: Sweeper,
     pub(super) foreign_sweeper: ForeignSweeper,
     pub(super) unknown_producers: UnknownProducers,
+    pub(super) exempt: proxy::ExemptClients,
     pub(super) was_in_use: bool,
 }
 
@@ -53,6 +54,7 @@ impl Broker {
             sweeper: Sweeper::default(),
             foreign_sweeper: ForeignSweeper::default(),
             unknown_producers: UnknownProducers::default(),
+            exempt: proxy::ExemptClients::default(),
             was_in_use: metadata.uses_bucket,
         }
     }
@@ -139,7 +141,7 @@ impl World {
             .unwrap_or(metadata.leaders[partition])
     }
 
-    fn proxy(&self, metadata: Metadata, partition: usize, zone: i32) -> Option<NodeId> {
+    pub(super) fn proxy(&self, metadata: Metadata, partition: usize, zone: i32) -> Option<NodeId> {
         if !metadata.uses_bucket || self.mutation == Mutation::NoProxies {
             return None;
         }
@@ -373,6 +375,7 @@ impl World {
     /// The requests that the broker has already sent still arrive.
     pub(super) fn crash(&mut self, node: NodeId) {
         self.note(|| format!("broker {node} crashes"));
+        self.consumers.last_loss = Some(self.now);
         let limits = self.broker(node).uploader.limits;
         self.brokers[node.0 as usize] =
             Broker::new(node, limits, self.metadata, self.chance.next());

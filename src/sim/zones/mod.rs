@@ -10,6 +10,7 @@
 //! * A sweep follows the last use of the bucket.
 
 mod broker;
+mod consumer;
 mod history;
 mod mutation;
 mod partition;

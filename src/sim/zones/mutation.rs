@@ -36,4 +36,16 @@ pub(super) enum Mutation {
     AdmitUnknownProducers,
     /// A leader also rejects the retries of a producer whose state has expired.
     ForgetRejections,
+    /// A proxy returns OFFSET_OUT_OF_RANGE without asking the leader.
+    TrustProxyEnd,
+    /// A proxy ignores the leader's confirmation of that error.
+    NeverOutOfRange,
+    /// A proxy returns the leader's earliest offset.
+    TrustLeaderStart,
+    /// A proxy returns its log start instead of repeating a search by time.
+    NoLocalSearch,
+    /// Only a misdirected request exempts a share consumer.
+    IgnoreHeartbeats,
+    /// A broker never repeats an exemption.
+    ExemptOnce,
 }

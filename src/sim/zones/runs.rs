@@ -33,6 +33,27 @@ const MUTATIONS: &[(Mutation, Faults, u64, &str)] = &[
     ),
     (Mutation::AdmitUnknownProducers, Faults::All, 1, "reordered"),
     (Mutation::ForgetRejections, Faults::All, 1, "hangs"),
+    (Mutation::TrustProxyEnd, Faults::All, 1, "resets the valid"),
+    (
+        Mutation::NeverOutOfRange,
+        Faults::Store,
+        1,
+        "keeps the invalid",
+    ),
+    (
+        Mutation::TrustLeaderStart,
+        Faults::Store,
+        1,
+        "deleted offset",
+    ),
+    (Mutation::NoLocalSearch, Faults::Store, 1, "wrong time"),
+    (
+        Mutation::IgnoreHeartbeats,
+        Faults::Store,
+        1,
+        "shows a proxy",
+    ),
+    (Mutation::ExemptOnce, Faults::All, 1, "cannot find"),
 ];
 
 /// Repeats a failed run to print its trace.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::broker::{Broker, Connection, Metadata, Request, Round};
+use super::consumer::Consumers;
 use super::history::History;
 use super::mutation::Mutation;
 use super::partition::{PARTITIONS, Partition};
@@ -62,6 +63,7 @@ pub(super) struct World {
     pub(super) metadata: Metadata,
     pub(super) partitions: [Partition; PARTITIONS],
     pub(super) producers: Vec<Producer>,
+    pub(super) consumers: Consumers,
     pub(super) connections: Vec<Connection>,
     pub(super) rounds: BTreeMap<u64, Round>,
     pub(super) store: Store,
@@ -119,6 +121,7 @@ impl World {
             nodes,
             metadata,
             partitions,
+            consumers: Consumers::new(seed),
             connections: Vec::new(),
             rounds: BTreeMap::new(),
             store: Store::default(),
@@ -180,6 +183,7 @@ impl World {
         }
         (0..PARTITIONS).for_each(|partition| self.replicate(partition));
         (0..self.producers.len()).for_each(|producer| self.step_producer(producer));
+        self.step_consumers();
         self.history.violation.take().map_or(Ok(()), Err)
     }
 
