@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //!
-//! * A lookup never returns an offset that the proxy has deleted.
+//! * A lookup never returns an offset that the proxy has deleted, and misses no committed record after those.
 //! * A consumer never resets its position because the proxy lags.
 
 use dohle_base::error::ErrorCode;
@@ -31,6 +31,12 @@ impl Lookup {
             true => Self::LogStart,
         }
     }
+}
+
+/// Whether a local search up to `end` can miss a committed record. If such a search finds nothing, the client must retry. `latest` is the leader's latest
+/// offset, if the leader has returned it.
+pub fn may_miss_records(end: Offset, latest: Option<Offset>) -> bool {
+    latest.is_none_or(|latest| end < latest)
 }
 
 /// An OFFSET_OUT_OF_RANGE error that the leader must confirm.

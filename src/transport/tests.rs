@@ -12,7 +12,7 @@ use crate::forwarder::{self, Batch, Forwarder, Path, UNRESOLVED};
 use crate::object::{self, Entry, Section};
 use crate::pointer::{self, ObjectId, Pointer};
 use crate::proxy::{self, ExemptClients, ExemptionTrigger};
-use crate::reading::{Lookup, RangeCheck, needs_leader};
+use crate::reading::{Lookup, RangeCheck, may_miss_records, needs_leader};
 use crate::sweep::{ForeignSweeper, Sweeper, object_name};
 use crate::uploader::{Action, Fallback, Limits, Uploader};
 use dohle_base::error::ErrorCode;
@@ -607,6 +607,13 @@ fn a_proxy_replaces_only_offsets_that_it_has_deleted() {
     assert_eq!(choose(5, true), Lookup::Leader);
     assert!(needs_leader(ErrorCode::NotLeaderOrFollower.code()));
     assert!(!needs_leader(ErrorCode::TopicAuthorizationFailed.code()));
+}
+
+#[test]
+fn a_local_search_is_complete_only_at_the_leaders_latest_offset() {
+    assert!(may_miss_records(Offset(5), None));
+    assert!(may_miss_records(Offset(5), Some(Offset(6))));
+    assert!(!may_miss_records(Offset(5), Some(Offset(5))));
 }
 
 #[test]

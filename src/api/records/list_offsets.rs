@@ -24,6 +24,7 @@ use dohle_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use dohle_runtime::replicas::leadership_check::Certain;
 use dohle_runtime::replicas::partition::{LogView, Partition};
 use dohle_security::{Operation, ResourceType};
+use dohle_transport::reading::may_miss_records;
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -229,7 +230,7 @@ pub(super) fn is_searched_for(timestamp: i64) -> bool {
 #[derive(Debug, Clone, Copy)]
 struct Readable {
     end: Offset,
-    /// Whether `end` may be below a high watermark that the previous leader has shown to consumers (KIP-207).
+    /// Whether `end` may be below a high watermark that the previous leader has shown to consumers (KIP-207). On a proxy, whether it may be below the leader's.
     may_regress: bool,
 }
 
@@ -274,6 +275,7 @@ pub(super) async fn search_follower(
     partition: Arc<Partition>,
     requested: &ListOffsetsPartition,
     isolation_level: i8,
+    leader_latest: Option<Offset>,
 ) -> ListOffsetsPartitionResponse {
     let timestamp = requested.timestamp;
     let searched = tokio::task::spawn_blocking(move || {
@@ -288,9 +290,10 @@ pub(super) async fn search_follower(
                     .first_unstable_offset()
                     .filter(|_| isolation_level == READ_COMMITTED);
                 let end = offsets.high_watermark;
+                let end = unstable.unwrap_or(end).min(end);
                 let readable = Readable {
-                    end: unstable.unwrap_or(end).min(end),
-                    may_regress: false,
+                    end,
+                    may_regress: may_miss_records(end, leader_latest),
                 };
                 Ok((next_range(log, timestamp, from), readable))
             })

@@ -470,7 +470,8 @@ fn append(
         zones
             .admit(&partition, &records)
             .map_err(|code| ProducePartitionResponse {
-                error_message: Some(StrBytes::from_static_str(UNKNOWN_SEQUENCE)),
+                error_message: (code == ErrorCode::NotEnoughReplicas)
+                    .then(|| StrBytes::from_static_str(UNKNOWN_SEQUENCE)),
                 ..failed(code)
             })?;
     }

@@ -189,6 +189,31 @@ fn list_offsets_request(
     }
 }
 
+fn latest_of(partition_index: i32) -> ListOffsetsPartition {
+    ListOffsetsPartition {
+        partition_index,
+        current_leader_epoch: -1,
+        timestamp: LATEST,
+        ..Default::default()
+    }
+}
+
+async fn leader_latest(
+    ctx: &RequestContext,
+    topic: &TopicName,
+    index: i32,
+    isolation_level: i8,
+) -> Option<Offset> {
+    let leader = ctx.proxied_leader(topic, PartitionId(index))?;
+    let request = ListOffsetsRequest {
+        isolation_level,
+        ..list_offsets_request(BTreeMap::from([(topic.clone(), vec![latest_of(index)])]))
+    };
+    let response = ctx.node.call_broker(leader, &request).await.ok()?;
+    let found = response.topics.first()?.partitions.first()?;
+    (found.error_code == 0).then_some(Offset(found.offset))
+}
+
 pub(super) async fn list_offsets(
     ctx: &RequestContext,
     request: &ListOffsetsRequest,
@@ -231,8 +256,9 @@ pub(super) async fn list_offsets(
                 ) {
                     (Lookup::Leader, _) => {}
                     (Lookup::LocalSearch, Some(&requested)) => {
-                        found = search_follower(ctx, partition, requested, request.isolation_level)
-                            .await;
+                        let isolation = request.isolation_level;
+                        let latest = leader_latest(ctx, &topic.name, index, isolation).await;
+                        found = search_follower(ctx, partition, requested, isolation, latest).await;
                     }
                     _ => (found.offset, found.leader_epoch) = (start.0, -1),
                 }
@@ -366,12 +392,7 @@ pub(super) async fn confirm_out_of_range(
                 TopicName(StrBytes::from_string(partition.topic.to_string())),
                 partition.index.0,
             );
-            let requested = ListOffsetsPartition {
-                partition_index: index,
-                current_leader_epoch: -1,
-                timestamp: LATEST,
-                ..Default::default()
-            };
+            let requested = latest_of(index);
             *result = Err(check.error(None));
             misdirected.add(
                 ctx,

@@ -11,7 +11,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset};
 use dohle_transport::proxy::ExemptionTrigger;
-use dohle_transport::reading::{Lookup, RangeCheck};
+use dohle_transport::reading::{Lookup, RangeCheck, may_miss_records};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const SHARE_CONSUMER: &str = "share";
@@ -125,8 +125,23 @@ impl World {
             let offset = match Lookup::choose(Offset(found), Offset(log.start), may_search) {
                 Lookup::LogStart if self.mutation != Mutation::TrustLeaderStart => log.start,
                 Lookup::Leader | Lookup::LogStart => found,
-                Lookup::LocalSearch => search(log.start, log.end.min(latest)),
+                Lookup::LocalSearch => {
+                    // A follower learns the high watermark with its next fetch.
+                    let end = log.end.min(latest - self.consumers.chance.below(2) as i64);
+                    let offset = search(log.start, end);
+                    if offset < 0
+                        && may_miss_records(Offset(end), Some(Offset(latest)))
+                        && self.mutation != Mutation::TrustLocalSearch
+                    {
+                        continue;
+                    }
+                    offset
+                }
             };
+            if offset < 0 && search(log.start.max(leader_start), latest) >= 0 {
+                self.history
+                    .fail(format!("broker {node} misses a committed record"));
+            }
             if (0..log.start).contains(&offset) {
                 self.history
                     .fail(format!("broker {node} returns the deleted offset {offset}"));

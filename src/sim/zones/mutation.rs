@@ -44,6 +44,8 @@ pub(super) enum Mutation {
     TrustLeaderStart,
     /// A proxy returns its log start instead of repeating a search by time.
     NoLocalSearch,
+    /// A lagging proxy reports that no record matches a time.
+    TrustLocalSearch,
     /// Only a misdirected request exempts a share consumer.
     IgnoreHeartbeats,
     /// A broker never repeats an exemption.

@@ -33,7 +33,7 @@ const MUTATIONS: &[(Mutation, Faults, u64, &str)] = &[
     ),
     (Mutation::AdmitUnknownProducers, Faults::All, 1, "reordered"),
     (Mutation::ForgetRejections, Faults::All, 1, "hangs"),
-    (Mutation::TrustProxyEnd, Faults::All, 1, "resets the valid"),
+    (Mutation::TrustProxyEnd, Faults::All, 5, "resets the valid"),
     (
         Mutation::NeverOutOfRange,
         Faults::Store,
@@ -47,13 +47,14 @@ const MUTATIONS: &[(Mutation, Faults, u64, &str)] = &[
         "deleted offset",
     ),
     (Mutation::NoLocalSearch, Faults::Store, 1, "wrong time"),
+    (Mutation::TrustLocalSearch, Faults::Store, 1, "misses"),
     (
         Mutation::IgnoreHeartbeats,
         Faults::Store,
         1,
         "shows a proxy",
     ),
-    (Mutation::ExemptOnce, Faults::All, 1, "cannot find"),
+    (Mutation::ExemptOnce, Faults::All, 18, "cannot find"),
 ];
 
 /// Repeats a failed run to print its trace.
