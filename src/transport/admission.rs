@@ -46,7 +46,7 @@ impl PointerResolver {
 ///
 /// A log accepts any sequence from a producer that it does not know, because the producer's state may have expired. But the earlier batches may also be
 /// waiting on another broker. Only the producer knows which is true, and it retries its oldest unacknowledged batch first. A batch with a nonzero
-/// sequence is therefore rejected once, and its retry is accepted.
+/// sequence is therefore rejected once, and its retry is accepted, unless an earlier batch was rejected in between.
 #[derive(Default)]
 pub struct UnknownProducers {
     rejected: BTreeSet<(PartitionKey, Sequence)>,
@@ -68,7 +68,7 @@ impl UnknownProducers {
         if batch.base_sequence <= 0 || self.rejected.contains(&key) {
             return Ok(());
         }
-        if self.rejected.len() >= MAX_REJECTED {
+        if self.by_age.len() >= MAX_REJECTED {
             // Evicting a recent entry could reject the same batches forever.
             let Some((_, oldest)) = self
                 .by_age
@@ -77,6 +77,14 @@ impl UnknownProducers {
                 return Ok(());
             };
             self.rejected.remove(&oldest);
+        }
+        // Retries of later batches may be pipelined behind this batch, and must not overtake it.
+        let last = (
+            partition,
+            (batch.producer_id, batch.producer_epoch, i32::MAX),
+        );
+        while let Some(&later) = self.rejected.range(key..=last).next() {
+            self.rejected.remove(&later);
         }
         self.rejected.insert(key);
         self.by_age.push_back((now, key));

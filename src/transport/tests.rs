@@ -583,7 +583,7 @@ fn only_old_transport_objects_of_other_clusters_are_deleted() {
 }
 
 #[test]
-fn a_batch_of_an_unknown_producer_is_rejected_at_most_once() {
+fn a_batch_of_an_unknown_producer_is_accepted_when_retried() {
     let mut producers = UnknownProducers::default();
     let mut header = BatchHeader::parse(&batch(0, Path::Direct).records).unwrap();
     let mut admits = |now, sequence: usize| {
@@ -596,6 +596,17 @@ fn a_batch_of_an_unknown_producer_is_rejected_at_most_once() {
     assert!(admits(REMEMBER_MS, 1));
     assert!(!admits(REMEMBER_MS, MAX_REJECTED + 2));
     assert!(admits(REMEMBER_MS, MAX_REJECTED + 2));
+}
+
+#[test]
+fn a_retry_does_not_overtake_a_rejected_predecessor() {
+    let mut producers = UnknownProducers::default();
+    let mut header = BatchHeader::parse(&batch(0, Path::Direct).records).unwrap();
+    let admitted = [6, 5, 6, 5].map(|sequence| {
+        header.base_sequence = sequence;
+        producers.admit(Tick(0), PARTITION, &header).is_ok()
+    });
+    assert_eq!(admitted, [false, false, false, true]);
 }
 
 #[test]
