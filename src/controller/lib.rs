@@ -16,6 +16,7 @@ pub mod recovery;
 mod released;
 pub mod security;
 pub mod table_offsets;
+pub mod table_owner;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod tiers;

@@ -1,5 +1,7 @@
 //! How far each topic's Iceberg table has been written. The table service publishes these records, and every replica's retention reads them.
 
+use std::collections::BTreeMap;
+
 use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
@@ -13,6 +15,21 @@ pub struct TableOffsets {
     /// The first offset that the table lacks, by partition index.
     #[n(1)]
     pub offsets: Vec<i64>,
+    /// The partitions in which the table is behind.
+    #[n(2)]
+    pub backlogs: BTreeMap<i32, Backlog>,
+}
+
+/// The offsets that a table lacked when retention began to wait.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct Backlog {
+    #[n(0)]
+    start: i64,
+    #[n(1)]
+    end: i64,
+    /// Counts only while a committer runs.
+    #[n(2)]
+    pub waited_ms: i64,
 }
 
 impl ServiceRecord for TableOffsets {
@@ -30,8 +47,35 @@ impl TableOffsets {
             _ => Self {
                 table,
                 offsets: Vec::new(),
+                backlogs: BTreeMap::new(),
             },
         }
+    }
+
+    /// A wait starts again when the table has passed its backlog, or lags less than when the wait began.
+    pub fn update_backlogs(&mut self, end_offsets: &BTreeMap<i32, i64>, elapsed_ms: i64) {
+        for (&partition, &end) in end_offsets {
+            let start = self.offset(PartitionId(partition)).0;
+            let backlog = match self.backlogs.remove(&partition) {
+                _ if start >= end => continue,
+                Some(old) if start < old.end && end - start >= old.end - old.start => Backlog {
+                    waited_ms: old.waited_ms.saturating_add(elapsed_ms),
+                    ..old
+                },
+                _ => Backlog {
+                    start,
+                    end,
+                    waited_ms: 0,
+                },
+            };
+            self.backlogs.insert(partition, backlog);
+        }
+    }
+
+    pub fn waited_ms(&self, partition: PartitionId) -> i64 {
+        self.backlogs
+            .get(&partition.0)
+            .map_or(0, |backlog| backlog.waited_ms)
     }
 
     pub fn offset(&self, partition: PartitionId) -> Offset {
@@ -47,11 +91,36 @@ mod tests {
     use crate::tiers::ownership::ClaimedWarehouse;
 
     #[test]
+    fn progress_renews_the_wait_only_if_the_table_keeps_up() {
+        let mut record = TableOffsets {
+            table: "a".into(),
+            offsets: Vec::new(),
+            backlogs: BTreeMap::new(),
+        };
+        for (offset, end, expected) in [
+            (0, 100, 0),
+            (0, 100, 10),
+            (5, 120, 20),
+            (50, 130, 0),
+            (60, 200, 10),
+            (130, 300, 0),
+            (130, 300, 10),
+            (300, 300, 0),
+        ] {
+            record.offsets = vec![offset];
+            record.update_backlogs(&BTreeMap::from([(0, end)]), 10);
+            assert_eq!(record.waited_ms(PartitionId(0)), expected, "{offset}");
+        }
+        assert!(record.backlogs.is_empty());
+    }
+
+    #[test]
     fn offsets_apply_only_to_their_table() {
         let (mut image, id) = (cluster_of(&[(1, None)]), TopicId(uuid::Uuid::from_u128(7)));
         let record = TableOffsets {
             table: "a".into(),
             offsets: vec![5],
+            backlogs: BTreeMap::new(),
         };
         let other = ClaimedWarehouse {
             url: "file:///w".into(),

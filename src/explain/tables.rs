@@ -116,6 +116,8 @@ pub struct TableStatus {
     pub gaps: Vec<Gap>,
     /// The next offset of each partition.
     pub offsets: BTreeMap<i32, i64>,
+    /// How long retention has waited for the table, across restarts.
+    pub retention_waited_ms: i64,
 
     // The committer does not set the following fields. They are filled in for each report.
     pub state: State,

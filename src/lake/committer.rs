@@ -3,7 +3,7 @@
 //! Everything in memory is a cache. Each step that has work loads the table first, and continues from the offsets in it. A committer can
 //! therefore be dropped at any `await`, and two committers for one table only waste work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -75,6 +75,9 @@ struct State {
     backlog_steps: u64,
     has_pending_merges: bool,
     has_excess_partitions: bool,
+    has_only_tombstones: bool,
+    /// The partitions that a job has read since the settings changed. A new leader's log can have other records up to the same end.
+    verified: BTreeSet<i32>,
 }
 
 impl Committer {
@@ -95,6 +98,11 @@ impl Committer {
 
     pub fn report(&self) -> &Report {
         &self.state.report
+    }
+
+    /// The last known end of each partition.
+    pub fn end_offsets(&self) -> &BTreeMap<i32, i64> {
+        &self.state.end_offsets
     }
 
     /// The memory that the committer holds between steps, without its key index.
@@ -126,6 +134,9 @@ impl State {
     async fn step(&mut self, context: Context<'_>, name: &str, workers: &dyn Workers) -> i64 {
         let (settings, now_ms) = (context.settings, context.host.now_ms());
         let has_changed = self.settings.replace(settings.clone()).as_ref() != Some(settings);
+        if has_changed {
+            self.verified.clear();
+        }
         self.last_records_ms.get_or_insert(now_ms);
         // The range check also covers a clock that has been set back.
         let is_ingest_due = has_changed
@@ -236,15 +247,14 @@ impl State {
         outcome
     }
 
-    /// The partitions whose end differs from the table's position.
+    /// The partitions whose end differs from the table's position, or whose position is not verified.
     fn assign(&self, settings: &Settings, progress: &Progress) -> Assignment {
         let mut assignment = Assignment::new();
         for (partition, leader) in (0..).zip(&settings.leaders) {
             if let (Some(leader), Some(end)) = (leader, self.end_offsets.get(&partition))
-                && progress
-                    .positions
-                    .get(&partition)
-                    .is_none_or(|position| position.offset != *end)
+                && progress.positions.get(&partition).is_none_or(|position| {
+                    position.offset != *end || !self.verified.contains(&partition)
+                })
             {
                 assignment.entry(*leader).or_default().push(partition);
             }
@@ -329,7 +339,14 @@ impl State {
             return Ok(None);
         }
         let mode = table.progress.mode;
-        if mode == Some(Mode::Upsert) {
+        let has_records = self.end_offsets.iter().any(|(partition, end)| {
+            table
+                .progress
+                .positions
+                .get(partition)
+                .is_none_or(|position| position.offset < *end)
+        });
+        if mode == Some(Mode::Upsert) && has_records {
             // If the index cannot be built, fail before the jobs write any files.
             self.upserts.update(table, &self.session.inventory).await?;
         }
@@ -342,6 +359,13 @@ impl State {
         self.has_excess_partitions = outputs.iter().any(|output| output.files.len() >= MAX_FILES);
         let has_committed =
             ingest::commit(table, &mut self.session, &mut self.upserts, &outputs).await?;
+        for output in &outputs {
+            if output.error.is_none() && !output.has_backlog {
+                self.verified
+                    .extend(output.positions.iter().map(|(partition, _)| *partition));
+            }
+        }
+        self.has_only_tombstones = outputs.iter().any(|output| output.tombstones > 0);
         self.dead_letters.deliver(table).await?;
         let has_evolved = ingest::evolve_schema(table, &outputs).await?;
         let now_ms = table.host.now_ms();
@@ -382,6 +406,9 @@ impl State {
             .collect();
         warnings.extend(self.dead_letters.warning.clone());
         let Some(mode) = table.progress.mode else {
+            if self.has_only_tombstones {
+                warnings.push("the topic has only tombstones, so the table waits for a record that determines its mode; set iceberg.mode to start now".to_owned());
+            }
             return warnings;
         };
         if self.report.files > 0 {

@@ -96,7 +96,8 @@ fn advance(table: &Table<'_>, outputs: &[JobOutput]) -> Progress {
         .iter()
         .filter_map(|output| output.mode)
         .max_by_key(|mode| *mode == Mode::Upsert);
-    if progress.mode.is_none() && proposed.is_some() {
+    let has_records = proposed.is_some() || outputs.iter().any(|output| output.tombstones > 0);
+    if progress.mode.is_none() && has_records {
         progress.mode = table.settings.mode.or(proposed);
     }
     progress.staged = (!files.is_empty()).then_some(Staged {

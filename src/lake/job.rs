@@ -22,6 +22,8 @@ use dohle_rows::{
 
 /// A job ends early when it has this many files.
 pub(crate) const MAX_FILES: usize = 512;
+/// A topic that starts with this many tombstones is assumed to have no values at all.
+const MAX_LEADING_TOMBSTONES: u64 = 100_000;
 const MAX_REASON_CHARS: usize = 300;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -52,6 +54,8 @@ pub struct JobOutput {
     pub(crate) last_dead_letter: Option<String>,
     pub(crate) gaps: Vec<Gap>,
     pub(crate) mode: Option<Mode>,
+    /// The number of tombstones that the search for a mode has passed.
+    pub(crate) tombstones: u64,
     /// The columns that the next record of a partition needs.
     pub(crate) columns: Vec<Columns>,
     /// The job reached a limit before the end of its partitions.
@@ -226,10 +230,7 @@ impl Work<'_> {
         let from = cursor.position.offset;
         let can_continue = match self.job.mode {
             Some(_) => self.convert(&mut cursor.position.offset, batches).await?,
-            None => {
-                self.propose_mode(&mut cursor.position.offset, batches)
-                    .await?
-            }
+            None => self.propose_mode(cursor, batches).await?,
         };
         let Position { offset, epoch, end } = cursor.position;
         cursor.position.epoch = batches.epoch_before(offset).or(epoch);
@@ -240,30 +241,64 @@ impl Work<'_> {
         Ok(can_continue && offset > from)
     }
 
-    /// Advances only over batches without committed records.
-    async fn propose_mode(&mut self, offset: &mut i64, batches: &dyn Batches) -> Result<bool> {
-        let (mut from, mut has_records) = (*offset, false);
+    /// Reads ahead to the first record that shows the mode. Advances the cursor only over batches without committed records.
+    async fn propose_mode(&mut self, cursor: &mut Cursor, batches: &dyn Batches) -> Result<bool> {
+        let (mut ahead, started_ms) = (cursor.position, self.host.now_ms());
+        let mut has_records = false;
+        let first = batches.visit(ahead.offset, &mut |_| {
+            has_records = true;
+            ControlFlow::Break(())
+        })?;
+        if !has_records {
+            cursor.position.offset = first;
+            return Ok(true);
+        }
+        let mut is_decided = self.find_mode(&mut ahead, batches).await?;
+        while !is_decided
+            && ahead.offset < cursor.end_offset
+            && (self.host.now_ms() - started_ms).abs() <= self.job.duration_ms
+        {
+            let Read::Batches(next) = self.source.read(cursor.partition, ahead).await? else {
+                break;
+            };
+            is_decided = self.find_mode(&mut ahead, &*next).await?;
+        }
+        if !is_decided && ahead.offset < cursor.end_offset {
+            // Another job would stop at the same record.
+            self.output.mode.get_or_insert(Mode::Append);
+        }
+        Ok(false)
+    }
+
+    /// Returns whether the search has ended. A bad record proposes append mode, so that it reaches the dead-letter table even if no good one follows.
+    async fn find_mode(&mut self, ahead: &mut Position, batches: &dyn Batches) -> Result<bool> {
         loop {
             let mut verdict = Ok(None);
-            from = batches.visit(from, &mut |record| {
-                has_records = true;
+            ahead.offset = batches.visit(ahead.offset, &mut |record| {
+                let is_tombstone = record.key.is_some() && record.value.is_none();
                 verdict = self.converter.is_change_event(record);
+                if is_tombstone && self.output.tombstones < MAX_LEADING_TOMBSTONES {
+                    self.output.tombstones += 1;
+                } else {
+                    self.output.mode.get_or_insert(Mode::Append);
+                }
                 match verdict {
                     Ok(None) => ControlFlow::Continue(()),
                     _ => ControlFlow::Break(()),
                 }
             })?;
+            ahead.epoch = batches.epoch_before(ahead.offset);
             match verdict {
                 Err(id) => {
                     let schema = self.source.schema(id).await?;
                     self.converter.add_schema(id, schema);
-                    continue;
                 }
-                Ok(Some(true)) => self.output.mode = Some(Mode::Upsert),
-                Ok(_) if has_records => self.output.mode = self.output.mode.or(Some(Mode::Append)),
-                Ok(_) => *offset = from,
+                Ok(Some(true)) => {
+                    self.output.mode = Some(Mode::Upsert);
+                    return Ok(true);
+                }
+                Ok(verdict) => return Ok(verdict.is_some()),
             }
-            return Ok(!has_records);
         }
     }
 

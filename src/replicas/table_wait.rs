@@ -1,7 +1,7 @@
 //! Decides which records retention and compaction keep for a topic's Iceberg table. Pure.
 //!
-//! The limit applies to the time without progress, not to the age of records, so a backfill may take any time. Each replica measures that time in
-//! memory. A restart therefore begins a new wait, and the cluster's downtime never counts against the table.
+//! The committer publishes how long retention has waited, so a restart continues the wait, and the cluster's downtime does not count. Each replica
+//! adds the time since that publication, so the wait also ends if the committer hangs.
 
 use std::ops::Range;
 
@@ -13,7 +13,9 @@ pub(crate) struct TableWait {
     /// The first offset that the table lacks.
     offset: Offset,
     limit_ms: i64,
-    /// When the table was first found to be behind at `offset`.
+    /// The published part of the wait.
+    waited_ms: i64,
+    /// When the table was first found to be behind with this `offset` and `waited_ms`.
     behind_since: Option<TimestampMs>,
 }
 
@@ -28,15 +30,22 @@ impl TableWait {
             table: table.to_owned(),
             offset,
             limit_ms,
+            waited_ms: 0,
             behind_since: None,
         }
+    }
+
+    pub(crate) fn after(self, waited_ms: i64) -> Self {
+        Self { waited_ms, ..self }
     }
 
     /// Continues the previous wait unless the table has changed. Returns whether records are needed that were not needed before.
     pub(crate) fn continue_from(&mut self, previous: Option<&Self>) -> bool {
         let previous = previous.filter(|previous| previous.table == self.table);
         self.behind_since = previous
-            .filter(|previous| previous.offset == self.offset)
+            .filter(|previous| {
+                previous.offset == self.offset && previous.waited_ms == self.waited_ms
+            })
             .and_then(|previous| previous.behind_since);
         previous.is_none_or(|previous| self.offset < previous.offset)
     }
@@ -54,7 +63,8 @@ impl TableWait {
             return Some(first);
         }
         let since = *self.behind_since.get_or_insert(now);
-        (now.0.saturating_sub(since.0).max(0) < self.limit_ms).then_some(first)
+        (now.0.saturating_sub(since.0).max(0) < self.limit_ms.saturating_sub(self.waited_ms))
+            .then_some(first)
     }
 }
 
@@ -65,6 +75,15 @@ mod tests {
     fn held(wait: &mut TableWait, end: i64, now: i64) -> Option<i64> {
         wait.held_from(Offset(0)..Offset(end), TimestampMs(now))
             .map(|offset| offset.0)
+    }
+
+    #[test]
+    fn a_restart_continues_the_published_wait() {
+        let mut wait = TableWait::new("t", Offset(5), 100).after(70);
+        assert_eq!(
+            [1000, 1029, 1030].map(|now| held(&mut wait, 9, now)),
+            [Some(5), Some(5), None]
+        );
     }
 
     #[test]

@@ -34,7 +34,7 @@ pub(crate) struct Engine {
     pub main_runtime: Handle,
     pub options: TablesOptions,
     threads: usize,
-    ownership: Arc<Ownership>,
+    pub ownership: Arc<Ownership>,
     schemas: Arc<Schemas>,
 }
 

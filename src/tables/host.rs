@@ -58,9 +58,10 @@ impl Host for BrokerHost {
         ))
     }
 
-    /// A random choice spreads the indexes over the disks, and lets a retry avoid a disk that has failed.
+    /// A random choice spreads the indexes over the disks, and lets a retry avoid a disk that is full.
     fn new_key_index(&self) -> Box<dyn KeyIndex> {
-        let dirs = self.node.partitions.logs().dirs();
+        let mut dirs = self.node.partitions.logs().dirs().to_vec();
+        dirs.retain(|dir| dir.is_online());
         let dir = dirs.get(self.random() as usize % dirs.len().max(1));
         Box::new(DiskIndex::new(
             dir.map_or_else(std::env::temp_dir, |dir| dir.path().to_owned()),

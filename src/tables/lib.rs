@@ -5,6 +5,7 @@
 pub mod admin;
 mod catalog;
 mod engine;
+mod free_space;
 mod host;
 mod jobs;
 mod key_index;
@@ -82,6 +83,7 @@ impl Tables {
         let runtime = engine.runtime.clone();
         let task = runtime.spawn(async move {
             let (topic, name) = (&table.topic, &table.name);
+            engine.ownership.refresh(true).await?;
             engine
                 .catalogs
                 .take_over(name, &topic.name, topic.id)

@@ -1,7 +1,9 @@
 //! Publishes the offsets that a table has committed, so that retention and compaction on all replicas may pass them (`replicas/table_wait.rs`).
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
+use crate::status::options_of;
 use dohle_base::config::table_options::TableOptions;
 use dohle_base::types::TopicId;
 use dohle_controller::MetadataImage;
@@ -10,6 +12,9 @@ use dohle_controller::table_offsets::TableOffsets;
 use dohle_lake::{Result, TableError};
 use dohle_runtime::Node;
 use dohle_service::records;
+
+/// A stalled table publishes its wait after a sixteenth of the limit, within these bounds. A restart loses the unpublished part.
+const PUBLISH_INTERVAL_MS: (i64, i64) = (1000, 300_000);
 
 /// Whether the topic exists, and is written to this table.
 fn is_current(image: &MetadataImage, topic: TopicId, table: &str) -> bool {
@@ -34,12 +39,14 @@ async fn replace(
     })
 }
 
-/// A partition without an offset keeps all of its records. Sends no request if nothing has changed.
+/// `offsets` is `None` until the table has been loaded. A partition without an offset keeps all of its records. Sends no request for an idle table.
 pub async fn publish(
     node: &Node,
     topic: TopicId,
     table: &str,
-    offsets: &BTreeMap<i32, i64>,
+    offsets: Option<&BTreeMap<i32, i64>>,
+    end_offsets: &BTreeMap<i32, i64>,
+    published_at: &mut Instant,
 ) -> Result<()> {
     let image = node.metadata();
     let Some(current) = image
@@ -48,16 +55,38 @@ pub async fn publish(
     else {
         return Ok(());
     };
-    let mut record = TableOffsets::published(&image, topic, table.to_owned());
-    let new: Vec<i64> = current
-        .partitions()
-        .map(|(index, _)| offsets.get(&index.0).copied().unwrap_or(0))
-        .collect();
-    if record.offsets == new {
+    let old = TableOffsets::published(&image, topic, table.to_owned());
+    let mut new = old.clone();
+    if let Some(offsets) = offsets {
+        new.offsets = current
+            .partitions()
+            .map(|(index, _)| offsets.get(&index.0).copied().unwrap_or(0))
+            .collect();
+    }
+    let elapsed_ms = published_at.elapsed().as_millis() as i64;
+    new.update_backlogs(end_offsets, elapsed_ms);
+    let interval_ms = (options_of(&image, &current.name).retention_wait_ms / 16)
+        .clamp(PUBLISH_INTERVAL_MS.0, PUBLISH_INTERVAL_MS.1);
+    let is_due = new.offsets != old.offsets
+        || new.backlogs.len() != old.backlogs.len()
+        || elapsed_ms >= interval_ms;
+    if !is_due || new == old {
         return Ok(());
     }
-    record.offsets = new;
-    replace(node, &image, topic, Some(&record)).await
+    // A failed request may have been applied, and no time may count twice.
+    *published_at = Instant::now();
+    replace(node, &image, topic, Some(&new)).await
+}
+
+/// The longest published wait of the topic's partitions.
+pub fn waited_ms(image: &MetadataImage, topic: TopicId, table: &str) -> i64 {
+    let record = TableOffsets::published(image, topic, table.to_owned());
+    record
+        .backlogs
+        .into_values()
+        .map(|backlog| backlog.waited_ms)
+        .max()
+        .unwrap_or(0)
 }
 
 /// Removes the offsets of deleted topics, and of tables that are no longer written.

@@ -16,10 +16,13 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::batches::LogBatches;
+use crate::records::current_image;
 use crate::schemas::Schemas;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use dohle_controller::MetadataImage;
+use dohle_controller::table_offsets::TableOffsets;
 use dohle_lake::{Position, Read, Result, Source, TableError};
 use dohle_rows::{SchemaId, SchemaLookup};
 use dohle_runtime::Node;
@@ -114,10 +117,38 @@ impl Source for TopicSource {
     }
 }
 
-async fn read(node: Arc<Node>, topic: TopicId, index: i32, from: Position) -> Result<Read> {
+/// Whether the position has a leader epoch that this cluster has not reached, as after a takeover of the table. A mirror has its source's epochs.
+fn has_foreign_epoch(
+    image: &MetadataImage,
+    topic: TopicId,
+    index: i32,
+    position: Position,
+) -> bool {
+    let state = image
+        .topic_by_id(topic)
+        .and_then(|topic| topic.partition(PartitionId(index)));
+    state.is_some_and(|state| !state.is_mirrored() && position.epoch > Some(state.leader_epoch.0))
+}
+
+fn published_offset(image: &MetadataImage, topic: TopicId, index: i32) -> Option<i64> {
+    let record = image.service_record::<TableOffsets>(&topic).ok()??;
+    record.offsets.get(usize::try_from(index).ok()?).copied()
+}
+
+async fn read(node: Arc<Node>, topic: TopicId, index: i32, mut from: Position) -> Result<Read> {
     let partition = node
         .partition_by_id(topic, PartitionId(index))
         .map_err(|code| failed(index, code))?;
+    if has_foreign_epoch(&node.metadata(), topic, index, from) {
+        let image = current_image(&node).await?;
+        if has_foreign_epoch(&image, topic, index, from) {
+            // The epochs cannot show where the logs diverged, so resume where this cluster last left the table.
+            match published_offset(&image, topic, index) {
+                Some(own) if own < from.offset => return Ok(Read::TruncatedTo(own)),
+                _ => from.epoch = Some(LeaderEpoch::UNKNOWN.0),
+            }
+        }
+    }
     let (deadline, mut is_metadata_current) = (Instant::now() + DOWNLOAD_TIMEOUT, false);
     while Instant::now() < deadline {
         let shared = Arc::clone(&partition);

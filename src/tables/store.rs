@@ -2,12 +2,14 @@
 
 use std::collections::HashMap;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use crate::free_space;
 use crate::ownership::Ownership;
 use crate::warehouse::{self, Address};
 use dohle_base::config::BrokerConfig;
@@ -44,6 +46,11 @@ pub(crate) fn address(location: &str) -> Result<Address> {
 pub(crate) trait Owner: Send + Sync {
     /// Returns the name of this cluster as an owner, if it may change tables now.
     async fn confirm(&self) -> Result<String>;
+
+    /// Fails if a local file would take space that the logs need.
+    async fn check_space(&self, _file: PathBuf, _bytes: u64) -> Result<()> {
+        Ok(())
+    }
 }
 
 #[async_trait]
@@ -51,6 +58,10 @@ impl Owner for Ownership {
     async fn confirm(&self) -> Result<String> {
         self.permit().await?;
         Ok(self.owner())
+    }
+
+    async fn check_space(&self, file: PathBuf, bytes: u64) -> Result<()> {
+        free_space::check(&self.node, file, bytes).await
     }
 }
 
@@ -158,6 +169,10 @@ impl Store for TableStore {
     async fn put(&self, path: &str, data: Bytes) -> Result<()> {
         let root = self.source.root().await?;
         let key = self.writable_key(&root, path)?;
+        if root.address.is_folder() {
+            let file = Path::new("/").join(&root.address.key).join(&key);
+            self.owner.check_space(file, data.len() as u64).await?;
+        }
         self.owner.confirm().await?;
         let written = root.bucket.put(&key, data).await;
         written.map_err(|error| self.failed(error))

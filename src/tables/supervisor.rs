@@ -21,6 +21,7 @@ use dohle_lake::Result;
 /// A table holds its Iceberg metadata in memory only during a step.
 const MAX_CONCURRENT_STEPS: usize = 32;
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const OWNER_INTERVAL: Duration = Duration::from_secs(1);
 /// Maintaining the records visits every table, so a burst of changes shares one pass.
 const MIN_RECORDS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -93,6 +94,13 @@ pub(crate) async fn run(tables: Tables) {
         }
         sleep(RETRY_INTERVAL).await;
     };
+    if engine.ownership.uses_token() {
+        // A committer needs the token before it creates a table.
+        while engine.ownership.refresh(false).await.is_err() {
+            sleep(OWNER_INTERVAL).await;
+        }
+        engine.runtime.spawn(keep_owner(Arc::clone(&engine)));
+    }
     engine.runtime.spawn(keep_records(
         Arc::clone(&engine),
         Arc::clone(&tables.changes),
@@ -100,6 +108,14 @@ pub(crate) async fn run(tables: Tables) {
     engine
         .runtime
         .spawn(keep_tasks(Arc::clone(&engine), tables));
+}
+
+async fn keep_owner(engine: Arc<Engine>) {
+    loop {
+        sleep(OWNER_INTERVAL).await;
+        // Brokers race to update the record. The tables of an unconfirmed broker report the error.
+        let _ = engine.ownership.refresh(false).await;
+    }
 }
 
 async fn keep_tasks(engine: Arc<Engine>, tables: Tables) {

@@ -32,6 +32,7 @@ pub(crate) struct TableTask {
     topic: Arc<str>,
     table: String,
     committer: Committer,
+    published_at: std::time::Instant,
     failure_log: LogLimit,
     dead_letter_log: LogLimit,
 }
@@ -64,6 +65,7 @@ impl TableTask {
                 catalog,
                 leaders,
             ),
+            published_at: std::time::Instant::now(),
             failure_log: LogLimit::seldom(),
             dead_letter_log: LogLimit::seldom(),
         }
@@ -114,13 +116,23 @@ impl TableTask {
         let report = self.committer.report();
         self.log(&before, report);
         let mut offsets = None;
+        let waited_ms =
+            retention::waited_ms(&self.engine.node.metadata(), self.topic_id, &self.table);
         self.statuses.update(&self.topic, |status| {
             describe(report, status);
+            status.retention_waited_ms = waited_ms;
             offsets = report.progress.is_some().then(|| status.offsets.clone());
         });
-        if let Some(offsets) = offsets
-            && let Err(error) =
-                retention::publish(&self.engine.node, self.topic_id, &self.table, &offsets).await
+        let published = retention::publish(
+            &self.engine.node,
+            self.topic_id,
+            &self.table,
+            offsets.as_ref(),
+            self.committer.end_offsets(),
+            &mut self.published_at,
+        )
+        .await;
+        if let Err(error) = published
             && self.failure_log.admit(std::time::Instant::now()).is_some()
         {
             warn!(topic = %self.topic, table = self.table.as_str(), %error, "cannot release the table's records to retention; retrying");

@@ -44,7 +44,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// `log_dir` is the node's first log directory.
-fn disk_identity(log_dir: Option<&Path>) -> DiskIdentity {
+pub fn disk_identity(log_dir: Option<&Path>) -> DiskIdentity {
     let Some(Ok(directory)) = log_dir.map(|dir| std::fs::metadata(dir.join(ZAB_DIR))) else {
         return DiskIdentity::default();
     };

@@ -22,6 +22,9 @@ pub fn listed() -> Vec<Test> {
         Test::new("tables::upserts_across_table_partitions", |_| {
             contents::upserts()
         }),
+        Test::new("tables::leading_tombstones_and_reserved_names", |_| {
+            contents::first_records()
+        }),
         Test::new("tables::dead_letters", |_| contents::dead_letters()),
         Test::new("tables::small_files_are_merged_with_bounds", |_| {
             contents::merging()

@@ -9,6 +9,7 @@ use dohle_runtime::ensemble::standalone::RecoveredNode;
 use crate::launch::as_owner;
 use crate::recovery::standalone_bucket::{BucketPlan, TakeOverArgs};
 use crate::{print_text, println_line};
+use dohle_controller::table_owner::TableOwner;
 
 /// Writes nothing without confirmation.
 pub(crate) fn run(
@@ -26,7 +27,10 @@ pub(crate) fn run(
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
     let has_cluster = survivor.has_cluster();
-    let appended = survivor.stand_alone_with(bucket.begin()?);
+    let image = survivor.image().map_err(|error| error.to_string())?;
+    let mut records = bucket.begin()?;
+    records.extend(TableOwner::removal(&image));
+    let appended = survivor.stand_alone_with(records);
     appended.map_err(|error| error.to_string())?;
     let noted =
         dohle_broker::offline_audit::leave_note(&config.log_dirs, "standalone", "local metadata");

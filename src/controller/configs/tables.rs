@@ -1,4 +1,4 @@
-//! The preconditions of `iceberg.enable=true`. They apply only to the change that enables it, so that a topic's other configs can still be changed after
+//! The preconditions of `iceberg.enable=true`. Most apply only to the change that enables it, so that a topic's other configs can still be changed after
 //! the cluster has grown.
 
 use crate::command::ApiError;
@@ -6,7 +6,9 @@ use crate::decide::ConfigSchema;
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
 use dohle_base::config::ConfigOverrides;
-use dohle_base::config::table_options::{CATALOG_URL, ENABLE, TableOptions, WAREHOUSE_URL};
+use dohle_base::config::table_options::{
+    CATALOG_URL, ENABLE, TABLE_NAME, TableOptions, WAREHOUSE_URL,
+};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics;
 
@@ -17,9 +19,17 @@ pub(crate) fn check(
     after: &ConfigOverrides,
     schema: &dyn ConfigSchema,
 ) -> Result<(), ApiError> {
-    if !TableOptions::is_enabled(after)
-        || TableOptions::is_enabled(image.configs(ConfigResourceType::Topic, topic))
-    {
+    if !TableOptions::is_enabled(after) {
+        return Ok(());
+    }
+    let table = TableOptions::of(after).table_name(topic);
+    if table.ends_with("_dlq") {
+        let message = format!(
+            "The table name {table} is reserved for a dead-letter table. Set {TABLE_NAME} to a name that does not end with _dlq."
+        );
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+    }
+    if TableOptions::is_enabled(image.configs(ConfigResourceType::Topic, topic)) {
         return Ok(());
     }
     let has_store = schema.broker_config().is_none_or(|config| {

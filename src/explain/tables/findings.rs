@@ -115,7 +115,7 @@ impl Rule {
 }
 
 fn ending_wait(status: &TableStatus) -> Vec<String> {
-    // Progress restarts the wait, so a long backfill is not at risk.
+    // A shrinking lag restarts the wait, so a long backfill is not at risk.
     let stalled_ms = match status.state {
         State::Lagging => status.last_commit_ms.map_or(status.lag_ms, |at_ms| {
             status.age_ms(at_ms).min(status.lag_ms)
@@ -123,11 +123,12 @@ fn ending_wait(status: &TableStatus) -> Vec<String> {
         State::Failing => failure_ms(status),
         _ => 0,
     };
+    let stalled_ms = stalled_ms.max(status.retention_waited_ms);
     let wait_ms = status.retention_wait_ms;
     let is_ending = wait_ms > 0
         && stalled_ms >= TOLERATED_FAILURE_MS.max(wait_ms / 4 * 3)
         && status.known_lag() != Some(0);
-    Vec::from_iter(is_ending.then(|| format!("stalled for {}; after {}, retention and compaction can delete records that the table lacks", span(stalled_ms), span(wait_ms))))
+    Vec::from_iter(is_ending.then(|| format!("not catching up for {}; after {}, retention and compaction can delete records that the table lacks", span(stalled_ms), span(wait_ms))))
 }
 
 fn failure_ms(status: &TableStatus) -> i64 {

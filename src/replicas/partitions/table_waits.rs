@@ -26,6 +26,7 @@ pub(super) fn update(image: &MetadataImage, topic: &TopicImage, partitions: &[Ar
                 published.offset(partition.index),
                 *limit_ms,
             )
+            .after(published.waited_ms(partition.index))
         });
         partition.set_table_wait(wait);
     }

@@ -91,8 +91,7 @@ impl BuiltIn {
             && error.kind == ErrorKind::NotFound
         {
             error.message = format!(
-                "{error}; in a restored or copied cluster, run `dohle tables take-over {}`; otherwise restore the file, or run `dohle tables drop {table}`",
-                record.topic
+                "{error}; in a restored or copied cluster, run `dohle tables take-over TOPIC`; otherwise restore the file, or run `dohle tables drop {table}`"
             );
         }
         loaded

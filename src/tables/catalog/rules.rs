@@ -16,8 +16,7 @@ pub(super) fn check_usable(table: &str, record: &TableRecord, catalog: Option<&s
     if record.catalog.as_deref() != catalog {
         let found = record.catalog.as_deref().unwrap_or("the built-in catalog");
         return Err(not_owner(format!(
-            "table {table} is in {found}, but this broker uses another catalog; restore the iceberg.* options, set another iceberg.table.name, or run `dohle tables take-over {}` if the new catalog has the table",
-            record.topic
+            "table {table} is in {found}, but this broker uses another catalog; restore the iceberg.* options, set another iceberg.table.name, or run `dohle tables take-over TOPIC` if the new catalog has the table"
         )));
     }
     if record.is_dropping {

@@ -47,11 +47,16 @@ impl Cluster {
     /// Creates a topic and a table with the same name.
     async fn create(&self, name: &str) -> (TopicId, Arc<dyn Catalog>, Loaded) {
         let node = &self.catalogs.node;
+        let enable = if name.ends_with("_dlq") {
+            "false"
+        } else {
+            "true"
+        };
         let topic = CreatableTopic {
             replication_factor: 1,
             configs: vec![ConfigEntry {
                 name: "iceberg.enable".into(),
-                value: Some("true".into()),
+                value: Some(enable.into()),
             }],
             ..CreatableTopic::with_defaults(name)
         };

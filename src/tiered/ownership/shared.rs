@@ -204,6 +204,11 @@ impl BucketOwnership {
         Ok(Some(store))
     }
 
+    /// Whether a store for claims is configured.
+    pub fn has_store(&self) -> bool {
+        !matches!(*self.state.lock(), State::NoStore)
+    }
+
     /// Fails unless the cluster owns its store, or has none.
     pub async fn permit(&self) -> Result<(), NotPermitted> {
         let Some((store, runtime)) = self.store().map_err(NotPermitted::Unconfirmed)? else {

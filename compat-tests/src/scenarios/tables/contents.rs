@@ -272,3 +272,20 @@ pub fn merging() -> Result<()> {
     })?;
     topic.check()
 }
+
+pub fn first_records() -> Result<()> {
+    let broker = Broker::start(OPTIONS)?;
+    let reserved = Topic::on(&broker, "changes-dlq", &[])?;
+    ensure!(
+        reserved.set(&[ENABLE]).is_err(),
+        "a topic got the name of a dead-letter table"
+    );
+    let mut topic = Topic::on(&broker, "changes", &[ENABLE])?;
+    topic.produce(vec![record("a", None)])?;
+    topic.wait_for_status(|status| status["warnings"].to_string().contains("only tombstones"))?;
+    let event = r#"{"op":"c","source":{"connector":"postgresql"},"after":{"id":1}}"#;
+    topic.produce(vec![record("a", Some(event.into()))])?;
+    topic
+        .wait_for_status(|status| status["mode"] == "upsert" && status["rows"] == 1)
+        .map(drop)
+}

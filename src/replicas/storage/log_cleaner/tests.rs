@@ -436,6 +436,7 @@ fn compaction_waits_for_the_published_offset_of_a_table() {
         let published = TableOffsets {
             table: table.into(),
             offsets: vec![4],
+            backlogs: [].into(),
         };
         let delta = commit(
             &mut node.image,

@@ -1,0 +1,52 @@
+//! Keeps a table in a folder from filling a disk that it shares with a log directory.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::engine::not_running;
+use crate::store::rejected;
+use dohle_base::config::table_options::WAREHOUSE_URL;
+use dohle_lake::Result;
+use dohle_runtime::Node;
+
+/// Data files stop while retention still waits for the table. Metadata may use more, because expiring snapshots frees space.
+fn required_bytes(file: &Path, min_free: u64) -> u64 {
+    match file
+        .parent()
+        .is_some_and(|parent| parent.ends_with("metadata"))
+    {
+        true => min_free.saturating_add(min_free / 4),
+        false => min_free.saturating_mul(2),
+    }
+}
+
+/// The path need not exist. Blocks on the disk.
+fn device(path: &Path) -> Option<u64> {
+    path.ancestors()
+        .find_map(|path| path.metadata().ok())
+        .map(|found| found.dev())
+}
+
+pub(crate) async fn check(node: &Node, file: PathBuf, bytes: u64) -> Result<()> {
+    let mut low = Vec::new();
+    for dir in node.partitions.logs().dirs() {
+        let required = required_bytes(&file, dir.space().floor());
+        if dir.is_online() && dir.space().usable().saturating_sub(bytes) < required {
+            low.push((dir.path().to_owned(), required));
+        }
+    }
+    if low.is_empty() {
+        return Ok(());
+    }
+    let shared = tokio::task::spawn_blocking(move || {
+        low.into_iter()
+            .find(|(dir, _)| device(dir) == device(&file))
+    });
+    match shared.await.map_err(|_| not_running())? {
+        None => Ok(()),
+        Some((dir, required)) => Err(rejected(format!(
+            "the table shares a disk with the log directory {}, and must leave {required} bytes free for producers; free space, drop a table, or set {WAREHOUSE_URL} to another store",
+            dir.display()
+        ))),
+    }
+}
