@@ -31,7 +31,7 @@ option_table! {
         snapshot_retention_ms: i64 = "iceberg.snapshot.retention.ms" "86400000" AtLeast(0), Ms, ClusterWide, [] "How long the table keeps its earlier snapshots.";
         max_snapshots: i32 = "iceberg.max.snapshots" "100" AtLeast(1), None, ClusterWide, [] "The number of snapshots above which the oldest ones expire early.";
         maintenance_enable: bool = "iceberg.maintenance.enable" "true" Any, None, ClusterWide, [] "Whether dohle maintains the table's files and snapshots. Disable it if the catalog or another engine does so.";
-        retention_wait_ms: i64 = "iceberg.retention.wait.ms" "86400000" AtLeast(0), Ms, ClusterWide, [] "How long retention and compaction keep records that the table lacks, counted from when the table last advanced in that partition or had all of its records. They do not wait while the disk is low on space.";
+        retention_wait_ms: i64 = "iceberg.retention.wait.ms" "86400000" AtLeast(0), Ms, ClusterWide, [] "How long retention and compaction keep records that the table lacks, unless the table is catching up in that partition. They do not wait while the disk is low on space.";
         delete_with_topic: bool = "iceberg.delete.with.topic" "false" Any, None, ClusterWide, [] "Whether deleting the topic also drops its table.";
     }
 }
