@@ -121,12 +121,14 @@ public final class Iceberg {
 
     private static List<Object> scan(Table table, JsonNode filter) throws IOException {
         var scan = IcebergGenerics.read(table);
+        // The records of a file with deletes also have the column _pos.
+        var columns = filter.isArray() ? table.schema().select("kafka_partition", "kafka_offset") : table.schema();
         if (filter.isArray()) {
             scan = scan.where(expression(table, filter)).select("kafka_partition", "kafka_offset");
         }
         var rows = new ArrayList<Object>();
         try (var records = scan.build()) {
-            records.forEach(record -> rows.add(encode(record.struct(), record)));
+            records.forEach(record -> rows.add(encode(columns.asStruct(), record)));
         }
         return rows;
     }
