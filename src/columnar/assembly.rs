@@ -9,6 +9,9 @@ use crate::Result;
 use crate::cursor::{Conversion, Cursor};
 use dohle_iceberg::{Field, FormatError, Schema, Type, Value};
 
+/// Limits the nulls that one row gets for columns that were added to the elements of its lists and maps.
+pub(crate) const MAX_ADDED_NULLS: usize = 2_000_000;
+
 /// A field of the file.
 #[derive(Clone, Copy)]
 struct Stored<'a> {
@@ -165,6 +168,9 @@ impl Planner<'_> {
             definition: stored.definition,
             repetition,
             cursors: start..self.columns.len(),
+            missing_columns: field
+                .primitive_columns()
+                .saturating_sub(self.columns.len() - start),
             shape,
         })
     }
@@ -178,6 +184,8 @@ pub(crate) struct Node {
     /// The number of lists and maps around the field.
     repetition: i16,
     cursors: Range<usize>,
+    /// The number of projected columns that the file lacks.
+    missing_columns: usize,
     shape: Shape,
 }
 
@@ -194,8 +202,8 @@ enum Shape {
 }
 
 impl Node {
-    /// `None` if a value is invalid, or the columns contradict each other.
-    pub fn read<'a>(&self, cursors: &'a [Cursor]) -> Option<Value<'a>> {
+    /// `None` if a value is invalid, the columns contradict each other, or `added_nulls` exceeds its limit.
+    pub fn read<'a>(&self, cursors: &'a [Cursor], added_nulls: &mut usize) -> Option<Value<'a>> {
         let own = cursors.get(self.cursors.clone())?;
         let Some(first) = own.first() else {
             return Some(Value::Null);
@@ -220,7 +228,7 @@ impl Node {
             Shape::Struct(fields) => {
                 let mut values = Vec::with_capacity(fields.len());
                 for field in fields {
-                    values.push(field.read(cursors)?);
+                    values.push(field.read(cursors, added_nulls)?);
                 }
                 Some(Value::Struct(values))
             }
@@ -234,19 +242,34 @@ impl Node {
             Shape::List(element) if has_entries => {
                 let mut values = Vec::new();
                 while values.is_empty() || continues() {
-                    values.push(element.read(cursors)?);
+                    values.push(element.read_element(cursors, added_nulls)?);
                 }
                 Some(Value::List(values))
             }
             Shape::Map(key, value) if has_entries => {
                 let mut entries = Vec::new();
                 while entries.is_empty() || continues() {
-                    entries.push((key.read(cursors)?, value.read(cursors)?));
+                    entries.push((
+                        key.read_element(cursors, added_nulls)?,
+                        value.read_element(cursors, added_nulls)?,
+                    ));
                 }
                 Some(Value::Map(entries))
             }
             Shape::List(_) => without_values(Value::List(Vec::new())),
             Shape::Map(..) => without_values(Value::Map(Vec::new())),
         }
+    }
+
+    fn read_element<'a>(
+        &self,
+        cursors: &'a [Cursor],
+        added_nulls: &mut usize,
+    ) -> Option<Value<'a>> {
+        *added_nulls += self.missing_columns;
+        if *added_nulls > MAX_ADDED_NULLS {
+            return None;
+        }
+        self.read(cursors, added_nulls)
     }
 }

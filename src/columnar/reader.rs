@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader};
 
-use crate::assembly::{self, Node};
+use crate::assembly::{self, MAX_ADDED_NULLS, Node};
 use crate::cursor::{Cursor, decode, unreadable};
 use crate::{MAGIC, Result, TRAILER_BYTES};
-use dohle_iceberg::{Schema, Value};
+use dohle_iceberg::{FormatError, Schema, Value};
 
 const MAX_FOOTER_BYTES: usize = 128 << 20;
 const BATCH_ROWS: usize = 1000;
@@ -176,8 +176,14 @@ impl Rows {
         let mut row = Vec::with_capacity(self.fields.len());
         for _ in 0..rows {
             row.clear();
+            let mut added_nulls = 0;
             for field in self.fields.iter() {
-                let value = field.read(&self.cursors);
+                let value = field.read(&self.cursors, &mut added_nulls);
+                if added_nulls > MAX_ADDED_NULLS {
+                    return Err(FormatError(
+                        "a row is too large with the columns that were added later".to_owned(),
+                    ));
+                }
                 row.push(value.ok_or_else(|| unreadable(&"a value is invalid or missing"))?);
             }
             see(&row);

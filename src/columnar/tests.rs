@@ -170,3 +170,20 @@ fn all_types_are_send() {
     fn check<T: Send>() {}
     check::<(Writer, Reader, &Reader, Rows)>();
 }
+
+#[test]
+fn added_columns_cannot_expand_a_row_without_limit() {
+    let schema = |width: i32| {
+        let fields = (3..3 + width).map(|id| Field::optional(id, &format!("f{id}"), Type::Int));
+        let element = Field::optional(2, "element", Type::Struct(fields.collect()));
+        columns(&[Type::List(Box::new(element))])
+    };
+    let (file, _) = write(&schema(1), &[vec![Value::List(vec![Value::Null; 2000])]], 1);
+    assert!(read(&file, &schema(1001)).is_ok());
+    assert!(
+        read(&file, &schema(1002))
+            .unwrap_err()
+            .0
+            .contains("too large")
+    );
+}

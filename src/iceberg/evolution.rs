@@ -2,6 +2,8 @@
 //!
 //! An equal schema or spec is selected by its id: Java's catalog would not add it, and would then reject `LAST_ADDED`.
 
+use std::collections::BTreeSet;
+
 use crate::commit::LAST_ADDED;
 use crate::schema::Column;
 use crate::{
@@ -10,8 +12,9 @@ use crate::{
 };
 
 impl TableMetadata {
-    /// Makes `schema` current. Its `schema_id` is ignored.
-    pub fn change_schema(&self, schema: Schema) -> Commit {
+    /// Makes `schema` current. Its `schema_id` is ignored. A new column with the name of a partition field gets a suffix.
+    pub fn change_schema(&self, mut schema: Schema) -> Commit {
+        self.avoid_partition_names(&mut schema);
         let updates = match self.equal_schema_id(&schema) {
             Some(schema_id) => vec![Update::SetCurrentSchema { schema_id }],
             None => vec![
@@ -79,6 +82,24 @@ impl TableMetadata {
             }),
             messages,
         )
+    }
+
+    /// Catalogs reject such a column even if only an old spec has the partition field, unless its source column was dropped.
+    fn avoid_partition_names(&self, schema: &mut Schema) {
+        let partition_fields = self.partition_specs.iter().flat_map(|spec| &spec.fields);
+        let reserved: BTreeSet<String> = partition_fields
+            .filter(|field| schema.column(field.source_id).is_some())
+            .map(|field| field.name.clone())
+            .collect();
+        let mut taken = reserved.clone();
+        taken.extend(schema.fields.iter().map(|field| field.name.to_lowercase()));
+        for field in &mut schema.fields {
+            if field.id > self.last_column_id && reserved.contains(&field.name) {
+                while !taken.insert(field.name.clone()) {
+                    field.name.push_str("_2");
+                }
+            }
+        }
     }
 
     fn unchanged_layout(&self) -> Vec<Requirement> {

@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use crate::metadata::or_default;
 use crate::{Datum, FormatError, Result, Schema, Transform, Type, Value};
 
+/// Manifests and manifest lists store partition values in full.
+const MAX_VALUE_BYTES: usize = 4096;
+
 /// One value for each field of the spec.
 pub type Partition = Vec<Option<Datum>>;
 
@@ -45,6 +48,7 @@ pub struct Partitioner {
 
 #[derive(Debug, Clone, PartialEq)]
 struct Source {
+    column: String,
     positions: Vec<usize>,
     kind: Type,
     transform: Transform,
@@ -69,6 +73,7 @@ impl Partitioner {
                 )));
             }
             Ok(Some(Source {
+                column: column.name,
                 positions: column.positions,
                 kind,
                 transform: transform.clone(),
@@ -83,13 +88,44 @@ impl Partitioner {
     pub fn partition(&self, row: &[Value<'_>]) -> Partition {
         self.sources
             .iter()
-            .map(|source| source.as_ref()?.evaluate(row))
+            .map(|source| {
+                let source = source.as_ref()?;
+                source.transform.apply(&source.kind, source.value(row)?)
+            })
             .collect()
+    }
+
+    /// Fails if the row's partition would bloat the metadata, or hide the row from filters.
+    pub fn check(&self, row: &[Value<'_>], partition: &[Option<Datum>]) -> Result<()> {
+        for pair in self.sources.iter().zip(partition) {
+            let (Some(source), Some(result)) = pair else {
+                continue;
+            };
+            let cause = match (&source.transform, result) {
+                (_, Datum::Bytes(bytes)) if bytes.len() > MAX_VALUE_BYTES => {
+                    format!("the value exceeds the limit of {MAX_VALUE_BYTES} bytes")
+                }
+                (Transform::Truncate(width), Datum::Int(_) | Datum::Long(_))
+                    if source
+                        .value(row)
+                        .and_then(Datum::of)
+                        .is_some_and(|value| value < *result) =>
+                {
+                    format!("the value overflows when it is rounded down to a multiple of {width}")
+                }
+                _ => continue,
+            };
+            let column = &source.column;
+            return Err(FormatError(format!(
+                "cannot partition by column {column}: {cause}; change iceberg.partition.by"
+            )));
+        }
+        Ok(())
     }
 }
 
 impl Source {
-    fn evaluate(&self, mut values: &[Value<'_>]) -> Option<Datum> {
+    fn value<'a>(&self, mut values: &'a [Value<'a>]) -> Option<&'a Value<'a>> {
         let (last, parents) = self.positions.split_last()?;
         for position in parents {
             let Value::Struct(nested) = values.get(*position)? else {
@@ -97,6 +133,6 @@ impl Source {
             };
             values = nested;
         }
-        self.transform.apply(&self.kind, values.get(*last)?)
+        values.get(*last)
     }
 }

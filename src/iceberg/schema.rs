@@ -60,6 +60,16 @@ pub struct Schema {
 }
 
 impl Field {
+    /// The number of Parquet columns that store the field.
+    pub fn primitive_columns(&self) -> usize {
+        match &self.kind {
+            Type::Struct(fields) => fields.iter().map(Self::primitive_columns).sum(),
+            Type::List(element) => element.primitive_columns(),
+            Type::Map(key, value) => key.primitive_columns() + value.primitive_columns(),
+            _ => 1,
+        }
+    }
+
     pub fn optional(id: i32, name: &str, kind: Type) -> Self {
         Self {
             id,

@@ -303,7 +303,13 @@ impl Work<'_> {
     }
 
     async fn convert(&mut self, offset: &mut i64, batches: &dyn Batches) -> Result<bool> {
+        let (from, started_ms) = (*offset, self.host.now_ms());
         loop {
+            // One read can take long, because each record may need a schema lookup.
+            if *offset > from && (self.host.now_ms() - started_ms).abs() > self.job.duration_ms {
+                self.output.has_backlog = true;
+                return Ok(false);
+            }
             let mut pause = None;
             let visited = batches.visit(*offset, &mut |record| {
                 pause = self.write(record).err();
@@ -359,6 +365,9 @@ impl Work<'_> {
             Outcome::Delete => None,
             Outcome::Row(row) => {
                 let partition = self.partitioner.partition(&row);
+                if let Err(error) = self.partitioner.check(&row, &partition) {
+                    return self.reject(record, &error.0).map_err(Pause::Failed);
+                }
                 Some(self.rows.push(partition, &row).map_err(Pause::Failed)?)
             }
         };

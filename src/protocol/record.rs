@@ -202,6 +202,22 @@ impl<'a> RecordIter<'a> {
     }
 }
 
+/// Decodes the record at the start of `payload`, which is not compressed, and advances past it.
+pub fn parse_record<'a>(
+    header: &BatchHeader,
+    payload: &mut &'a [u8],
+) -> Result<Record<'a>, BatchError> {
+    let mut records = RecordIter {
+        header: *header,
+        rest: std::mem::take(payload),
+        read: 0,
+        done: false,
+    };
+    let record = records.record();
+    *payload = records.rest;
+    record
+}
+
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {

@@ -4,14 +4,19 @@ use std::collections::BTreeSet;
 
 use dohle_schema::typed::{Budget, Logical, Mismatch, Value};
 
+/// An element takes space in every column below it, even if it is null. This many of these slots count as one value.
+const SLOTS_PER_VALUE: usize = 4;
+
 pub(crate) enum Cast {
     Keep,
     /// From int to long, or from float to double.
     Widen,
     Logical(Logical),
     Struct(Placement),
-    List(Box<Cast>),
-    Map(Box<Cast>, Box<Cast>),
+    /// With the number of primitive columns in an element.
+    List(Box<Cast>, usize),
+    /// With the number of primitive columns in a value.
+    Map(Box<Cast>, Box<Cast>, usize),
 }
 
 /// Assigns the members of a struct to columns.
@@ -47,13 +52,15 @@ impl Cast {
             (Self::Struct(placement), Value::Struct(values)) => {
                 placement.rearrange(values, budget)?
             }
-            (Self::List(cast), Value::List(items)) => {
+            (Self::List(cast, columns), Value::List(items)) => {
+                budget.spend(items.len().saturating_mul(*columns) / SLOTS_PER_VALUE)?;
                 for (index, item) in items.iter_mut().enumerate() {
                     cast.apply(item, budget)
                         .map_err(|error| error.in_item(index))?;
                 }
             }
-            (Self::Map(key_cast, value_cast), Value::Map(entries)) => {
+            (Self::Map(key_cast, value_cast, columns), Value::Map(entries)) => {
+                budget.spend(entries.len().saturating_mul(*columns) / SLOTS_PER_VALUE)?;
                 remove_duplicate_keys(entries);
                 for (index, (key, value)) in entries.iter_mut().enumerate() {
                     key_cast.apply(key, budget)?;

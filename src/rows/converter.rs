@@ -1,5 +1,7 @@
 //! Decides whether a record becomes typed columns, bytes, a delete or a dead letter.
 
+use std::borrow::Cow;
+
 use dohle_iceberg::{FormatError, Schema};
 use dohle_schema::ValueError;
 use dohle_schema::typed::{Decoded, Kind, Member, Origin, Value};
@@ -59,6 +61,9 @@ impl Converter {
     }
 
     pub fn convert<'a>(&mut self, record: &Record<'a>) -> Outcome<'a> {
+        if let Some(reason) = record.omission {
+            return Outcome::Bad(reason.to_owned());
+        }
         match (self.settings.mode, record.key, record.value) {
             (Mode::Upsert, None, _) => return Outcome::Bad(NO_KEY.to_owned()),
             (Mode::Upsert, _, None) => return Outcome::Delete,
@@ -140,7 +145,7 @@ impl Converter {
     }
 
     fn fill_value<'a>(&mut self, record: &Record<'a>, row: &mut [Value<'a>]) -> Result<(), Stop> {
-        let Some(mut data) = record.value else {
+        let Some(data) = record.value else {
             return Ok(());
         };
         let (part, header) = (
@@ -152,7 +157,7 @@ impl Converter {
         {
             let planned = self.plans.registered(&framed, part);
             return match planned.and_then(|(plan, payload)| plan.fill(&self.table, payload, row)) {
-                Err(Stop::Undecodable(cause)) => self.fill_bytes(data, row, &|| {
+                Err(Stop::Undecodable(cause)) => self.fill_bytes(data.into(), row, &|| {
                     format!(
                         "cannot convert the value with schema {}: {cause}",
                         describe(framed.id)
@@ -161,7 +166,7 @@ impl Converter {
                 other => other,
             };
         }
-        match (self.settings.mode == Mode::Upsert)
+        let data = match (self.settings.mode == Mode::Upsert)
             .then(|| self.json_event(data))
             .flatten()
         {
@@ -171,9 +176,9 @@ impl Converter {
                     .embedded(schema, part)?
                     .fill(&self.table, payload, row);
             }
-            Some(JsonEvent::Plain(after)) => data = after.map_err(Stop::Return)?,
-            None => {}
-        }
+            Some(JsonEvent::Plain(after)) => after.map_err(Stop::Return)?,
+            None => Cow::Borrowed(data),
+        };
         self.fill_bytes(data, row, &|| match header {
             Some(_) => format!("the header {VALUE_HEADER} does not contain a schema id"),
             None => "the value has no schema id; use a schema registry serializer, or set iceberg.value.format=bytes".to_owned(),
@@ -183,7 +188,7 @@ impl Converter {
     /// Fails with `reason` if the table does not accept values as bytes.
     fn fill_bytes<'a>(
         &mut self,
-        data: &'a [u8],
+        data: Cow<'a, [u8]>,
         row: &mut [Value<'a>],
         reason: &dyn Fn() -> String,
     ) -> Result<(), Stop> {
@@ -194,7 +199,7 @@ impl Converter {
         destination.fill(
             &self.table,
             Decoded {
-                value: Value::Bytes(data.into()),
+                value: Value::Bytes(data),
                 has_undeclared: false,
             },
             row,

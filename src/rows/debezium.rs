@@ -1,5 +1,7 @@
 //! Recognizes and unwraps Debezium's change events.
 
+use std::borrow::Cow;
+
 use dohle_schema::typed::{Kind, Value};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -77,7 +79,7 @@ pub(crate) enum JsonEvent<'a> {
         payload: &'a [u8],
     },
     /// The JSON of the new row, or the outcome of an event that has none.
-    Plain(Result<&'a [u8], Outcome<'static>>),
+    Plain(Result<Cow<'a, [u8]>, Outcome<'static>>),
 }
 
 #[derive(Deserialize)]
@@ -118,10 +120,18 @@ impl<'a> JsonEvent<'a> {
                     .is_ok_and(|source| !source.connector.is_empty()));
         is_event.then(|| match embedded {
             Some((schema, payload)) => Self::WithSchema { schema, payload },
-            None => Self::Plain(new_row(
-                op.as_bytes(),
-                event.after.map(|after| after.get().as_bytes()),
-            )),
+            None => Self::Plain(new_row(op.as_bytes(), event.after.map(document))),
         })
     }
+}
+
+/// The MongoDB connector writes a document as a string that contains JSON.
+fn document(after: &RawValue) -> Cow<'_, [u8]> {
+    let json = after.get();
+    if json.starts_with('"')
+        && let Ok(text) = serde_json::from_str::<String>(json)
+    {
+        return Cow::Owned(text.into_bytes());
+    }
+    Cow::Borrowed(json.as_bytes())
 }

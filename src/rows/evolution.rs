@@ -88,15 +88,7 @@ pub(crate) fn cast_to(column: &Type, kind: &Kind) -> Option<Cast> {
 }
 
 fn count_columns(fields: &[Field]) -> usize {
-    fn count(field: &Field) -> usize {
-        match &field.kind {
-            Type::Struct(fields) => count_columns(fields),
-            Type::List(element) => count(element),
-            Type::Map(key, value) => count(key) + count(value),
-            _ => 1,
-        }
-    }
-    fields.iter().map(count).sum()
+    fields.iter().map(Field::primitive_columns).sum()
 }
 
 struct Merger {
@@ -173,12 +165,14 @@ impl Merger {
             (Type::Struct(fields), Kind::Struct(members) | Kind::Union(members)) => {
                 Cast::Struct(self.fields(fields, members, false))
             }
-            (Type::List(field), Kind::List(element)) => {
-                Cast::List(Box::new(self.column(&mut field.kind, element)))
-            }
+            (Type::List(field), Kind::List(element)) => Cast::List(
+                Box::new(self.column(&mut field.kind, element)),
+                field.primitive_columns(),
+            ),
             (Type::Map(key_field, value_field), Kind::Map(key, value)) => Cast::Map(
                 Box::new(self.column(&mut key_field.kind, key)),
                 Box::new(self.column(&mut value_field.kind, value)),
+                value_field.primitive_columns(),
             ),
             (Type::Long, Kind::Int) | (Type::Double, Kind::Float) => Cast::Widen,
             _ => {

@@ -28,6 +28,7 @@ fn record(value: &[u8]) -> Record<'_> {
         key: Some(b"k"),
         value: Some(value),
         headers: &[],
+        omission: None,
     }
 }
 

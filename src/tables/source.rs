@@ -4,6 +4,7 @@
 //! such a lock therefore runs on the main runtime.
 
 mod batches;
+mod window;
 
 use std::ops::Range;
 use std::sync::Arc;

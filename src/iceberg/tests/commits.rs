@@ -77,7 +77,7 @@ fn stale_and_invalid_commits_fail() {
         unconditional(vec![Update::SetCurrentSchema { schema_id: -1 }]),
         table.change_schema(with(1, "c")),
         table.change_schema(with(3, "a")),
-        table.change_schema(with(3, &table.spec().unwrap().fields[0].name)),
+        table.change_schema(with(2, &table.spec().unwrap().fields[0].name)),
         table.change_schema(Schema::new(vec![])),
     ] {
         assert!(

@@ -98,3 +98,34 @@ fn specs_and_fields_are_reused_and_names_avoid_columns() {
         [Update::SetDefaultSpec { spec_id: 0 }]
     );
 }
+
+#[test]
+fn overflowing_and_long_partition_values_are_rejected() {
+    let table = table_of(&[("n", Type::Int), ("s", Type::String)]);
+    let table = partitioned(&table, &[("n", "truncate[10]"), ("s", "identity")]);
+    let partitioner = Partitioner::new(table.spec().unwrap(), table.schema().unwrap()).unwrap();
+    for (number, length, is_valid) in [
+        (i32::MIN + 8, 4096, true),
+        (i32::MIN + 7, 0, false),
+        (0, 4097, false),
+    ] {
+        let row = [Value::Int(number), Value::Bytes(vec![b'x'; length].into())];
+        let partition = partitioner.partition(&row);
+        assert_eq!(partitioner.check(&row, &partition).is_ok(), is_valid);
+    }
+}
+
+#[test]
+fn new_columns_avoid_the_names_of_partition_fields() {
+    let table = table_of(&[("at", Type::Date)]);
+    let table = partitioned(&table, &[("at", "identity"), ("at", "year")]);
+    let mut schema = table.schema().unwrap().clone();
+    schema
+        .fields
+        .push(Field::optional(2, "kafka_at_year", Type::Int));
+    let commit = table.change_schema(schema);
+    let Update::AddSchema { schema, .. } = &commit.updates[0] else {
+        panic!("no schema was added");
+    };
+    assert!(schema.field("at").is_some() && schema.field("kafka_at_year_2").is_some());
+}

@@ -175,8 +175,8 @@ fn invalid_values_are_dead_letters() {
         ),
         (
             json!({"type": "long", "logicalType": "timestamp-millis"}),
-            huge,
-            "out of range",
+            b"\xfe\xff\xff\xff\xff\xff\x7f",
+            "outside the years 1 to 9999",
         ),
         (
             json!({"type": "array", "items": "null"}),
@@ -188,6 +188,50 @@ fn invalid_values_are_dead_letters() {
         table.register(Format::Avro, avro("R", &[("f", kind)]));
         assert_bad(table.put(&wire::frame(0, payload)), reason);
     }
+}
+
+#[test]
+fn placeholders_for_infinity_are_clamped() {
+    let (first, last) = (-62_135_596_800_000_000_i64, 253_402_300_799_999_999_i64);
+    for (name, value, expected) in [
+        ("Timestamp", i64::MAX, last),
+        ("Timestamp", -62_135_769_600_000, first),
+        ("MicroTimestamp", i64::MIN, first),
+        ("NanoTimestamp", 9_223_372_036_825_200_000, last),
+        ("Date", -2_147_472_692, 2_932_896),
+        ("Date", -2_147_472_691, -719_162),
+    ] {
+        let schema = json!({"type": "long", "connect.name": format!("io.debezium.time.{name}")});
+        let row = Table::new(Mode::Append).write(Format::Avro, schema, json!(value));
+        assert_eq!(row, json!({"value": expected}), "{name} {value}");
+    }
+}
+
+#[test]
+fn a_json_string_that_is_not_a_time_is_kept_as_undeclared() {
+    let time = json!({"type": "string", "format": "date-time"});
+    let schema =
+        json!({"properties": {"a": time, "b": time, "c": {"type": "array", "items": time}}});
+    let value = json!({"a": "", "b": "1970-01-01T01:00:00.123456789012+01:00", "c": ["soon"]});
+    let mut table = Table::new(Mode::Append);
+    assert_eq!(
+        table.write(Format::Json, schema, value),
+        json!({"b": 123_456, "c": [null], "_undeclared": r#"{"a":"","c":["soon"]}"#})
+    );
+    assert_bad(table.write(Format::Json, time, json!("")), "is invalid");
+}
+
+#[test]
+fn null_elements_count_with_all_their_columns() {
+    let fields: Vec<_> = (0..500)
+        .map(|index| json!({"name": format!("f{index}"), "type": "int"}))
+        .collect();
+    let schema = json!({"type": "array", "items": ["null", {"type": "record", "name": "R", "fields": fields}]});
+    let value = Json::Array(vec![Json::Null; 17_000]);
+    assert_bad(
+        Table::new(Mode::Append).write(Format::Avro, schema, value),
+        "exceeds the limit",
+    );
 }
 
 #[test]

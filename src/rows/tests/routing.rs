@@ -210,3 +210,21 @@ fn change_events_from_the_json_converter_are_flattened() {
         json!({"id": 1000}),
     );
 }
+
+#[test]
+fn a_mongodb_document_is_not_quoted() {
+    let mut table = Table::new(Mode::Upsert);
+    table.settings.has_value_subject = false;
+    let event = br#"{"op": "c", "source": {}, "after": "{}"}"#;
+    assert_eq!(table.put(event), json!({"kafka_value": "{}"}));
+}
+
+#[test]
+fn an_incomplete_record_does_not_delete_its_row() {
+    let record = Record {
+        value: None,
+        omission: Some("too large"),
+        ..record(b"")
+    };
+    assert_bad(Table::new(Mode::Upsert).convert(&record), "too large");
+}

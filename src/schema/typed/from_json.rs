@@ -1,4 +1,6 @@
 //! Decodes JSON according to a shape. Only types are checked, and a missing property is null.
+//!
+//! Validators do not enforce `format`, so a valid record can have any string as a time. Such a time is null, and its property is kept as undeclared.
 
 use std::borrow::{Borrow, Cow};
 use std::collections::BTreeMap;
@@ -17,8 +19,12 @@ pub(super) fn decode<'a>(kind: &Kind, payload: &'a [u8]) -> Result<Decoded<'a>, 
     let text = crate::json_schema::payload_text(payload).map_err(|error| error.0)?;
     let json = serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?;
     let mut reader = Reader::default();
+    let value = reader.value(kind, json)?;
+    if let Some(error) = reader.invalid_time {
+        return Err(error);
+    }
     Ok(Decoded {
-        value: reader.value(kind, json)?,
+        value,
         has_undeclared: reader.has_undeclared,
     })
 }
@@ -48,6 +54,8 @@ type Object<'a> = BTreeMap<Text<'a>, &'a RawValue>;
 struct Reader {
     budget: Budget,
     has_undeclared: bool,
+    /// Set until an enclosing object has kept the text of the time.
+    invalid_time: Option<Mismatch>,
 }
 
 impl Reader {
@@ -75,7 +83,7 @@ impl Reader {
             Kind::Logical(Logical::Decimal { .. } | Logical::DecimalText { .. }) => {
                 decimal(text).ok_or_else(|| expected("a decimal", text))?
             }
-            Kind::Logical(_) if text.starts_with('"') => string(text)?.into_value(),
+            Kind::Logical(logical) if text.starts_with('"') => self.time(*logical, text)?,
             Kind::Logical(_) => Value::Long(integer(text)?),
             Kind::Struct(members) | Kind::Union(members) => self.object(members, text)?,
             Kind::List(element) => {
@@ -105,6 +113,15 @@ impl Reader {
         })
     }
 
+    fn time<'a>(&mut self, logical: Logical, text: &'a str) -> Result<Value<'a>, Mismatch> {
+        let value = string(text)?.into_value();
+        if let Err(error) = logical.convert(&value, &mut self.budget) {
+            self.invalid_time = Some(error);
+            return Ok(Value::Null);
+        }
+        Ok(value)
+    }
+
     fn object<'a>(&mut self, members: &[Member], text: &'a str) -> Result<Value<'a>, Mismatch> {
         let mut object: Object = parse(text, "an object")?;
         self.budget.spend(members.len())?;
@@ -118,9 +135,14 @@ impl Reader {
                         .map(|(name, json)| format!("{}:{json}", quote(&name.0)))
                         .collect();
                     self.budget.text(format!("{{{}}}", properties.join(",")))?
-                } else if let Some(json) = object.remove(member.name.as_str()) {
-                    self.value(&member.kind, json)
-                        .map_err(|error| error.in_field(&member.name))?
+                } else if let Some((name, json)) = object.remove_entry(member.name.as_str()) {
+                    let value = self
+                        .value(&member.kind, json)
+                        .map_err(|error| error.in_field(&member.name))?;
+                    if self.invalid_time.take().is_some() {
+                        object.insert(name, json);
+                    }
+                    value
                 } else {
                     Value::Null
                 },

@@ -16,6 +16,18 @@ pub(super) const MAX_DECIMAL_BYTES: usize = 1024;
 const MAX_PLAIN_SCALE: i32 = 100;
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
+/// 0001-01-01 and 9999-12-31. A single value outside this range fails queries in ClickHouse and in Python.
+const FIRST_DAY: i64 = -719_162;
+const LAST_DAY: i64 = 2_932_896;
+const FIRST_MICROS: i64 = FIRST_DAY * MICROS_PER_DAY;
+const LAST_MICROS: i64 = (LAST_DAY + 1) * MICROS_PER_DAY - 1;
+/// Time zones and the Julian calendar move the usual placeholders into the years 0 and 10000.
+const MARGIN_DAYS: i64 = 366;
+/// PostgreSQL's infinite timestamps and dates, as Debezium writes them.
+const INFINITY: i64 = 9_223_372_036_825_200_000;
+const NEGATIVE_INFINITY: i64 = -9_223_372_036_832_400_000;
+const INFINITY_DAY: i32 = -2_147_472_692;
+const NEGATIVE_INFINITY_DAY: i32 = -2_147_472_691;
 
 /// The number in a time variant is the count of fractional digits of a second in an integer input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,8 +108,14 @@ impl Logical {
     ) -> Result<Value<'static>, Mismatch> {
         const INVALID_DECIMAL: &str = "the decimal is invalid or too long";
         Ok(match self {
-            Self::Date => to_date(value).ok_or("the date is invalid or out of range")?,
-            Self::Time(digits) | Self::Timestamp(digits) | Self::LocalTimestamp(digits) => {
+            Self::Date => {
+                to_date(value).ok_or("the date is invalid or outside the years 1 to 9999")?
+            }
+            Self::Timestamp(digits) | Self::LocalTimestamp(digits) => Value::Long(
+                to_timestamp(value, digits)
+                    .ok_or("the timestamp is invalid or outside the years 1 to 9999")?,
+            ),
+            Self::Time(digits) => {
                 Value::Long(to_micros(value, digits).ok_or("the time is invalid or out of range")?)
             }
             Self::Decimal { precision, scale } => Value::Decimal(
@@ -143,7 +161,28 @@ fn to_date(value: &Value<'_>) -> Option<Value<'static>> {
         },
         _ => return None,
     };
+    let days = match i32::try_from(days).ok()? {
+        INFINITY_DAY | i32::MAX => LAST_DAY,
+        NEGATIVE_INFINITY_DAY | i32::MIN => FIRST_DAY,
+        _ => is_near_range(days).then_some(days.clamp(FIRST_DAY, LAST_DAY))?,
+    };
     days.try_into().ok().map(Value::Int)
+}
+
+fn is_near_range(day: i64) -> bool {
+    (FIRST_DAY - MARGIN_DAYS..=LAST_DAY + MARGIN_DAYS).contains(&day)
+}
+
+/// Only placeholders are clamped. Other distant values usually have the wrong unit, and clamping would lose them silently.
+fn to_timestamp(value: &Value<'_>, digits: u8) -> Option<i64> {
+    let micros = match (value, digits) {
+        (Value::Long(INFINITY), _) | (Value::Long(i64::MAX), 3) => INFINITY,
+        (Value::Long(NEGATIVE_INFINITY), _) | (Value::Long(i64::MIN), 3) => NEGATIVE_INFINITY,
+        _ => to_micros(value, digits)?,
+    };
+    let is_infinite = micros.saturating_abs() >= INFINITY;
+    (is_infinite || is_near_range(micros.div_euclid(MICROS_PER_DAY)))
+        .then_some(micros.clamp(FIRST_MICROS, LAST_MICROS))
 }
 
 fn to_micros(value: &Value<'_>, digits: u8) -> Option<i64> {
@@ -188,7 +227,8 @@ fn parse_micros(text: &[u8]) -> Option<i64> {
         b"-infinity" => b"0001-01-01",
         other => other,
     };
-    let pieces = Pieces::parse(text).ok()?;
+    let shortened = without_excess_digits(text);
+    let pieces = Pieces::parse(shortened.as_deref().unwrap_or(text)).ok()?;
     let local = pieces
         .date()
         .to_datetime(pieces.time().unwrap_or(Time::midnight()));
@@ -199,6 +239,18 @@ fn parse_micros(text: &[u8]) -> Option<i64> {
     (micros - i128::from(offset_seconds) * 1_000_000)
         .try_into()
         .ok()
+}
+
+/// RFC 3339 allows any number of fractional digits, but the parser only nine. `None` if the text has no more.
+fn without_excess_digits(text: &[u8]) -> Option<Vec<u8>> {
+    let start = text.iter().position(|byte| *byte == b'.')? + 1;
+    let digits = text
+        .iter()
+        .skip(start)
+        .take_while(|byte| byte.is_ascii_digit())
+        .count();
+    let parts = [text.get(..start + 9)?, text.get(start + digits..)?];
+    (digits > 9).then(|| parts.concat())
 }
 
 /// The two's complement bytes and the scale. Debezium's and Confluent's structs carry their own scale.

@@ -198,6 +198,7 @@ impl Batches for Fetched {
                 key: Some(&[row.key as u8]),
                 value: value.as_deref(),
                 headers: &[],
+                omission: None,
             };
             if !entry.is_aborted && entry.kind != Kind::Marker && see(&record).is_break() {
                 return Ok(row.offset);

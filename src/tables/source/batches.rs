@@ -3,16 +3,18 @@
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use dohle_base::memory::{Purpose, budget};
+use super::window::Window;
+use dohle_base::memory::budget;
 use dohle_base::types::LeaderEpoch;
 use dohle_lake::{Batches, Position, Result, TableError};
 use dohle_log::AbortedTxn;
-use dohle_protocol::record_batch::{self, BatchError, BatchHeader, Records, ensure_crc};
+use dohle_protocol::record_batch::{self, BatchError, BatchHeader, ensure_crc};
 use dohle_rows::Record;
 
-/// A decompressed batch may have this size, or a quarter of the memory budget if that is more.
-const DECOMPRESSED_BYTES: usize = 64 << 20;
+/// A window, and therefore a decompressed record, may take an eighth of the memory budget within these limits.
+const WINDOW_BYTES: (usize, usize) = (16 << 20, 256 << 20);
 
 struct Batch {
     header: BatchHeader,
@@ -25,6 +27,9 @@ pub(super) struct LogBatches {
     start: Position,
     end: i64,
     batches: Vec<Batch>,
+    window_bytes: usize,
+    /// The window in which the last visit stopped. A job may stop at every record, to look up its schema.
+    paused: Mutex<Option<Window>>,
 }
 
 fn unreadable(partition: i32, offset: i64, error: &BatchError) -> TableError {
@@ -41,6 +46,8 @@ impl LogBatches {
             start,
             end,
             batches: Vec::new(),
+            window_bytes: (budget().limit_bytes() / 8).clamp(WINDOW_BYTES.0, WINDOW_BYTES.1),
+            paused: Mutex::new(None),
         }
     }
 
@@ -84,7 +91,11 @@ impl LogBatches {
 
 impl Batches for LogBatches {
     fn visit(&self, from: i64, see: &mut dyn FnMut(&Record<'_>) -> ControlFlow<()>) -> Result<i64> {
-        let limit = DECOMPRESSED_BYTES.max(budget().limit_bytes() / 4);
+        let mut paused = self
+            .paused
+            .lock()
+            .take()
+            .filter(|window| window.start == from);
         for Batch {
             header,
             data,
@@ -93,34 +104,28 @@ impl Batches for LogBatches {
         {
             let failed =
                 |error: BatchError| unreadable(self.partition, header.base_offset.0, &error);
-            ensure_crc(data).map_err(failed)?;
+            if paused.is_none() {
+                ensure_crc(data).map_err(failed)?;
+            }
             if *is_aborted || header.is_control() || header.records_count == 0 {
                 continue;
             }
-            let records = Records::new(data, limit).map_err(failed)?;
-            // The job's own lease covers ordinary batches.
-            let bytes = records.decompressed_bytes();
-            let _lease =
-                (bytes > super::READ_BYTES).then(|| budget().charge(Purpose::Tables, bytes));
-            let mut headers = Vec::new();
-            for record in &records {
-                let record = record.map_err(failed)?;
-                if record.offset.0 < from {
-                    continue;
+            let mut start = from;
+            while start < header.next_offset().0 {
+                let mut window = match paused.take() {
+                    Some(window) => window,
+                    None => Window::read(header, data, start, self.window_bytes).map_err(failed)?,
+                };
+                if window
+                    .visit(header, self.partition, see)
+                    .map_err(failed)?
+                    .is_break()
+                {
+                    start = window.start;
+                    *self.paused.lock() = Some(window);
+                    return Ok(start);
                 }
-                headers.clear();
-                headers.extend(record.headers.map(|header| (header.key, header.value)));
-                let flow = see(&Record {
-                    partition: self.partition,
-                    offset: record.offset.0,
-                    timestamp_ms: record.timestamp.0,
-                    key: record.key,
-                    value: record.value,
-                    headers: &headers,
-                });
-                if flow.is_break() {
-                    return Ok(record.offset.0);
-                }
+                start = window.end;
             }
         }
         Ok(self.end.max(from))
@@ -153,10 +158,11 @@ impl Batches for LogBatches {
 
 #[cfg(test)]
 mod tests {
+    use super::super::window::MAX_HEADERS;
     use super::*;
     use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
     use dohle_protocol::compression::Compression;
-    use dohle_protocol::record_batch::BatchBuilder;
+    use dohle_protocol::record_batch::{BatchBuilder, Header};
 
     const START: Position = Position {
         offset: 1,
@@ -196,6 +202,56 @@ mod tests {
         });
         assert_eq!((seen, end), (vec![1, 8, 9], Ok(10)));
         assert_eq!(batches().visit(2, &mut |_| ControlFlow::Break(())), Ok(8));
+    }
+
+    #[test]
+    fn large_batches_are_read_in_parts_and_oversized_records_are_marked() {
+        let sizes = [9, 0, 600, 600, 2000, 2000, 0, 1, 2000];
+        for codec in Compression::ALL {
+            let mut builder = BatchBuilder::new(Offset(0), codec);
+            for size in sizes {
+                let value = vec![7_u8; size];
+                builder.append(TimestampMs(1), None, Some(value.as_slice()), &[]);
+            }
+            let data = Bytes::copy_from_slice(&builder.build());
+            let mut batches = LogBatches::parse(0, START, data, &[]).unwrap();
+            batches.window_bytes = 1000;
+            let (mut from, mut seen) = (1, Vec::new());
+            while from < 9 {
+                let next = batches.visit(from, &mut |record| {
+                    if record.offset > from {
+                        return ControlFlow::Break(());
+                    }
+                    assert_eq!(record.omission.is_some(), record.value.is_none());
+                    seen.push(record.value.map(<[u8]>::len));
+                    ControlFlow::Continue(())
+                });
+                from = next.unwrap();
+            }
+            let expected =
+                sizes.map(|size| (size < 1000 || codec == Compression::None).then_some(size));
+            assert_eq!(seen, &expected[1..], "{codec:?}");
+        }
+    }
+
+    #[test]
+    fn excess_headers_are_omitted() {
+        let headers = vec![
+            Header {
+                key: b"",
+                value: None
+            };
+            MAX_HEADERS + 1
+        ];
+        let mut builder = BatchBuilder::new(Offset(1), Compression::None);
+        builder.append(TimestampMs(1), None, None, &headers);
+        let data = Bytes::copy_from_slice(&builder.build());
+        let batches = LogBatches::parse(0, START, data, &[]).unwrap();
+        let stopped = batches.visit(1, &mut |record| {
+            assert!(record.omission.is_some() && record.headers.is_empty());
+            ControlFlow::Break(())
+        });
+        assert_eq!(stopped, Ok(1));
     }
 
     #[test]
