@@ -85,6 +85,8 @@ pub fn examine(config: &BrokerConfig) -> Findings {
         Err(fault) => found.faults.push(fault),
     }
     found.faults.extend(audit_file_fault(config));
+    let tables = dohle_tables::options::check(config).err();
+    found.faults.extend(tables.map(|error| error.to_string()));
     found.warnings.extend(declared_topic_warnings(config));
     addresses(config, &mut found);
     let before = found.faults.len();

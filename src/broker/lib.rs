@@ -56,6 +56,7 @@ mod voters;
 pub use access_warnings::startup_warnings;
 pub use bucket_check::check_bucket_location;
 pub use check::{Findings, examine};
+pub use dohle_tables::connection_check::check_table_connections;
 pub use dohle_tiered::ownership as bucket_ownership;
 use listeners::ClientListeners;
 use security::SecurityError;
@@ -77,7 +78,7 @@ pub enum BrokerError {
     Registration(String),
     #[error("cannot initialize metrics: {0}")]
     Metrics(String),
-    #[error("cannot start a thread: {0}")]
+    #[error("cannot start a service: {0}")]
     Thread(std::io::Error),
     #[error(transparent)]
     Security(#[from] SecurityError),

@@ -139,7 +139,7 @@ fn explain_unexpected(mut error: clap::Error, words: &[OsString]) -> clap::Error
     let tip = match flag {
         Some(BOOTSTRAP_SERVER | COMMAND_CONFIG | CONTEXT) => format!(
             "{argument} goes after the name of a client command, as in `dohle topics list {argument} …`. \
-             Commands such as status, drain and link connect to a node's HTTP port instead: \
+             Commands such as status, drain, link and tables connect to a node's HTTP port instead: \
              select the node with --config FILE or --set http.listen=HOST:PORT"
         ),
         Some("password") => PASSWORD_TIP.to_owned(),

@@ -315,6 +315,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     if refused.is_empty() {
         faults.extend(check_bucket(&config).err());
         faults.extend(check_zone_bucket(&config).err());
+        faults.extend(run_store_test(broker::check_table_connections(&config)).err());
     }
     if faults.is_empty() {
         println_line(&format!("{}: ok", file.display()));

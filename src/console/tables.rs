@@ -67,6 +67,7 @@ async fn of_topic(
     headers: &HeaderMap,
 ) -> Result<Markup, PageError> {
     let mut statuses = find(state, viewer, Some(topic)).await?;
+    admin::add_kept_sizes(&state.services.tables, &mut statuses).await;
     admin::add_queries(
         state.node()?,
         &state.access,
@@ -124,6 +125,10 @@ fn list(statuses: &[TableStatus]) -> Markup {
 /// The queries are outside the refreshed part, so that a refresh does not clear the user's selection.
 fn details(statuses: &[TableStatus]) -> Markup {
     html! {
+        @for status in statuses { @if let Some(query) = &status.query {
+            h2 { "Query " (status.table) " with DuckDB" }
+            pre.sql { (query) }
+        } }
         div id="table-details" data-refresh {
             (findings::shown(&explain(statuses)))
             @if statuses.is_empty() { (empty("No table", HINT)) }
@@ -134,10 +139,6 @@ fn details(statuses: &[TableStatus]) -> Markup {
                 } } } }
             }
         }
-        @for status in statuses { @if let Some(query) = &status.query {
-            h2 { "Query " (status.table) " with DuckDB" }
-            pre.sql { (query) }
-        } }
     }
 }
 

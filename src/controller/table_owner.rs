@@ -1,4 +1,4 @@
-//! Distinguishes a cluster from its copies if its Iceberg tables are in an outside catalog, and it has no store for claims. Pure.
+//! Distinguishes a cluster from its copies if its Iceberg tables are in an external catalog, and it has no store for claims. Pure.
 //!
 //! Tables name their owner by a random token. A cluster gets a new token after `dohle standalone`, which removes the record, or when no broker
 //! has its recorded disk any longer.

@@ -163,7 +163,7 @@ fn slow(id: i32, stages: &Stages) -> Option<Finding> {
         (
             remote - disk,
             "waiting for slow replicas",
-            "run `dohle explain` to see which brokers are lagging",
+            "check the followers' disks and network; with replication.transport=bucket, a wait of one upload interval (250 ms by default) is normal",
         ),
         (
             each(stages.queue_ms),

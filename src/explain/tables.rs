@@ -16,6 +16,8 @@ pub use findings::{delayed_retention, explain};
 pub const TAG: i32 = 9488;
 /// The delay beyond two commit intervals from which a table is lagging.
 const TOLERATED_LAG_MS: i64 = 5 * 60_000;
+/// A step may take this long, plus up to twice as much for a long commit interval.
+const TOLERATED_STEP_MS: i64 = 10_000;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,6 +96,8 @@ pub struct TableStatus {
     /// `None` until the committer has loaded the table.
     pub location: Option<String>,
     pub metadata_location: Option<String>,
+    pub columns: Option<String>,
+    pub partitioning: Option<String>,
     pub rows: u64,
     pub files: u64,
     pub size_bytes: u64,
@@ -109,6 +113,10 @@ pub struct TableStatus {
     pub failing_since_ms: Option<i64>,
     pub last_dead_letter_ms: Option<i64>,
     pub error: Option<String>,
+    /// Retries are unlikely to resolve the error.
+    pub needs_operator: bool,
+    /// The start of the current step, if that step is slow.
+    pub busy_since_ms: Option<i64>,
     /// The reason, which can quote the record.
     pub last_dead_letter: Option<String>,
     pub warnings: Vec<String>,
@@ -138,15 +146,36 @@ impl TableStatus {
         let overdue_ms = self
             .lag_ms
             .saturating_sub(commit_interval_ms.saturating_mul(2));
+        let limit_ms = TOLERATED_STEP_MS + commit_interval_ms.min(2 * TOLERATED_STEP_MS);
+        let is_stalled = self.known_lag() != Some(0)
+            && self
+                .busy_since_ms
+                .is_some_and(|at_ms| self.age_ms(at_ms) > limit_ms);
         self.state = if self.error.is_some() {
             State::Failing
-        } else if overdue_ms > TOLERATED_LAG_MS {
+        } else if is_stalled || overdue_ms > TOLERATED_LAG_MS {
             State::Lagging
         } else if self.location.is_none() {
             State::Starting
         } else {
             State::Running
         };
+    }
+
+    /// `end_offsets` may lack partitions, so the lag can only grow.
+    pub fn on_long_step(&mut self, started_ms: i64, end_offsets: &BTreeMap<i32, i64>) {
+        let lags = end_offsets
+            .iter()
+            .map(|(partition, end)| end - self.offsets.get(partition).unwrap_or(&0));
+        let lag: u64 = lags.map(|lag| lag.max(0).unsigned_abs()).sum();
+        self.lag = self.lag.max(lag);
+        self.busy_since_ms = Some(started_ms);
+    }
+
+    /// For the deletion of the topic. It does not depend on the lag, which is measured only once per commit interval.
+    pub fn deletion_warning(&self) -> Option<String> {
+        (!matches!(self.state, State::Kept | State::Dropping)).then(|| format!(
+"Iceberg table {} does not receive the records that were produced to {} since its last commit. The table is kept unless iceberg.delete.with.topic is true.", self.table, self.topic))
     }
 
     fn age_ms(&self, at_ms: i64) -> i64 {
@@ -160,7 +189,7 @@ impl TableStatus {
 
     /// An upper bound while the committer cannot load the table.
     pub fn known_lag(&self) -> Option<u64> {
-        (self.location.is_some() || self.lag > 0).then_some(self.lag)
+        (self.state != State::Kept && (self.location.is_some() || self.lag > 0)).then_some(self.lag)
     }
 
     pub fn lag_time(&self) -> Option<String> {
@@ -170,6 +199,8 @@ impl TableStatus {
     /// For a caller who may describe the topic, but not read it.
     pub fn hide_records(&mut self) {
         self.last_dead_letter = None;
+        self.columns = None;
+        self.partitioning = None;
     }
 
     /// Counts that no committer has reported are omitted from JSON for users, because they are not zero.
@@ -196,8 +227,15 @@ impl TableStatus {
             ("table", Some(format!("{}.{}", self.namespace, self.table))),
             ("topic", Some(self.topic.clone())),
             ("state", Some(self.state.name().to_owned())),
-            ("error", self.error.clone()),
+            (
+                "error",
+                self.error
+                    .clone()
+                    .filter(|_| findings::failure(self).is_empty()),
+            ),
             ("mode", self.mode.clone()),
+            ("columns", self.columns.clone()),
+            ("partitioned by", self.partitioning.clone()),
             (
                 "committer",
                 (self.committer >= 0).then(|| format!("broker {}", self.committer)),
@@ -212,7 +250,12 @@ impl TableStatus {
             ("lag in time", self.lag_time()),
             ("last commit", self.last_commit_ms.map(ago)),
             ("dead letters", count(self.dead_letters)),
-            ("last dead letter", self.last_dead_letter.clone()),
+            (
+                "last dead letter",
+                self.last_dead_letter
+                    .clone()
+                    .filter(|_| findings::dead_letters(self).is_empty()),
+            ),
             ("missing offsets", count(self.missing_offsets)),
             ("location", self.location.clone()),
             ("metadata file", self.metadata_location.clone()),
@@ -224,4 +267,22 @@ impl TableStatus {
             .chain(self.gaps.iter().map(|gap| ("gap", gap.to_string())))
             .collect()
     }
+}
+
+/// For `dohle explain disk`. A lower bound, because it omits earlier snapshots, dead letters and kept tables.
+pub fn disk_usage(statuses: &[TableStatus], broker: i32, directory: &str) -> Option<String> {
+    let prefix = format!("file://{}/", directory.trim_end_matches('/'));
+    let local = statuses.iter().filter(|status| {
+        status
+            .location
+            .as_ref()
+            .is_some_and(|location| location.starts_with(&prefix))
+    });
+    let size: u64 = local.map(|status| status.size_bytes).sum();
+    (size > 0).then(|| {
+        format!(
+            "Iceberg tables use at least {} in {directory} on broker {broker}",
+            crate::bytes(size)
+        )
+    })
 }

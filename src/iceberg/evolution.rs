@@ -208,7 +208,7 @@ fn source_of<'a>(
                 .find(|column| column.name.eq_ignore_ascii_case(&term.column))
         })
         .ok_or_else(|| {
-            FormatError("the table has no such column outside of lists and maps".to_owned())
+            FormatError("the column does not exist, or is inside a list or map".to_owned())
         })?;
     let (transform, kind) = (&term.transform, &column.field.kind);
     // Iceberg Java 1.12 cannot read a manifest with a `fixed` partition value: it expects a length prefix.

@@ -27,6 +27,7 @@ const MIN_BACKOFF_MS: i64 = 200;
 const MAX_BACKOFF_MS: (i64, i64) = (2000, 30_000);
 /// During a backlog, only one step in this many merges files.
 const BACKLOG_STEPS_PER_MERGE: u64 = 4;
+const MAX_LISTED_NAMES: usize = 30;
 
 /// The state of a table after the last step.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +36,9 @@ pub struct Report {
     pub progress: Option<Progress>,
     pub location: Option<String>,
     pub metadata_location: Option<String>,
+    /// The names of the top-level columns and of the partition fields, for display.
+    pub columns: Option<String>,
+    pub partitioning: Option<String>,
     pub rows: u64,
     pub files: u64,
     pub size_bytes: u64,
@@ -389,6 +393,20 @@ impl State {
         report.last_commit_ms = metadata
             .current_snapshot()
             .map(|snapshot| snapshot.timestamp_ms);
+        report.columns = Some(name_list(&Vec::from_iter(
+            metadata
+                .schema()?
+                .fields
+                .iter()
+                .map(|field| field.name.as_str()),
+        )));
+        report.partitioning = Some(name_list(&Vec::from_iter(
+            metadata
+                .spec()?
+                .fields
+                .iter()
+                .map(|field| field.name.as_str()),
+        )));
         let inventory = &mut self.session.inventory;
         inventory.update(table).await?;
         report.rows = inventory.rows();
@@ -439,6 +457,14 @@ impl State {
     }
 }
 
+fn name_list(names: &[&str]) -> String {
+    match names.split_at(names.len().min(MAX_LISTED_NAMES)) {
+        ([], _) => "none".to_owned(),
+        (all, []) => all.join(", "),
+        (first, rest) => format!("{} and {} more", first.join(", "), rest.len()),
+    }
+}
+
 /// Makes a table and its dead-letter table belong to this topic and cluster. The offsets of another topic are discarded, and its rows remain.
 pub async fn take_over(
     host: &dyn Host,
@@ -461,6 +487,7 @@ pub async fn take_over(
         let previous = std::mem::replace(&mut progress.identity, settings.identity.clone());
         if previous.topic_id != settings.identity.topic_id {
             progress.positions.clear();
+            progress.initial_partitions = None;
         }
         if previous != settings.identity {
             table

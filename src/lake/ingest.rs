@@ -49,7 +49,7 @@ pub(crate) async fn run_jobs(
     for (&broker, partitions) in assignment {
         let mut partitions: Vec<_> = partitions
             .iter()
-            .map(|index| (*index, table.progress.positions.get(index).copied()))
+            .map(|index| (*index, table.progress.start_of(*index)))
             .collect();
         // A job that reaches a limit must not omit the same partitions every time.
         let first = table.host.random() as usize % partitions.len();
@@ -91,6 +91,9 @@ fn advance(table: &Table<'_>, outputs: &[JobOutput]) -> Progress {
         if let Some(reason) = &output.last_dead_letter {
             progress.last_dead_letter = Some((table.host.now_ms(), reason.clone()));
         }
+    }
+    if table.progress.positions.is_empty() && !progress.positions.is_empty() {
+        progress.initial_partitions = i32::try_from(table.settings.leaders.len()).ok();
     }
     let proposed = outputs
         .iter()

@@ -68,6 +68,9 @@ pub struct Progress {
     pub round: u64,
     pub mode: Option<Mode>,
     pub positions: BTreeMap<i32, Position>,
+    /// The topic's partition count when the first position was committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) initial_partitions: Option<i32>,
     /// The most recent gaps.
     pub gaps: Vec<Gap>,
     pub missing_offsets: u64,
@@ -102,6 +105,19 @@ impl Progress {
             owner: property(OWNER).to_owned(),
         };
         Ok(Some(progress))
+    }
+
+    /// Where the next read starts, or `None` for the log start. An added partition starts at 0, so that its deleted records are a gap.
+    pub fn start_of(&self, partition: i32) -> Option<Position> {
+        let is_added = self
+            .initial_partitions
+            .is_some_and(|count| partition >= count);
+        let first = is_added.then_some(Position {
+            offset: 0,
+            epoch: None,
+            end: 0,
+        });
+        self.positions.get(&partition).copied().or(first)
     }
 
     pub(crate) fn to_properties(&self) -> BTreeMap<String, String> {
@@ -154,6 +170,7 @@ mod tests {
                 owner: "o".to_owned(),
             },
             round: 5,
+            initial_partitions: None,
             mode: Some(Mode::Upsert),
             positions: [(
                 0,
@@ -216,5 +233,16 @@ mod tests {
             .collect();
         later.iter().for_each(|gap| progress.add_gap(*gap));
         assert_eq!((progress.gaps, progress.missing_offsets), (later, 5));
+    }
+
+    #[test]
+    fn only_an_added_partition_must_start_at_zero() {
+        let progress = Progress {
+            initial_partitions: Some(2),
+            ..Progress::default()
+        };
+        let stored = Progress::of(&metadata("a", &progress)).unwrap().unwrap();
+        assert_eq!(stored.start_of(1), None);
+        assert_eq!(stored.start_of(2).unwrap().offset, 0);
     }
 }

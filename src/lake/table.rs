@@ -159,9 +159,9 @@ impl<'a> Table<'a> {
         let (name, topic) = (&self.name, &self.settings.topic);
         let (found, own) = (&self.progress.identity, &self.settings.identity);
         let cause = if found.topic_id != own.topic_id {
-            "has the records of another topic, or of a deleted topic with the same name"
+            "belongs to another topic, or to a deleted topic with the same name"
         } else if found.owner != own.owner {
-            "was written by another cluster, or before a restore or a takeover of the bucket"
+            "is not owned by this cluster, which is expected after a restore or a bucket takeover"
         } else {
             return Ok(());
         };

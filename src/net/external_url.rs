@@ -12,6 +12,7 @@ use crate::http_access::Access;
 use dohle_security::oidc::is_safe_origin;
 
 /// The first segments of the HTTP port's routes. A base path that starts with one would hide the route.
+/// `tables` and `iceberg` are absent, because earlier releases accept them as base paths. See `is_table_route`.
 const ROUTES: &str = "access balance brokers bucket clients compatibility config console contexts ensemble explain groups health links loggers logs memory \
                       metrics mode overview rates retention schemas subjects topics traffic v1";
 
@@ -79,12 +80,21 @@ impl ExternalUrls {
             .as_str()
             .strip_prefix(&self.base_path)?;
         match rest {
-            _ if self.base_path.is_empty() => None,
+            _ if self.base_path.is_empty() || is_table_route(&self.base_path, rest) => None,
             // The index page has relative links, which need the trailing slash.
             "" => Some(Uri::from_static("/console/")),
             _ if rest.starts_with('/') => rest.parse().ok(),
             _ => None,
         }
+    }
+}
+
+/// Whether the apparent base path is the start of a table route. No other route matches these values of `rest`.
+fn is_table_route(base_path: &str, rest: &str) -> bool {
+    match base_path {
+        "/tables" => rest.starts_with("/owner"),
+        "/iceberg" => rest.starts_with("/v1/") && !rest.starts_with("/v1/metadata"),
+        _ => false,
     }
 }
 
@@ -160,6 +170,23 @@ mod tests {
             "https://a/x,https://b/y",
         ] {
             assert!(ExternalUrls::parse(list).is_err(), "{list}");
+        }
+    }
+
+    #[test]
+    fn a_base_path_may_have_the_name_of_a_table_route() {
+        for (base, rest, is_stripped) in [
+            ("/tables", "", true),
+            ("/tables", "/topics", true),
+            ("/tables", "?all", false),
+            ("/tables", "/owner?topic=t", false),
+            ("/iceberg", "/v1/config", false),
+            ("/iceberg", "/iceberg/v1/config", true),
+            ("/iceberg", "/v1/metadata/id", true),
+        ] {
+            let urls = ExternalUrls::parse(&format!("https://a.example{base}")).unwrap();
+            let uri: Uri = format!("{base}{rest}").parse().unwrap();
+            assert_eq!(urls.without_base_path(&uri).is_some(), is_stripped, "{uri}");
         }
     }
 }

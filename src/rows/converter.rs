@@ -181,7 +181,8 @@ impl Converter {
         };
         self.fill_bytes(data, row, &|| match header {
             Some(_) => format!("the header {VALUE_HEADER} does not contain a schema id"),
-            None => "the value has no schema id; use a schema registry serializer, or set iceberg.value.format=bytes".to_owned(),
+            None => "the value has no schema id; produce it with a schema registry serializer"
+                .to_owned(),
         })
     }
 

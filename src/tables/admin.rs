@@ -4,6 +4,7 @@
 
 mod changes;
 mod connection;
+mod kept;
 
 use std::sync::Arc;
 
@@ -16,8 +17,10 @@ use axum::{Extension, Json, Router};
 use serde::Deserialize;
 
 use crate::Tables;
+use crate::options::TablesOptions;
 use crate::status::gather::{StatusHandler, gather};
 use dohle_explain::tables::{TableStatus, duckdb};
+use dohle_lake::DEAD_LETTER_SUFFIX;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::{Access, Visitor};
 use dohle_net::http_caller::Caller;
@@ -26,6 +29,8 @@ use dohle_net::same_site::is_own_name;
 use dohle_runtime::Node;
 use dohle_runtime::hooks::Hooks;
 use dohle_security::{Operation, ResourceType};
+
+pub use kept::add_kept_sizes;
 
 type Rejection = (StatusCode, String);
 
@@ -89,6 +94,11 @@ pub fn add_queries(
     }
 }
 
+fn without_namespace<'a>(node: &Node, name: &'a str) -> &'a str {
+    let prefix = format!("{}.", TablesOptions::of(&node.config()).iceberg_namespace);
+    name.strip_prefix(prefix.as_str()).unwrap_or(name)
+}
+
 fn host(headers: &HeaderMap) -> &str {
     let host = headers.get(header::HOST);
     host.and_then(|host| host.to_str().ok()).unwrap_or_default()
@@ -119,11 +129,17 @@ async fn show(
         Ok(caller) => caller,
         Err(denied) => return Ok(denied.into_response()),
     };
+    let table = name.as_deref().map(|name| {
+        let table = without_namespace(node, name);
+        table.strip_suffix(DEAD_LETTER_SUFFIX).unwrap_or(table)
+    });
     let is_selected = |status: &TableStatus| {
-        name.as_ref()
-            .is_none_or(|name| status.topic == *name || status.table == *name)
+        name.as_ref().is_none_or(|name| {
+            status.topic == *name || status.table == *name || Some(status.table.as_str()) == table
+        })
     };
     let mut statuses = visible(&tables, node, &caller, &is_selected).await;
+    add_kept_sizes(&tables, &mut statuses).await;
     if name.is_some() {
         add_queries(node, access, &caller, &request.headers, &mut statuses);
     }

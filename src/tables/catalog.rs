@@ -1,4 +1,4 @@
-//! The catalog as committers see it: the built-in catalog or an outside one, together with the record of each table.
+//! The catalog as committers see it: the built-in catalog or an external one, together with the record of each table.
 //!
 //! Any topic can load a table, but only the topic and the cluster in its record can commit to it. `lifecycle` changes and removes records.
 
@@ -8,8 +8,9 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,6 +27,10 @@ use dohle_controller::MetadataImage;
 use dohle_iceberg::{Commit, NewTable};
 use dohle_lake::{Catalog, ErrorKind, Loaded, Result, Store, TableError};
 use dohle_runtime::Node;
+
+pub(crate) use rules::check_no_other_writer;
+
+type SeenOption = (bool, Instant);
 
 struct Clients {
     built_in: BuiltIn,
@@ -52,8 +57,8 @@ pub struct Catalogs {
     owner: Arc<dyn Owner>,
     /// Created on first use.
     clients: Mutex<Option<Arc<Clients>>>,
-    /// The tables and topic ids for which this broker last saw `iceberg.delete.with.topic=false`. Their records may not show that yet.
-    kept: Mutex<BTreeSet<(String, String)>>,
+    /// The value of `iceberg.delete.with.topic` that this broker last saw, by table and topic id. The records may not show it yet.
+    last_seen: Mutex<BTreeMap<(String, String), SeenOption>>,
 }
 
 impl Catalogs {
@@ -66,7 +71,7 @@ impl Catalogs {
             node,
             owner,
             clients: Mutex::default(),
-            kept: Mutex::default(),
+            last_seen: Mutex::default(),
         })
     }
 
@@ -99,13 +104,21 @@ impl Catalogs {
         })
     }
 
-    /// The store for a job. It refuses a location that the warehouse or the outside catalog does not confirm.
+    /// The store for a job. It refuses a location that the warehouse or the external catalog does not confirm.
     pub async fn store(&self, table: &str, location: &str) -> Result<Arc<dyn Store>> {
         let clients = self.clients()?;
         match &clients.outside {
             Some(client) => Ok(client.store(table, location)),
             None => clients.built_in.store(table, location),
         }
+    }
+
+    /// Loads a table for its status. Returns `None` on any error.
+    pub(crate) async fn inspect(&self, table: &str) -> Option<Loaded> {
+        let record = records::get(&self.node.metadata(), table).ok()??;
+        let clients = self.clients().ok()?;
+        rules::check_usable(table, &record, clients.identity().as_deref()).ok()?;
+        clients.load(table, Some(&record)).await.ok()?
     }
 
     pub(crate) async fn read_metadata_file(&self, path: &str) -> Result<Bytes> {
@@ -168,7 +181,7 @@ impl Catalog for TopicCatalog {
     async fn load(&self, name: &str) -> Result<Option<Loaded>> {
         let (image, record) = self.record(name).await?;
         let loaded = self.catalogs.clients()?.load(name, record.as_ref()).await?;
-        // A creation in an outside catalog can be interrupted before the record is written.
+        // A creation in an external catalog can be interrupted before the record is written.
         if let (Some(loaded), None) = (&loaded, &record) {
             let own = self.own_record(name).await?;
             if rules::properties_match(&own, &loaded.metadata) {

@@ -4,6 +4,7 @@
 
 pub mod admin;
 mod catalog;
+pub mod connection_check;
 mod engine;
 mod free_space;
 mod host;
@@ -95,7 +96,7 @@ impl Tables {
     }
 
     /// Continues if the caller stops waiting.
-    async fn drop_table(&self, table: &str) -> Result<()> {
+    async fn drop_table(&self, table: &str) -> Result<bool> {
         let (catalogs, table) = (self.catalogs()?, table.to_owned());
         let task = self
             .engine

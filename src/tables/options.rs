@@ -12,25 +12,25 @@ dohle_base::service_options! {
     /// The store, the catalog and the resources of all tables.
     pub struct OPTIONS as TablesOptions {
         after "schema.registry.basic.auth.user.info" {
-            iceberg_warehouse_url: Option<String> = "iceberg.warehouse.url" "" Any, None, ReadOnly, "Where new Iceberg tables are stored: s3://bucket/prefix, gs://bucket/prefix, abfss://container@account.dfs.core.windows.net/prefix, or a folder that all brokers share. The remote.log.storage.* options supply the endpoint and the credentials. If unset, an outside catalog chooses the location. The built-in catalog then uses tables/ in the bucket of tiered storage or, on a single broker without one, the folder tables in the first log directory.";
-            iceberg_namespace: String = "iceberg.namespace" "kafka" NonEmpty, None, ReadOnly, "The namespace of the tables. In an outside catalog, dots separate its levels.";
+            iceberg_warehouse_url: Option<String> = "iceberg.warehouse.url" "" Any, None, ReadOnly, "Where new Iceberg tables are stored: s3://bucket/prefix, gs://bucket/prefix, abfss://container@account.dfs.core.windows.net/prefix, or a folder that all brokers share. The remote.log.storage.* options supply the endpoint and the credentials. If unset, an external catalog chooses the location. The built-in catalog then uses tables/ in the bucket of tiered storage or, on a single broker without one, the folder tables in the first log directory.";
+            iceberg_namespace: String = "iceberg.namespace" "kafka" NonEmpty, None, ReadOnly, "The namespace of the tables. In an external catalog, dots separate its levels.";
             iceberg_cleanup_interval_ms: i64 = "iceberg.cleanup.interval.ms" "1800000" AtLeast(100), Ms, ReadOnly, "How often a table is searched for unreferenced files. A file is deleted when two searches have found it.";
             iceberg_threads: i32 = "iceberg.threads" "0" Between(0, 1024), None, ReadOnly, "The number of threads that write tables. 0 means half of the cores, and at least one.";
-            iceberg_catalog_url: Option<String> = "iceberg.catalog.url" "" Any, None, ReadOnly, "The http:// or https:// URL of an outside Iceberg REST catalog, without /v1. If unset, the brokers keep the catalog, and serve it at /iceberg on their HTTP ports.";
-            iceberg_catalog_warehouse: Option<String> = "iceberg.catalog.warehouse" "" Any, None, ReadOnly, "The warehouse to request from the outside catalog, such as a catalog name, an AWS account id, or the ARN of a table bucket.";
-            iceberg_catalog_token: Option<Password> = "iceberg.catalog.token" "" Any, None, ReadOnly, "A fixed bearer token for the outside catalog.";
-            iceberg_catalog_oauth_client_id: Option<String> = "iceberg.catalog.oauth.client.id" "" Any, None, ReadOnly, "The client id with which brokers request OAuth tokens for the outside catalog.";
+            iceberg_catalog_url: Option<String> = "iceberg.catalog.url" "" Any, None, ReadOnly, "The http:// or https:// URL of an external Iceberg REST catalog, without /v1. If unset, the brokers keep the catalog, and serve it at /iceberg on their HTTP ports.";
+            iceberg_catalog_warehouse: Option<String> = "iceberg.catalog.warehouse" "" Any, None, ReadOnly, "The warehouse to request from the external catalog, such as a catalog name, an AWS account id, or the ARN of a table bucket.";
+            iceberg_catalog_token: Option<Password> = "iceberg.catalog.token" "" Any, None, ReadOnly, "A fixed bearer token for the external catalog.";
+            iceberg_catalog_oauth_client_id: Option<String> = "iceberg.catalog.oauth.client.id" "" Any, None, ReadOnly, "The client id with which brokers request OAuth tokens for the external catalog.";
             iceberg_catalog_oauth_client_secret: Option<Password> = "iceberg.catalog.oauth.client.secret" "" Any, None, ReadOnly, "The secret of iceberg.catalog.oauth.client.id.";
             iceberg_catalog_oauth_token_url: Option<String> = "iceberg.catalog.oauth.token.url" "" Any, None, ReadOnly, "The OAuth token endpoint. If unset, it is /v1/oauth/tokens below iceberg.catalog.url.";
             iceberg_catalog_oauth_scope: Option<String> = "iceberg.catalog.oauth.scope" "" Any, None, ReadOnly, "The scope of OAuth tokens, such as PRINCIPAL_ROLE:ALL for Polaris or all-apis for Unity Catalog. If unset, it is catalog.";
-            iceberg_catalog_sigv4_service: Option<String> = "iceberg.catalog.sigv4.service" "" Any, None, ReadOnly, "The AWS service for which requests to the outside catalog are signed, such as glue or s3tables. The signature uses the S3 credentials of the remote.log.storage.* options.";
-            iceberg_catalog_sigv4_region: Option<String> = "iceberg.catalog.sigv4.region" "" Any, None, ReadOnly, "The AWS region of the outside catalog. If unset, it is the region of the object store.";
-            iceberg_catalog_google_auth_enable: bool = "iceberg.catalog.google.auth.enable" "false" Any, None, ReadOnly, "Whether requests to the outside catalog carry a token from the Google Cloud credentials of the remote.log.storage.* options, as BigLake requires.";
-            iceberg_catalog_headers: Option<Password> = "iceberg.catalog.headers" "" Any, None, ReadOnly, "Additional HTTP headers for the outside catalog, as a comma-separated list of NAME=VALUE.";
-            iceberg_catalog_vended_credentials_enable: bool = "iceberg.catalog.vended.credentials.enable" "true" Any, None, ReadOnly, "Whether brokers request temporary credentials for each table's files from the outside catalog. If false, or if the catalog returns none, the remote.log.storage.* options apply.";
-            iceberg_catalog_truststore_location: Option<PathBuf> = "iceberg.catalog.truststore.location" "" Any, None, ReadOnly, "The PEM, PKCS12 or JKS file with the CAs of the outside catalog and its token endpoint. If unset, the system's CAs and the node's trust store apply.";
+            iceberg_catalog_sigv4_service: Option<String> = "iceberg.catalog.sigv4.service" "" Any, None, ReadOnly, "The AWS service for which requests to the external catalog are signed, such as glue or s3tables. The signature uses the S3 credentials of the remote.log.storage.* options.";
+            iceberg_catalog_sigv4_region: Option<String> = "iceberg.catalog.sigv4.region" "" Any, None, ReadOnly, "The AWS region of the external catalog. If unset, it is the region of the object store.";
+            iceberg_catalog_google_auth_enable: bool = "iceberg.catalog.google.auth.enable" "false" Any, None, ReadOnly, "Whether requests to the external catalog carry a token from the Google Cloud credentials of the remote.log.storage.* options, as BigLake requires.";
+            iceberg_catalog_headers: Option<Password> = "iceberg.catalog.headers" "" Any, None, ReadOnly, "Additional HTTP headers for the external catalog, as a comma-separated list of NAME=VALUE.";
+            iceberg_catalog_vended_credentials_enable: bool = "iceberg.catalog.vended.credentials.enable" "true" Any, None, ReadOnly, "Whether brokers request temporary credentials for each table's files from the external catalog. If false, or if the catalog returns none, the remote.log.storage.* options apply.";
+            iceberg_catalog_truststore_location: Option<PathBuf> = "iceberg.catalog.truststore.location" "" Any, None, ReadOnly, "The PEM, PKCS12 or JKS file with the CAs of the external catalog and its token endpoint. If unset, the system's CAs and the node's trust store apply.";
             iceberg_catalog_truststore_password: Option<Password> = "iceberg.catalog.truststore.password" "" Any, None, ReadOnly, "The password of iceberg.catalog.truststore.location.";
-            iceberg_catalog_request_timeout_ms: i64 = "iceberg.catalog.request.timeout.ms" "30000" AtLeast(100), Ms, ReadOnly, "How long a request to the outside catalog may make no progress before it fails.";
+            iceberg_catalog_request_timeout_ms: i64 = "iceberg.catalog.request.timeout.ms" "30000" AtLeast(100), Ms, ReadOnly, "How long a request to the external catalog may make no progress before it fails.";
             iceberg_schema_registry_url: Option<String> = "iceberg.schema.registry.url" "" Any, None, ReadOnly, "The http:// or https:// URL of the schema registry from which tables get their columns, or a comma-separated list of its URLs. If unset, tables use the built-in registry.";
             iceberg_schema_registry_basic_auth_user_info: Option<Password> = "iceberg.schema.registry.basic.auth.user.info" "" Any, None, ReadOnly, "The credentials for iceberg.schema.registry.url, as user:password.";
         }
@@ -82,7 +82,7 @@ fn validate(config: &BrokerConfig) -> Result<(), String> {
         None => is_name(&options.iceberg_namespace),
     };
     if !is_valid {
-        return Err("iceberg.namespace: expected letters, digits, _ and -; only an outside catalog allows dots between levels".to_owned());
+        return Err("iceberg.namespace: expected letters, digits, _ and -; only an external catalog allows dots between levels".to_owned());
     }
     if let Some(urls) = &options.iceberg_schema_registry_url {
         dohle_http_client::check_urls(urls)

@@ -79,7 +79,7 @@ impl Ownership {
             }
         }
         self.bucket.permit().await.map_err(|error| match error {
-            NotPermitted::ReadOnly(message) => TableError::new(ErrorKind::NotOwner, message),
+            NotPermitted::ReadOnly(message) => TableError::new(ErrorKind::NotOwner, format!("{message}; after a restore, run `dohle bucket take-over` first, even if the warehouse is a folder")),
             NotPermitted::Unconfirmed(message) => TableError::unavailable(message),
         })
     }

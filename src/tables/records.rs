@@ -26,7 +26,7 @@ pub struct TableRecord {
     /// `Ownership::owner` when the table was created or taken over.
     #[n(4)]
     pub owner: String,
-    /// The URL, warehouse and namespace of an outside catalog.
+    /// The URL, warehouse and namespace of an external catalog.
     #[n(5)]
     pub catalog: Option<String>,
     /// The table accepts no commit, and its files are being deleted.

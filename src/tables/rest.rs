@@ -153,10 +153,13 @@ fn basic_login(headers: &HeaderMap) -> Option<HeaderValue> {
 async fn login_error(response: Response) -> RestError {
     let status = response.status();
     let body = axum::body::to_bytes(response.into_body(), MAX_BODY_BYTES).await;
-    RestError::new(
-        status,
-        String::from_utf8_lossy(&body.unwrap_or_default()).trim(),
-    )
+    let mut message = String::from_utf8_lossy(&body.unwrap_or_default())
+        .trim()
+        .to_owned();
+    if message == "invalid token" {
+        message = format!("missing or {message}; for a password, use basic:USER:PASSWORD");
+    }
+    RestError::new(status, message)
 }
 
 /// Whether a browser uses a host name that another site may have pointed to this broker (DNS rebinding).
@@ -279,7 +282,7 @@ async fn respond(
 ) -> Result<Response, RestError> {
     let options = TablesOptions::of(&node.config());
     if options.iceberg_catalog_url.is_some() {
-        let message = "this cluster uses an outside catalog; connect to its iceberg.catalog.url";
+        let message = "this cluster uses an external catalog; connect to its iceberg.catalog.url";
         return Err(RestError::new(StatusCode::BAD_REQUEST, message));
     }
     let (namespace, is_head) = (options.iceberg_namespace, parts.method == Method::HEAD);

@@ -1,4 +1,4 @@
-//! The client of one namespace in an outside Iceberg REST catalog.
+//! The client of one namespace in an external Iceberg REST catalog.
 //!
 //! A commit is sent once. A repetition of a successful commit would fail with a conflict, which must mean that the commit had no effect.
 
@@ -127,6 +127,11 @@ impl RestClient {
         self.session.settings.identity()
     }
 
+    /// Logs in, and reads the catalog's configuration.
+    pub(crate) async fn check(&self) -> Result<()> {
+        self.layout().await.map(drop)
+    }
+
     async fn layout(&self) -> Result<Arc<Layout>> {
         let known = self.layout.lock().clone();
         if let Some(layout) = known {
@@ -141,7 +146,14 @@ impl RestClient {
             .session
             .call("read the catalog's configuration", Method::GET, &url, None)
             .await;
-        let body = body.map_err(missing_as_rejected)?;
+        let body = body.map_err(missing_as_rejected).map_err(|mut error| {
+            if settings.url.ends_with("/v1") {
+                error
+                    .message
+                    .push_str("; omit the trailing /v1 from iceberg.catalog.url");
+            }
+            error
+        })?;
         let config: Value = serde_json::from_slice(&body).map_err(malformed)?;
         let layout = Arc::new(Layout::new(settings, &config)?);
         *self.layout.lock() = Some(Arc::clone(&layout));

@@ -1,11 +1,13 @@
 //! Drives the committer of one table, and publishes its state to operators and to retention.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::catalog::check_no_other_writer;
 use crate::engine::Engine;
 use crate::jobs::Leaders;
 use crate::records::{self, TableRecord};
@@ -16,14 +18,17 @@ use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::TopicId;
 use dohle_base::{info, warn};
 use dohle_explain::tables::{Gap, GapCause, TableStatus};
+use dohle_host::clock::wall_clock;
 use dohle_host::log_limit::LogLimit;
-use dohle_lake::{Committer, ErrorKind, Report, Settings};
+use dohle_lake::{Committer, ErrorKind, Report, Settings, Workers as _};
 use dohle_rows::Mode;
 
 /// Lets the other brokers apply the metadata change that started or woke the task.
 const SETTLE_DELAY: Duration = Duration::from_millis(50);
 /// A step does nothing unless work is due, so a shorter wait is harmless.
 const MAX_WAIT_MS: u64 = 60_000;
+/// How often the lag is measured during a long step.
+const LAG_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(crate) struct TableTask {
     engine: Arc<Engine>,
@@ -32,6 +37,7 @@ pub(crate) struct TableTask {
     topic: Arc<str>,
     table: String,
     committer: Committer,
+    started_ms: i64,
     published_at: std::time::Instant,
     failure_log: LogLimit,
     dead_letter_log: LogLimit,
@@ -65,6 +71,7 @@ impl TableTask {
                 catalog,
                 leaders,
             ),
+            started_ms: wall_clock().0,
             published_at: std::time::Instant::now(),
             failure_log: LogLimit::seldom(),
             dead_letter_log: LogLimit::seldom(),
@@ -76,13 +83,28 @@ impl TableTask {
         let mut lease = budget().charge(Purpose::Tables, 0);
         sleep(SETTLE_DELAY).await;
         loop {
-            let turn = steps.acquire().await;
-            let (settings, record) = (self.settings(), self.record());
-            let wait_ms = match &settings {
-                Some(settings) => self.step(settings).await,
-                None => MAX_WAIT_MS,
+            let watching = watch_lag(
+                Leaders {
+                    engine: Arc::clone(&self.engine),
+                    topic: self.topic_id,
+                },
+                Arc::clone(&self.statuses),
+            );
+            let stepping = async {
+                let _turn = steps.acquire().await;
+                let (settings, record) = (self.settings(), self.record());
+                let wait_ms = match &settings {
+                    Some(settings) => self.step(settings).await,
+                    None => MAX_WAIT_MS,
+                };
+                (settings, record, wait_ms)
             };
-            drop(turn);
+            let (settings, record, wait_ms) = tokio::select! {
+                outcome = stepping => outcome,
+                never = watching => match never {},
+            };
+            self.statuses
+                .update(&self.topic, |status| status.busy_since_ms = None);
             lease.resize(self.committer.memory_bytes());
             let deadline = Instant::now() + Duration::from_millis(wait_ms);
             while timeout_at(deadline, changed.notified()).await.is_ok() {
@@ -116,10 +138,15 @@ impl TableTask {
         let report = self.committer.report();
         self.log(&before, report);
         let mut offsets = None;
+        let conflict =
+            check_no_other_writer(&self.engine.node.metadata(), &self.table, &self.topic);
         let waited_ms =
             retention::waited_ms(&self.engine.node.metadata(), self.topic_id, &self.table);
         self.statuses.update(&self.topic, |status| {
             describe(report, status);
+            if let (Some(error), Err(conflict)) = (&mut status.error, conflict) {
+                *error = conflict.message;
+            }
             status.retention_waited_ms = waited_ms;
             offsets = report.progress.is_some().then(|| status.offsets.clone());
         });
@@ -168,9 +195,9 @@ impl TableTask {
         for gap in new
             .gaps
             .iter()
-            .filter(|gap| old.is_none_or(|old| !old.gaps.contains(gap)))
+            .filter(|gap| old.map_or(gap.at_ms >= self.started_ms, |old| !old.gaps.contains(gap)))
         {
-            warn!(topic, table, partition = gap.partition, from = gap.from, to = gap.to, cause = ?gap.cause, "the table has a gap; see `dohle tables describe`");
+            warn!(topic, table, partition = gap.partition, from = gap.from, to = gap.to - 1, cause = ?gap.cause, "the table has a gap; see `dohle tables describe`");
         }
         if old.is_some_and(|old| new.dead_letters > old.dead_letters)
             && self.dead_letter_log.admit(now).is_some()
@@ -185,12 +212,47 @@ impl TableTask {
     }
 }
 
+/// Keeps the lag current while a step hangs or waits for its turn.
+async fn watch_lag(leaders: Leaders, statuses: Arc<Statuses>) -> std::convert::Infallible {
+    let started_ms = wall_clock().0;
+    let mut ends = BTreeMap::<i32, i64>::new();
+    loop {
+        sleep(LAG_INTERVAL).await;
+        let Some(table) = TopicTable::of(&leaders.engine.node.metadata(), leaders.topic) else {
+            continue;
+        };
+        let mut assignment = BTreeMap::<i32, Vec<i32>>::new();
+        for (partition, leader) in (0..).zip(leaders.engine.settings(&table).leaders) {
+            if let Some(leader) = leader {
+                assignment.entry(leader).or_default().push(partition);
+            }
+        }
+        for (broker, partitions) in assignment {
+            let request = leaders.end_offsets(broker, &partitions);
+            if let Ok(Ok(offsets)) = timeout_at(Instant::now() + LAG_INTERVAL, request).await {
+                ends.extend(offsets);
+            }
+        }
+        statuses.update(&table.topic.name, |status| {
+            status.on_long_step(started_ms, &ends)
+        });
+    }
+}
+
 fn describe(report: &Report, status: &mut TableStatus) {
     status.location.clone_from(&report.location);
     status
         .metadata_location
         .clone_from(&report.metadata_location);
     status.warnings.clone_from(&report.warnings);
+    status.columns.clone_from(&report.columns);
+    status.partitioning.clone_from(&report.partitioning);
+    status.needs_operator = report.error.as_ref().is_some_and(|error| {
+        matches!(
+            error.kind,
+            ErrorKind::NotOwner | ErrorKind::Rejected | ErrorKind::Invalid
+        )
+    });
     status.rows = report.rows;
     status.files = report.files;
     status.size_bytes = report.size_bytes;

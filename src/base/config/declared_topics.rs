@@ -10,6 +10,8 @@ use super::value::{ConfigType, OptionValue, Refusal, trim, without_unit};
 use super::{BrokerConfig, ConfigOverrides, topic};
 
 pub(super) const OPTION: &str = "create.topics";
+/// Its value is a list, which may be in brackets.
+const PARTITION_BY: &str = "iceberg.partition.by";
 const MAX_NAME_LENGTH: usize = 249;
 /// The controller's limit for one request.
 const MAX_PARTITIONS: u16 = 10_000;
@@ -48,6 +50,13 @@ impl OptionValue for DeclaredTopics {
         let (mut topics, mut names) = (Vec::new(), BTreeSet::new());
         for entry in &entries {
             let invalid = |reason: String| Refusal::Text(format!("topic {entry:?}: {reason}"));
+            if topics.len() + 1 < entries.len()
+                && trailing_partitioning(entry).is_some_and(|value| !value.starts_with('['))
+            {
+                return Err(invalid(format!(
+                    "the next item could be a column or a topic; use brackets, as in {PARTITION_BY}=[a,b]"
+                )));
+            }
             let topic = DeclaredTopic::read(entry).map_err(invalid)?;
             if !names.insert(topic.name.replace('.', "_")) {
                 let reason = "the name is declared twice, or differs from another only in . and _";
@@ -73,11 +82,22 @@ fn entries(text: &str) -> Vec<String> {
         let continues = last_field.is_some_and(|(_, field)| is_cleanup_policy(field))
             && part.split(':').next().is_some_and(is_cleanup_policy);
         match entries.last_mut() {
-            Some(last) if continues => *last = format!("{last},{part}"),
+            Some(last) if continues || has_open_list(last) => *last = format!("{last},{part}"),
             _ => entries.push(part.to_owned()),
         }
     }
     entries
+}
+
+/// The value of `iceberg.partition.by`, if that is the entry's last field.
+fn trailing_partitioning(entry: &str) -> Option<&str> {
+    let (key, value) = entry.rsplit_once(':')?.1.split_once('=')?;
+    (trim(key) == PARTITION_BY).then(|| trim(value))
+}
+
+fn has_open_list(entry: &str) -> bool {
+    trailing_partitioning(entry)
+        .is_some_and(|value| value.matches(['[', '(']).count() > value.matches([']', ')']).count())
 }
 
 fn is_cleanup_policy(text: &str) -> bool {
@@ -112,6 +132,10 @@ impl DeclaredTopic {
             if configs.contains_key(key) {
                 return Err(format!("{key} is set twice"));
             }
+            let list = value
+                .strip_prefix('[')
+                .and_then(|rest| rest.strip_suffix(']'));
+            let value = list.filter(|_| key == PARTITION_BY).unwrap_or(value);
             configs.insert(key, without_unit(value, spec.unit)?.into());
         }
         topic::validate(&configs).map_err(|error| error.to_string())?;
@@ -198,6 +222,10 @@ mod tests {
     fn entries_are_parsed() {
         for (text, expected) in [
             ("", ""),
+            (
+                "a:iceberg.partition.by=[x,bucket(2,y)],b",
+                "a [0, 0] iceberg.partition.by=x,bucket(2,y); b [0, 0]",
+            ),
             ("a, b:3,\n c::2,", "a [0, 0]; b [3, 0]; c [0, 2]"),
             (
                 "a:1:3,b:1:1:compact",
@@ -223,6 +251,7 @@ mod tests {
         for (text, reason) in [
             ("a b", "a topic name consists of"),
             ("__consumer_offsets", "an internal topic"),
+            ("a:iceberg.partition.by=x,y", "use brackets"),
             ("a.b,a_b", "declared twice"),
             ("a:0", "the partition count must be"),
             ("a:1:x", "the replication factor must be"),

@@ -292,6 +292,9 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
         Some((distance, _)) if is_kafkas && distance > typo && !protects => {
             Ok(kafka_only::for_plugin(key))
         }
+        _ if super::table_options::is_table_option(key) => {
+            Err("this is a topic option, not a broker option".to_owned())
+        }
         Some((distance, name)) if distance <= key.len().div_ceil(2) => {
             Err(format!("unknown option (did you mean {name}?)"))
         }

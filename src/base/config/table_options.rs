@@ -27,21 +27,29 @@ option_table! {
         table_name: Option<String> = "iceberg.table.name" "" Any, None, ClusterWide, [] "The table's name, of lowercase letters, digits and underscores. If unset, it is the topic's name in lowercase, with underscores for periods and hyphens.";
         partition_by: PartitionBy = "iceberg.partition.by" "auto" Any, None, ClusterWide, [] "The table's partitioning: none, or a list such as region,hour(kafka_timestamp),bucket(16,id),truncate(4,name). auto is day(kafka_timestamp) in append mode, and none in upsert mode.";
         commit_interval_ms: i64 = "iceberg.commit.interval.ms" "30000" AtLeast(100), Ms, ClusterWide, [] "How often new records are committed to the table.";
-        target_file_bytes: i64 = "iceberg.target.file.bytes" "67108864" AtLeast(1), Bytes, ClusterWide, [] "The size up to which data files are written and merged.";
-        snapshot_retention_ms: i64 = "iceberg.snapshot.retention.ms" "86400000" AtLeast(0), Ms, ClusterWide, [] "How long the table keeps its earlier snapshots.";
+        target_file_bytes: i64 = "iceberg.target.file.bytes" "67108864" AtLeast(65_536), Bytes, ClusterWide, [] "The size up to which data files are written and merged.";
+        snapshot_retention_ms: i64 = "iceberg.snapshot.retention.ms" "86400000" AtLeast(-1), Ms, ClusterWide, [] "How long the table keeps its earlier snapshots. -1 means no time limit.";
         max_snapshots: i32 = "iceberg.max.snapshots" "100" AtLeast(1), None, ClusterWide, [] "The number of snapshots above which the oldest ones expire early.";
         maintenance_enable: bool = "iceberg.maintenance.enable" "true" Any, None, ClusterWide, [] "Whether dohle maintains the table's files and snapshots. Disable it if the catalog or another engine does so.";
-        retention_wait_ms: i64 = "iceberg.retention.wait.ms" "86400000" AtLeast(0), Ms, ClusterWide, [] "How long retention and compaction keep records that the table lacks, unless the table is catching up in that partition. They do not wait while the disk is low on space.";
+        retention_wait_ms: i64 = "iceberg.retention.wait.ms" "86400000" AtLeast(-1), Ms, ClusterWide, [] "How long retention and compaction keep records that the table lacks, unless the table is catching up in that partition. They do not wait while the disk is low on space. -1 means no time limit.";
         delete_with_topic: bool = "iceberg.delete.with.topic" "false" Any, None, ClusterWide, [] "Whether deleting the topic also drops its table.";
     }
 }
 
 impl TableOptions {
-    /// The default replaces an invalid value, which only another release can have accepted.
+    /// The default replaces an invalid value, which only another release can have accepted. An unlimited time becomes `i64::MAX`.
     pub fn of(overrides: &ConfigOverrides) -> Self {
         let mut options = Self::default();
         for (name, value) in overrides {
             let _ = options.set(name, value);
+        }
+        for limit_ms in [
+            &mut options.retention_wait_ms,
+            &mut options.snapshot_retention_ms,
+        ] {
+            if *limit_ms < 0 {
+                *limit_ms = i64::MAX;
+            }
         }
         options
     }
@@ -105,6 +113,7 @@ mod tests {
             ("iceberg.mode", "merge", false),
             ("iceberg.partition.by", "day(", false),
             ("iceberg.commit.interval.ms", "99", false),
+            ("iceberg.target.file.bytes", "1", false),
         ] {
             let result = topic::validate(&ConfigOverrides::from([(name, value)]));
             assert_eq!(result.is_ok(), is_valid, "{name}={value}");
@@ -131,6 +140,18 @@ mod tests {
                 .get("iceberg.mode")
                 .unwrap(),
             "auto"
+        );
+    }
+
+    #[test]
+    fn minus_one_is_unlimited() {
+        let options = TableOptions::of(&ConfigOverrides::from([
+            ("iceberg.retention.wait.ms", "-1"),
+            ("iceberg.snapshot.retention.ms", "-1"),
+        ]));
+        assert_eq!(
+            [options.retention_wait_ms, options.snapshot_retention_ms],
+            [i64::MAX; 2]
         );
     }
 }

@@ -78,7 +78,7 @@ impl PartitionTerm {
         }
     }
 
-    /// Iceberg rejects a repeated term, and two time transforms of one column.
+    /// Iceberg rejects two time transforms of one column.
     fn conflicts_with(&self, other: &Self) -> bool {
         let is_time = |term: &Self| {
             matches!(
@@ -86,7 +86,7 @@ impl PartitionTerm {
                 Transform::Year | Transform::Month | Transform::Day | Transform::Hour
             )
         };
-        self == other || self.column == other.column && is_time(self) && is_time(other)
+        self.column == other.column && is_time(self) && is_time(other)
     }
 }
 
@@ -99,8 +99,11 @@ fn parse_terms(text: &str) -> Result<Vec<PartitionTerm>, String> {
     let mut terms: Vec<PartitionTerm> = Vec::new();
     for item in items.map(trim) {
         let term = PartitionTerm::parse(item).ok_or_else(|| {
-            format!("'{item}' is not one of COLUMN, year(COLUMN), month(COLUMN), day(COLUMN), hour(COLUMN), bucket(N,COLUMN) and truncate(N,COLUMN), with N above 0")
+            format!("invalid partition field '{item}'; expected COLUMN, year(COLUMN), month(COLUMN), day(COLUMN), hour(COLUMN), bucket(N,COLUMN) or truncate(N,COLUMN), with N above 0")
         })?;
+        if terms.contains(&term) {
+            return Err(format!("'{item}' is listed twice"));
+        }
         if let Some(earlier) = terms.iter().find(|earlier| earlier.conflicts_with(&term)) {
             return Err(format!(
                 "'{item}' overlaps with '{}'; remove one of them",

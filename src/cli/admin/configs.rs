@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use dohle_base::config::table_options::is_table_option;
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::configs::{BROKER, TOPIC};
 use dohle_client::{Client, ClientError, Refusal, To};
@@ -146,6 +147,13 @@ fn change(
     resource: &Resource,
     changes: Vec<AlterableConfig>,
 ) -> Result<(), String> {
+    for change in &changes {
+        let name = change.name.as_str();
+        // As in Kafka, a broker stores unknown options.
+        if resource.kind == BROKER && change.config_operation == SET && is_table_option(name) {
+            return Err(format!("{name} is a topic option: set it on topic/NAME"));
+        }
+    }
     cluster.run(async |client| {
         alter(client, resource, changes).await?;
         println_line(&format!("updated the configuration of {resource}"));

@@ -48,7 +48,7 @@ enum Action {
     },
     /// Delete a table and its dead-letter table
     Drop {
-        /// The table name, without the namespace
+        /// The table name
         #[arg(value_parser = parse_name)]
         table: String,
         /// Do not ask for confirmation
@@ -94,7 +94,8 @@ fn parse_name(name: &str) -> Result<String, &'static str> {
 pub(crate) fn run(config: &BrokerConfig, mut args: TablesArgs) -> Result<(), String> {
     admin_http::log_in(config, args.common().user.as_deref())?;
     match args.action {
-        Action::List { output, .. } => rows(&fetch(config, "/tables")?).print(output),
+        // The query distinguishes the route from a base path /tables in http.external.url.
+        Action::List { output, .. } => rows(&fetch(config, "/tables?all")?).print(output),
         Action::Describe { name, output, .. } => {
             let statuses = fetch(config, &format!("/tables?name={name}"))?;
             if statuses.is_empty() {
@@ -111,11 +112,9 @@ pub(crate) fn run(config: &BrokerConfig, mut args: TablesArgs) -> Result<(), Str
         }
         Action::TakeOver { topic, yes, .. } => {
             change(config, &format!("PUT /tables/owner?topic={topic}"), yes)?;
-            println_line(&format!("topic {topic} now owns its table"));
         }
         Action::Drop { table, yes, .. } => {
             change(config, &format!("DELETE /tables?table={table}"), yes)?;
-            println_line(&format!("dropped table {table}"));
         }
     }
     crate::terminal::check_output()
@@ -137,7 +136,9 @@ fn change(config: &BrokerConfig, request: &str, yes: bool) -> Result<(), String>
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
     admin_http::allow_slow_responses();
-    admin_http::changed(config, request, None)
+    let outcome: Vec<String> = Session::open(config, None)?.json(request)?;
+    println_line(&plain(&outcome.join("; ")));
+    Ok(())
 }
 
 fn rows(statuses: &[TableStatus]) -> Rows {
@@ -228,6 +229,6 @@ mod tests {
             last_dead_letter_ms: Some(0),
             ..TableStatus::default()
         });
-        assert_eq!(text.matches("bad\\nDROP").count(), 2, "{text}");
+        assert_eq!(text.matches("bad\\nDROP").count(), 1, "{text}");
     }
 }

@@ -38,6 +38,17 @@ pub async fn with_low_space(
             }
         }
     }
+    if dirs.iter().any(DirFacts::is_full) {
+        let tables = super::tables::tables(client, None).await;
+        for dir in dirs.iter().filter(|dir| dir.is_full()) {
+            let usage = dohle_explain::tables::disk_usage(&tables, dir.broker, &dir.path);
+            last.extend(usage.map(|cause| Finding {
+                cause,
+                evidence: vec!["retention does not delete rows from tables".to_owned()],
+                next: "run `dohle tables list`, and drop unused tables".to_owned(),
+            }));
+        }
+    }
     first.into_iter().chain(findings).chain(last).collect()
 }
 

@@ -218,6 +218,17 @@ fn group_list(viewer: &Viewer, groups: &[String], is_complete: bool) -> Markup {
     }
 }
 
+async fn table_warnings(form: Form<'_>) -> Result<Markup, PageError> {
+    if form.action != Action::DeleteTopic {
+        return Ok(html! {});
+    }
+    let client = form.client()?;
+    let tables = facts::tables(&client, Some(form.name())).await;
+    Ok(
+        html! { @for table in &tables { @if let Some(text) = table.deletion_warning() { (warning(&text)) } } },
+    )
+}
+
 pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     let (name, topic, client) = (form.name(), topics::find(form)?, form.client()?);
     let is_deletion = form.action == Action::DeleteTopic;
@@ -252,6 +263,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         0 => grouped(ranges.values().map(|(start, end)| end - start).sum::<i64>()),
         _ => "unknown".to_owned(),
     };
+    let tables = table_warnings(form).await?;
     let consequence = match is_deletion {
         true => {
             "The topic, its records and the offsets that groups have committed for it are deleted permanently. A client may create the topic again if auto.create.topics.enable is set."
@@ -270,6 +282,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         (group_list(form.viewer, &groups, is_complete))
         (cluster.producers)
         (warning(consequence))
+        (tables)
         @if topic.is_mirrored() { (warning("This is a mirror topic of a cluster link. The source cluster's topic is not deleted.")) }
         @if name == dohle_registry::TOPIC { (warning("This topic stores the schemas of the schema registry. Records that were written with these schemas can no longer be decoded.")) }
         (form.typed_name())

@@ -43,7 +43,8 @@ const element = (name, className, ...inside) => {
 // The same as findings.rs makes.
 const finding = ({ cause, evidence, next }) => {
   const lines = evidence.map((line) => element("li", "", line));
-  return element("div", "finding", element("strong", "", cause), element("ul", "", ...lines), element("p", "", `Next: ${next}`));
+  const advice = next.split(/`([^`]+)`/).map((part, index) => (index % 2 ? element("code", "", part) : part));
+  return element("div", "finding", element("strong", "", cause), element("ul", "", ...lines), element("p", "", "Next: ", ...advice));
 };
 
 const explain = async (part) => {

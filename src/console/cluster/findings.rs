@@ -156,9 +156,18 @@ pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
 pub(crate) fn shown(findings: &[Finding]) -> Markup {
     html! { @for finding in findings { div.finding {
         strong { (finding.cause) }
-        ul { @for line in &finding.evidence { li { (line) } } }
-        p { "Next: " (finding.next) }
+        ul { @for line in &finding.evidence { li { (with_code(line)) } } }
+        p { "Next: " (with_code(&finding.next)) }
     } } }
+}
+
+/// Shows text between backticks as code.
+fn with_code(text: &str) -> Markup {
+    if !text.matches('`').count().is_multiple_of(2) {
+        return html! { (text) };
+    }
+    let parts = text.split('`').zip([false, true].into_iter().cycle());
+    html! { @for (part, is_code) in parts { @if is_code { code { (part) } } @else { (part) } } }
 }
 
 /// The absent brokers whose drain would be accepted and could finish.
@@ -427,5 +436,14 @@ mod tests {
             html.contains("\"/explain/group/%3Cimg%20src%3Dx%3E%2F..\""),
             "{html}"
         );
+    }
+
+    #[test]
+    fn commands_are_shown_as_code() {
+        assert_eq!(
+            with_code("run `<a`").into_string(),
+            "run <code>&lt;a</code>"
+        );
+        assert_eq!(with_code("a`b").into_string(), "a`b");
     }
 }

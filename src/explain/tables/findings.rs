@@ -24,7 +24,7 @@ const RULES: [Rule; 8] = [
         next: "raise the topic's iceberg.retention.wait.ms until the table has caught up, and check that the disks have room",
     },
     Rule {
-        cause: "errors prevent updates of",
+        cause: "cannot update",
         evidence: failure,
         next: "remove the cause of the error; the committer retries automatically and resumes at the last committed offsets",
     },
@@ -36,27 +36,27 @@ const RULES: [Rule; 8] = [
     Rule {
         cause: "records are late in",
         evidence: lag,
-        next: "if the lag in `dohle tables list` shrinks, as during a backfill, wait; otherwise check the object store's latency, raise iceberg.threads, or spread the topic's leaders over more brokers",
+        next: "if the lag in `dohle tables list` shrinks, as during a backfill, wait; otherwise check that the object store and the catalog respond quickly, raise iceberg.threads, or spread the topic's leaders over more brokers",
     },
     Rule {
         cause: "records are missing from",
         evidence: |status| gaps(status, false),
-        next: "produce the records again if the table needs them; to prevent further gaps, keep the table enabled and raise the topic's iceberg.retention.wait.ms",
+        next: "produce the records again if the table needs them; a gap is expected after DeleteRecords or `dohle topics truncate`; if retention or compaction caused it, check the free disk space, keep the table enabled and raise the topic's iceberg.retention.wait.ms",
     },
     Rule {
         cause: "the log has lost records that remain in",
         evidence: |status| gaps(status, true),
-        next: "check for an unclean leader election or a restore; keep the rows, or rebuild the table from the log with `dohle tables drop TABLE`",
+        next: "check for an unclean leader election or a restore; the table may have the only copy of these records, and `dohle tables drop TABLE` would delete them",
     },
     Rule {
         cause: "records could not be converted to rows of",
         evidence: dead_letters,
-        next: "query the error column of the dead-letter table, and correct the producer or the schema; for values without a schema, set iceberg.value.format=bytes",
+        next: "query the error column of the dead-letter table, and correct the producer or the schema",
     },
     Rule {
-        cause: "there are warnings about",
+        cause: "the committer reports warnings for",
         evidence: |status| status.warnings.clone(),
-        next: "review the topic's iceberg.* options with `dohle configs describe topic/TOPIC`, and read the committer's log",
+        next: "check the catalog or the store if a request failed; otherwise review the iceberg.* options with `dohle configs describe topic/TOPIC`",
     },
 ];
 
@@ -137,13 +137,14 @@ fn failure_ms(status: &TableStatus) -> i64 {
         .map_or(status.lag_ms, |at_ms| status.age_ms(at_ms))
 }
 
-fn failure(status: &TableStatus) -> Vec<String> {
+pub(super) fn failure(status: &TableStatus) -> Vec<String> {
     let age_ms = failure_ms(status);
-    let error = status
-        .error
-        .as_ref()
-        .filter(|_| status.state == State::Failing && age_ms >= TOLERATED_FAILURE_MS);
+    let error = status.error.as_ref().filter(|_| {
+        status.state == State::Failing && (status.needs_operator || age_ms >= TOLERATED_FAILURE_MS)
+    });
     Vec::from_iter(error.map(|error| {
+        let prefix = format!("broker {}: ", status.committer);
+        let error = error.trim_start_matches(prefix.as_str());
         format!(
             "failing on broker {} for {}: {error}",
             status.committer,
@@ -179,14 +180,15 @@ fn gaps(status: &TableStatus, is_truncation: bool) -> Vec<String> {
     gaps.map(ToString::to_string).collect()
 }
 
-fn dead_letters(status: &TableStatus) -> Vec<String> {
+pub(super) fn dead_letters(status: &TableStatus) -> Vec<String> {
     let age_ms = status.last_dead_letter_ms.map(|at_ms| status.age_ms(at_ms));
     let Some(age_ms) = age_ms.filter(|age_ms| *age_ms < RECENT_DEAD_LETTER_MS) else {
         return Vec::new();
     };
     let line = format!(
-        "{} in {}_dlq, the last one {} ago",
+        "{} dead letter{} sent to {}_dlq, the latest {} ago",
         status.dead_letters,
+        if status.dead_letters == 1 { "" } else { "s" },
         status.table,
         span(age_ms)
     );

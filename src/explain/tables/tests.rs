@@ -129,3 +129,38 @@ fn a_query_quotes_names_and_omits_credentials() {
          SELECT * FROM lake.\"a\"\"b\".\"orders\" LIMIT 10;"
     );
 }
+
+#[test]
+fn a_hung_step_shows_in_the_state_and_the_lag() {
+    let mut status = status(|s| (s.lag, s.offsets) = (0, [(0, 4)].into()));
+    status.on_long_step(NOW, &[(0, 5), (1, 2)].into());
+    for (age_ms, state) in [(5000, State::Running), (15_000, State::Lagging)] {
+        status.evaluate(NOW + age_ms, 0, 1000);
+        assert_eq!((status.state, status.lag), (state, 3));
+    }
+}
+
+#[test]
+fn a_permanent_error_is_reported_at_once() {
+    let mut status = status(|s| fail(s, 0));
+    status.needs_operator = true;
+    assert_eq!(explain(&[status]).len(), 1);
+}
+
+#[test]
+fn a_kept_table_has_no_lag_and_no_deletion_warning() {
+    let mut status = status(|_| ());
+    assert!(status.deletion_warning().is_some());
+    status.state = State::Kept;
+    assert_eq!(
+        (status.known_lag(), status.deletion_warning()),
+        (None, None)
+    );
+}
+
+#[test]
+fn only_tables_in_a_directory_use_its_space() {
+    let statuses = [status(|s| s.size_bytes = 5)];
+    assert!(disk_usage(&statuses, 1, "/tables").is_some());
+    assert_eq!(disk_usage(&statuses, 1, "/tab"), None);
+}

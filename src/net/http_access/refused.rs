@@ -71,7 +71,7 @@ impl Refused {
             ),
             Self::MayNot => (
                 StatusCode::FORBIDDEN,
-                "this user is not authorized to alter the cluster (log levels require AlterConfigs on the cluster)\n",
+                "this user is not authorized to alter the cluster (changes require Alter on the cluster, except that log levels require AlterConfigs)\n",
             ),
             Self::TooSoon => (
                 StatusCode::SERVICE_UNAVAILABLE,

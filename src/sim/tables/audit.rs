@@ -64,7 +64,7 @@ impl State {
             let previous = old.positions.get(&partition).copied();
             if previous != Some(*position) {
                 let log = &author.views[&partition][partition as usize];
-                self.advance(partition, log, previous, &new)?;
+                self.advance(partition, log, old.start_of(partition), &new)?;
             }
         }
         let (old_files, new_files) = (self.scan(before)?, self.audit(name)?);

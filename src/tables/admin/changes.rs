@@ -1,4 +1,4 @@
-//! Takes over and drops tables. The response lists the effects, and `dry_run=true` changes nothing.
+//! Takes over and drops tables. The response has the outcome. With `dry_run=true`, it lists the effects, and nothing changes.
 //!
 //! The HTTP layer has checked Alter on the cluster, and records the request in the audit log. The handlers check the topics' ACLs.
 
@@ -8,7 +8,8 @@ use axum::{Extension, Json};
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 
-use super::{Rejection, started_node};
+use super::{Rejection, started_node, without_namespace};
+use crate::catalog::check_no_other_writer;
 use crate::status::gather::enabled;
 use crate::status::options_of;
 use crate::{Tables, records};
@@ -43,8 +44,9 @@ pub(super) async fn take_over(
         )));
     }
     let table = options.table_name(&topic);
+    check_no_other_writer(&image, &table, &topic).map_err(rejection)?;
     let mut effects = vec![
-        format!("Topic {topic} of this cluster will continue table {table}, which keeps its rows."),
+        format!("Topic {topic} will write to the existing table {table}, which keeps its rows."),
         "If the table came from a different or deleted topic, the whole log will be added to it."
             .to_owned(),
         "Stop any other cluster that writes to this table first.".to_owned(),
@@ -61,10 +63,13 @@ pub(super) async fn take_over(
     }
     apply(
         change.dry_run,
-        Box::pin(async move { tables.take_over(&topic).await }),
+        effects,
+        Box::pin(async move {
+            tables.take_over(&topic).await?;
+            Ok(format!("topic {topic} owns table {table}"))
+        }),
     )
-    .await?;
-    Ok(Json(effects))
+    .await
 }
 
 pub(super) async fn drop_table(
@@ -73,13 +78,17 @@ pub(super) async fn drop_table(
     caller: Caller,
     Query(change): Query<Change>,
 ) -> Result<Json<Vec<String>>, Rejection> {
-    let (image, table) = (started_node(&state)?.metadata(), change.name);
+    let node = started_node(&state)?;
+    let (image, table) = (
+        node.metadata(),
+        without_namespace(node, &change.name).to_owned(),
+    );
     let record = records::get(&image, &table).map_err(rejection)?;
     let record = record.filter(|record| caller.may_describe_topic(&record.topic));
     let record = record.ok_or_else(|| not_found(&format!("this cluster has no table {table}")))?;
     require(&caller, Operation::Delete, &record.topic)?;
     let mut effects = vec![format!(
-        "Table {table} of topic {} will be deleted with all its rows and dead letters, except for files that another cluster owns. This cannot be undone.",
+        "Table {table} of topic {} will be deleted with all its rows and dead letters, except for files that another cluster owns or that are outside the warehouse. This cannot be undone.",
         record.topic
     )];
     if enabled(&image).iter().any(|status| status.table == table) {
@@ -87,25 +96,33 @@ pub(super) async fn drop_table(
     }
     apply(
         change.dry_run,
-        Box::pin(async move { tables.drop_table(&table).await }),
+        effects,
+        Box::pin(async move {
+            let files = match tables.drop_table(&table).await? {
+                true => " and deleted its files",
+                false => "; this command did not delete its files",
+            };
+            Ok(format!("dropped table {table}{files}"))
+        }),
     )
-    .await?;
-    Ok(Json(effects))
+    .await
 }
 
 /// The change has its own task, so that it completes even if the client disconnects.
 async fn apply(
     is_dry_run: bool,
-    change: BoxFuture<'static, Result<(), TableError>>,
-) -> Result<(), Rejection> {
+    effects: Vec<String>,
+    change: BoxFuture<'static, Result<String, TableError>>,
+) -> Result<Json<Vec<String>>, Rejection> {
     if is_dry_run {
         http_audit::declare_no_change();
-        return Ok(());
+        return Ok(Json(effects));
     }
     let outcome = tokio::spawn(http_audit::in_current_request(change)).await;
     let interrupted = "the change was interrupted; check `dohle tables list` before you retry";
     outcome
         .unwrap_or_else(|_| Err(TableError::unavailable(interrupted)))
+        .map(|line| Json(vec![line]))
         .map_err(rejection)
 }
 

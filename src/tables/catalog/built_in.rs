@@ -54,7 +54,7 @@ impl BuiltIn {
         let url = warehouse::url(&self.node)?;
         if !warehouse::contains(&url, location) {
             return Err(not_owner(format!(
-                "table {table} is at {location}, outside the warehouse {url}; restore iceberg.warehouse.url or the path of the data directory, or run `dohle tables drop {table}` to start a new table and leave those files unchanged"
+                "table {table} is at {location}, outside the warehouse {url}; set iceberg.warehouse.url or log.dirs to its previous value, or run `dohle tables drop {table}` to start a new table and leave those files unchanged"
             )));
         }
         self.open(&url, location)

@@ -3,10 +3,11 @@
 //! A drop proves ownership, marks the record, deletes the files and removes the record. Without the proof, it only removes the record. The
 //! dead-letter table is finished before the main table, whose record is the only link to it.
 
+use std::time::{Duration, Instant};
+
 use super::Catalogs;
 use super::rules::{self, Upkeep, not_owner};
 use crate::records::{self, TableRecord};
-use crate::store::rejected;
 use dohle_base::types::TopicId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{MetadataDelta, MetadataImage};
@@ -14,6 +15,8 @@ use dohle_lake::{DEAD_LETTER_SUFFIX, ErrorKind, Result, TOPIC_ID, TableError};
 
 /// A commit can change the record between the proof and the mark.
 const MARK_ATTEMPTS: usize = 5;
+/// An older sighting of `iceberg.delete.with.topic=true` deletes nothing, because this broker may have missed a later change.
+const MAX_OPTION_AGE: Duration = Duration::from_secs(5);
 
 fn dead_letters_of(table: &str) -> String {
     format!("{table}{DEAD_LETTER_SUFFIX}")
@@ -27,7 +30,7 @@ fn missing(table: &str) -> TableError {
 }
 
 impl Catalogs {
-    /// Remembers which tables to keep, because a topic can be deleted before its table's record has the option's last value.
+    /// Remembers `iceberg.delete.with.topic`, because a topic can be deleted before its table's record has the option's last value.
     pub fn on_metadata(&self, image: &MetadataImage, delta: &MetadataDelta) {
         if !delta
             .configs
@@ -36,13 +39,14 @@ impl Catalogs {
         {
             return;
         }
-        let mut kept = self.kept.lock();
-        let before = std::mem::take(&mut *kept);
+        let mut last_seen = self.last_seen.lock();
+        let before = std::mem::take(&mut *last_seen);
         for (table, record) in records::all(image) {
             let option = rules::deletes_with_topic(image, &table, &record);
             let key = (table, record.topic_id);
-            if option.map_or_else(|| before.contains(&key), |deletes| !deletes) {
-                kept.insert(key);
+            let seen = option.map(|deletes| (deletes, Instant::now()));
+            if let Some(seen) = seen.or_else(|| before.get(&key).copied()) {
+                last_seen.insert(key, seen);
             }
         }
     }
@@ -83,14 +87,7 @@ impl Catalogs {
     ) -> Result<Option<TableRecord>> {
         let (clients, old) = (self.clients()?, records::get(image, table)?);
         let mut new = self.new_record(table, topic, id).await?;
-        if let Some(old) = &old
-            && old.topic_id != new.topic_id
-            && rules::is_written(image, table, old)
-        {
-            return Err(rejected(format!(
-                "another topic still writes table {table}; set iceberg.enable=false on that topic, or set another iceberg.table.name"
-            )));
-        }
+        rules::check_no_other_writer(image, table, topic)?;
         if let Some(client) = &clients.outside {
             return match client.load(table).await? {
                 None => Ok(None),
@@ -113,13 +110,14 @@ impl Catalogs {
         Ok(Some(new))
     }
 
-    pub async fn drop_table(&self, table: &str) -> Result<()> {
+    /// Returns whether the table's files were deleted.
+    pub async fn drop_table(&self, table: &str) -> Result<bool> {
         let image = records::current_image(&self.node).await?;
         let record = records::get(&image, table)?.ok_or_else(|| missing(table))?;
         self.drop_both(table, &record.topic_id).await
     }
 
-    async fn drop_both(&self, table: &str, topic_id: &str) -> Result<()> {
+    async fn drop_both(&self, table: &str, topic_id: &str) -> Result<bool> {
         let main = self.mark(table, topic_id).await?;
         let name = dead_letters_of(table);
         if let Some(record) = self.mark(&name, topic_id).await? {
@@ -127,7 +125,7 @@ impl Catalogs {
         }
         match main {
             Some(record) => self.finish_drop(table, &record).await,
-            None => Ok(()),
+            None => Ok(false),
         }
     }
 
@@ -172,9 +170,9 @@ impl Catalogs {
         }
     }
 
-    async fn finish_drop(&self, table: &str, record: &TableRecord) -> Result<()> {
+    async fn finish_drop(&self, table: &str, record: &TableRecord) -> Result<bool> {
         let clients = self.clients()?;
-        // A copy of the cluster inherits the mark, and an outside catalog may have a new table with this name.
+        // A copy of the cluster inherits the mark, and an external catalog may have a new table with this name.
         let files_deleted = record.is_dropping
             && match &clients.outside {
                 Some(client) => {
@@ -192,7 +190,7 @@ impl Catalogs {
         if records::get(&image, table)?.as_ref() != Some(record) {
             // Another broker has finished the drop, or `drop_deleted` will.
             return match record.is_dropping {
-                true => Ok(()),
+                true => Ok(files_deleted),
                 false => Err(TableError::unavailable(format!(
                     "table {table} changed during the drop; retry"
                 ))),
@@ -201,7 +199,7 @@ impl Catalogs {
         records::replace(&self.node, &image, table, None).await?;
         let path = record.metadata_location.as_deref();
         dohle_base::info!(table, path, files_deleted, "dropped an Iceberg table");
-        Ok(())
+        Ok(files_deleted)
     }
 
     /// Drops the tables of deleted topics, finishes interrupted drops, and copies `iceberg.delete.with.topic` into the records. A failure
@@ -217,14 +215,13 @@ impl Catalogs {
     }
 
     fn upkeep(&self, image: &MetadataImage, table: &str, record: &TableRecord) -> Option<Upkeep> {
-        let was_kept = self
-            .kept
-            .lock()
-            .contains(&(table.to_owned(), record.topic_id.clone()));
+        let key = (table.to_owned(), record.topic_id.clone());
+        let seen = self.last_seen.lock().get(&key).copied();
+        let seen = seen.filter(|&(deletes, at)| !deletes || at.elapsed() < MAX_OPTION_AGE);
         rules::decide_upkeep(
             record,
             rules::deletes_with_topic(image, table, record),
-            was_kept,
+            seen.map(|(deletes, _)| deletes),
         )
     }
 
@@ -236,9 +233,13 @@ impl Catalogs {
         match self.upkeep(&image, table, &record) {
             Some(Upkeep::SetDeleteWithTopic(value)) => {
                 record.delete_with_topic = value;
-                records::replace(&self.node, &image, table, Some(&record)).await
+                records::replace(&self.node, &image, table, Some(&record)).await?;
+                if self.upkeep(&image, table, &record) == Some(Upkeep::Drop) {
+                    self.drop_both(table, &record.topic_id).await?;
+                }
+                Ok(())
             }
-            Some(Upkeep::Drop) => self.drop_both(table, &record.topic_id).await,
+            Some(Upkeep::Drop) => self.drop_both(table, &record.topic_id).await.map(drop),
             None => Ok(()),
         }
     }

@@ -1,6 +1,6 @@
 //! Pure decisions about the records of tables: which topic may write, take over and drop a table.
 
-use crate::records::TableRecord;
+use crate::records::{self, TableRecord};
 use dohle_base::config::table_options::TableOptions;
 use dohle_controller::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -63,7 +63,19 @@ fn topic_options(
     Some((options, matches!(suffix, Some("" | DEAD_LETTER_SUFFIX))))
 }
 
-pub(super) fn is_written(image: &MetadataImage, table: &str, record: &TableRecord) -> bool {
+/// The error does not name the other topic, which may be hidden from the user.
+pub(crate) fn check_no_other_writer(image: &MetadataImage, table: &str, topic: &str) -> Result<()> {
+    match records::get(image, table)? {
+        Some(record) if record.topic != topic && is_written(image, table, &record) => {
+            Err(crate::store::rejected(format!(
+                "another topic still writes table {table}; set another iceberg.table.name on {topic}"
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn is_written(image: &MetadataImage, table: &str, record: &TableRecord) -> bool {
     topic_options(image, table, record)
         .is_some_and(|(options, is_named)| is_named && options.enable)
 }
@@ -84,13 +96,13 @@ pub(super) enum Upkeep {
     Drop,
 }
 
-/// `option` is the result of `deletes_with_topic`. `was_kept` means that the option was false when this broker last saw the topic.
+/// `option` is the result of `deletes_with_topic`. `last_seen` is its value when this broker last saw the topic.
 pub(super) fn decide_upkeep(
     record: &TableRecord,
     option: Option<bool>,
-    was_kept: bool,
+    last_seen: Option<bool>,
 ) -> Option<Upkeep> {
-    match option.or(was_kept.then_some(false)) {
+    match option.or(last_seen.filter(|deletes| *deletes != record.delete_with_topic)) {
         _ if record.is_dropping => Some(Upkeep::Drop),
         Some(value) => {
             (value != record.delete_with_topic).then_some(Upkeep::SetDeleteWithTopic(value))

@@ -178,7 +178,7 @@ async fn a_drop_without_proof_keeps_the_files() {
         ),
     ] {
         cluster.edit("t", |record| *record = changed).await;
-        cluster.catalogs.drop_table("t").await.unwrap();
+        assert!(!cluster.catalogs.drop_table("t").await.unwrap());
         assert!(cluster.record("t").is_none() && exists(&table));
     }
 }
@@ -254,5 +254,23 @@ async fn an_outside_catalog_drops_only_the_topics_own_table() {
         cluster.catalogs.for_topic("t", id).load("t").await.unwrap();
         cluster.catalogs.drop_table("t").await.unwrap();
         assert_requests(&requests, expected);
+    }
+}
+
+#[test]
+fn an_option_that_was_set_just_before_the_deletion_applies() {
+    use rules::Upkeep;
+    for (delete_with_topic, expected) in [
+        (false, Upkeep::SetDeleteWithTopic(true)),
+        (true, Upkeep::Drop),
+    ] {
+        let record = TableRecord {
+            delete_with_topic,
+            ..TableRecord::default()
+        };
+        assert_eq!(
+            rules::decide_upkeep(&record, None, Some(true)),
+            Some(expected)
+        );
     }
 }

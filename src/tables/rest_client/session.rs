@@ -1,4 +1,4 @@
-//! Authenticated requests to an outside catalog, and the meaning of their statuses. Only a GET request is ever sent twice.
+//! Authenticated requests to an external catalog, and the meaning of their statuses. Only a GET request is ever sent twice.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

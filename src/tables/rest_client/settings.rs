@@ -1,4 +1,4 @@
-//! The validated options of an outside catalog.
+//! The validated options of an external catalog.
 
 use std::time::Duration;
 

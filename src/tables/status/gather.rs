@@ -88,6 +88,13 @@ pub(crate) fn gather<'a>(
         for status in &mut statuses {
             let response = responses.get(&status.committer);
             merge(status, response);
+            if matches!(
+                records::get(&image, &format!("{}_dlq", status.table)),
+                Ok(None)
+            ) {
+                // The dead letters have been dropped.
+                (status.last_dead_letter_ms, status.last_dead_letter) = (None, None);
+            }
             status.namespace.clone_from(&namespace);
         }
         statuses

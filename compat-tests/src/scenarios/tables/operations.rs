@@ -132,10 +132,12 @@ pub fn monitoring() -> Result<()> {
     wait_for_text("ATTACH", || {
         broker.command(&["tables", "describe", "orders"])
     })?;
-    wait_for_text("dohle tables take-over", || {
+    wait_for_text("another topic still writes", || {
         broker.command(&["tables", "describe", "blocked"])
     })?;
-    wait_for_text("1 in orders_dlq", || broker.client_command(&["explain"]))?;
+    wait_for_text("1 dead letter sent to orders_dlq", || {
+        broker.client_command(&["explain"])
+    })?;
     wait_for_text("ATTACH", || broker.http_get("/console/topics/orders/table"))?;
 
     let unconfirmed = broker.command(&["tables", "drop", "orders"]);

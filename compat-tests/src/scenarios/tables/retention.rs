@@ -61,7 +61,7 @@ pub fn waits() -> Result<()> {
     let taken = ("iceberg.table.name", "taken");
     let mut held = Topic::on(&broker, "held", &[ENABLE, EXPIRE, taken])?;
     held.write(0..10)?;
-    held.wait_for_ownership_error()?;
+    held.wait_for_status(|status| status["error"].to_string().contains("still writes"))?;
     let mut limited = Topic::on(
         &broker,
         "limited",
