@@ -483,17 +483,57 @@ pub async fn take_over(
     // A table with positions belongs to a topic whose own name ends with the suffix.
     let dead_letters = dead_letters.filter(|table| table.progress.positions.is_empty());
     for mut table in dead_letters.into_iter().chain([main]) {
-        let mut progress = table.progress.clone();
-        let previous = std::mem::replace(&mut progress.identity, settings.identity.clone());
-        if previous.topic_id != settings.identity.topic_id {
-            progress.positions.clear();
-            progress.initial_partitions = None;
-        }
-        if previous != settings.identity {
+        if table.progress.identity != settings.identity {
+            let mut progress = table.progress.clone();
+            progress.take_over(settings.identity.clone());
             table
                 .commit(&mut Session::default(), Change::default(), progress)
                 .await?;
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::progress::Position;
+    use dohle_rows::ValueFormat;
+
+    #[test]
+    fn an_equal_end_offset_needs_a_job_until_the_position_is_verified() {
+        let position = Position {
+            offset: 5,
+            epoch: Some(0),
+            end: 0,
+        };
+        let progress = Progress {
+            positions: (0..4).map(|partition| (partition, position)).collect(),
+            ..Progress::default()
+        };
+        let settings = Settings {
+            topic: "t".to_owned(),
+            identity: progress.identity.clone(),
+            leaders: vec![Some(7); 4],
+            mode: None,
+            value_format: ValueFormat::Auto,
+            partition_by: None,
+            commit_interval_ms: 1,
+            cleanup_interval_ms: 1,
+            target_file_bytes: 1,
+            snapshot_retention_ms: 1,
+            max_snapshots: 1,
+            is_maintained: true,
+            jobs_per_broker: 1,
+        };
+        let state = State {
+            end_offsets: [(0, 5), (1, 5), (2, 4), (3, 6)].into(),
+            verified: [0, 2, 3].into(),
+            ..State::default()
+        };
+        assert_eq!(
+            state.assign(&settings, &progress),
+            Assignment::from([(7, vec![1, 2, 3])])
+        );
+    }
 }

@@ -102,6 +102,11 @@ pub enum Read {
     StartsAt(i64),
     /// The log has lost the records from this earlier offset on, and may have other records in their place.
     TruncatedTo(i64),
+    /// The position has a later epoch than `leader_epoch`, so it is from another cluster's log. This cluster has written the table at least up to `published`.
+    ForeignEpoch {
+        leader_epoch: i32,
+        published: i64,
+    },
 }
 
 /// One topic, as the leader of some of its partitions sees it.

@@ -37,6 +37,7 @@ pub(crate) async fn run_jobs(
         mode: table.progress.mode,
         value_format: settings.value_format,
         partitions: Vec::new(),
+        takeovers: Vec::new(),
         target_file_bytes: settings.target_file_bytes,
         duration_ms: settings
             .commit_interval_ms
@@ -57,6 +58,12 @@ pub(crate) async fn run_jobs(
         for partitions in partitions.chunks(partitions.len().div_ceil(jobs_per_broker)) {
             let job = Job {
                 partitions: partitions.to_vec(),
+                takeovers: partitions
+                    .iter()
+                    .filter_map(|(index, _)| {
+                        Some((*index, table.progress.takeovers.get(index)?.clone()))
+                    })
+                    .collect(),
                 ..template.clone()
             };
             jobs.push(async move {

@@ -37,6 +37,9 @@ pub struct Job {
     pub(crate) value_format: ValueFormat,
     /// A partition without a position is read from its log start.
     pub partitions: Vec<(i32, Option<Position>)>,
+    /// See `Progress::takeovers`.
+    #[serde(default)]
+    pub(crate) takeovers: Vec<(i32, Vec<Position>)>,
     pub(crate) target_file_bytes: usize,
     /// The job starts no read after this time.
     pub(crate) duration_ms: i64,
@@ -196,16 +199,41 @@ impl Work<'_> {
         Ok(())
     }
 
+    /// Reads at the cursor, after replacing a position from another cluster's log.
+    async fn read_own_log(&mut self, cursor: &mut Cursor) -> Result<Read> {
+        let (partition, from) = (cursor.partition, cursor.position);
+        let read = self.source.read(partition, from).await?;
+        let Read::ForeignEpoch {
+            leader_epoch,
+            published,
+        } = read
+        else {
+            return Ok(read);
+        };
+        let saved = self
+            .job
+            .takeovers
+            .iter()
+            .find(|(index, _)| *index == partition);
+        let saved = saved.map(|(_, positions)| positions.as_slice());
+        let own = from.take_back(saved.unwrap_or_default(), leader_epoch, published);
+        if own.offset < from.offset {
+            self.add_gap(cursor, own.offset..from.offset, GapCause::Truncated);
+        }
+        cursor.position = own;
+        self.source.read(partition, own).await
+    }
+
     /// Returns whether the partition can be read further.
     async fn read(&mut self, cursor: &mut Cursor) -> Result<bool> {
-        let from = cursor.position.offset;
-        let read = match self.source.read(cursor.partition, cursor.position).await {
+        let read = match self.read_own_log(cursor).await {
             Ok(read) => read,
             Err(error) => return Ok(self.fail(error)),
         };
+        let from = cursor.position.offset;
         let was_new = std::mem::take(&mut cursor.is_new);
         let (offset, epoch) = match read {
-            Read::End => return Ok(false),
+            Read::End | Read::ForeignEpoch { .. } => return Ok(false),
             Read::Batches(batches) => return self.read_batches(cursor, &*batches).await,
             Read::StartsAt(start) if was_new => (start, None),
             Read::StartsAt(start) => {

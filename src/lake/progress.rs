@@ -14,6 +14,7 @@ const PROGRESS: &str = "dohle.progress";
 const FORMAT: &str = "dohle.format";
 const CURRENT_FORMAT: &str = "1";
 const MAX_GAPS: usize = 10;
+const MAX_TAKEOVERS: usize = 3;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Identity {
@@ -30,6 +31,20 @@ pub struct Position {
     pub epoch: Option<i32>,
     /// The end of the backfill. Records that compaction has removed below this offset are not a gap.
     pub end: i64,
+}
+
+impl Position {
+    /// Replaces a position from another cluster's log with the one at which this cluster left the table. `takeovers` is ordered from the oldest.
+    ///
+    /// `published` is only a fallback, because it is stale after a crash or a restore, and 0 after the table was disabled.
+    pub(crate) fn take_back(self, takeovers: &[Self], leader_epoch: i32, published: i64) -> Self {
+        let is_own = |saved: &Self| saved.epoch <= Some(leader_epoch) && saved.offset >= published;
+        takeovers.iter().copied().rfind(is_own).unwrap_or(Self {
+            offset: published,
+            epoch: None,
+            ..self
+        })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +83,9 @@ pub struct Progress {
     pub round: u64,
     pub mode: Option<Mode>,
     pub positions: BTreeMap<i32, Position>,
+    /// Each partition's positions at the most recent takeovers, from the oldest.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) takeovers: BTreeMap<i32, Vec<Position>>,
     /// The topic's partition count when the first position was committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) initial_partitions: Option<i32>,
@@ -120,6 +138,22 @@ impl Progress {
         self.positions.get(&partition).copied().or(first)
     }
 
+    /// Discards the positions of another topic, and saves those of another cluster for `Position::take_back`.
+    pub(crate) fn take_over(&mut self, identity: Identity) {
+        if self.identity.topic_id != identity.topic_id {
+            self.positions.clear();
+            self.takeovers.clear();
+            self.initial_partitions = None;
+        }
+        self.identity = identity;
+        for (partition, position) in &self.positions {
+            let saved = self.takeovers.entry(*partition).or_default();
+            saved.push(*position);
+            saved.dedup();
+            saved.drain(..saved.len().saturating_sub(MAX_TAKEOVERS));
+        }
+    }
+
     pub(crate) fn to_properties(&self) -> BTreeMap<String, String> {
         let properties = [
             (FORMAT, CURRENT_FORMAT.to_owned()),
@@ -170,6 +204,7 @@ mod tests {
                 owner: "o".to_owned(),
             },
             round: 5,
+            takeovers: BTreeMap::new(),
             initial_partitions: None,
             mode: Some(Mode::Upsert),
             positions: [(
@@ -233,6 +268,39 @@ mod tests {
             .collect();
         later.iter().for_each(|gap| progress.add_gap(*gap));
         assert_eq!((progress.gaps, progress.missing_offsets), (later, 5));
+    }
+
+    #[test]
+    fn a_cluster_with_lower_epochs_resumes_where_it_left_the_table() {
+        let at = |offset, epoch| Position {
+            offset,
+            epoch,
+            end: 0,
+        };
+        let (original, copy, current) = (at(10, Some(1)), at(4, Some(70)), at(7, Some(90)));
+        let mut progress = Progress::default();
+        for position in [at(2, Some(0)), original, copy, copy, current] {
+            progress.positions.insert(0, position);
+            progress.take_over(Identity::default());
+        }
+        let stored = Progress::of(&metadata("a", &progress)).unwrap().unwrap();
+        for (leader_epoch, published, expected) in [
+            (1, 10, original),
+            (5, 0, original),
+            (71, 3, copy),
+            (5, 12, at(12, None)),
+            (0, 1, at(1, None)),
+        ] {
+            assert_eq!(
+                current.take_back(&stored.takeovers[&0], leader_epoch, published),
+                expected
+            );
+        }
+        progress.take_over(Identity {
+            topic_id: "other".to_owned(),
+            owner: String::new(),
+        });
+        assert!(progress.positions.is_empty() && progress.takeovers.is_empty());
     }
 
     #[test]

@@ -20,6 +20,12 @@ fn required_bytes(file: &Path, min_free: u64) -> u64 {
     }
 }
 
+/// The free space that the file must leave, if a write of `bytes` would leave less.
+fn violated_reserve(file: &Path, bytes: u64, free: u64, min_free: u64) -> Option<u64> {
+    let required = required_bytes(file, min_free);
+    (free.saturating_sub(bytes) < required).then_some(required)
+}
+
 /// The path need not exist. Blocks on the disk.
 fn device(path: &Path) -> Option<u64> {
     path.ancestors()
@@ -30,8 +36,10 @@ fn device(path: &Path) -> Option<u64> {
 pub(crate) async fn check(node: &Node, file: PathBuf, bytes: u64) -> Result<()> {
     let mut low = Vec::new();
     for dir in node.partitions.logs().dirs() {
-        let required = required_bytes(&file, dir.space().floor());
-        if dir.is_online() && dir.space().usable().saturating_sub(bytes) < required {
+        if dir.is_online()
+            && let Some(required) =
+                violated_reserve(&file, bytes, dir.space().usable(), dir.space().floor())
+        {
             low.push((dir.path().to_owned(), required));
         }
     }
@@ -48,5 +56,37 @@ pub(crate) async fn check(node: &Node, file: PathBuf, bytes: u64) -> Result<()> 
             "the table shares a disk with the log directory {}, and must leave {required} bytes free for producers; free space, drop a table, or set {WAREHOUSE_URL} to another store",
             dir.display()
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn data_files_stop_before_metadata_and_both_before_producers() {
+        for (file, free, min_free, expected) in [
+            ("/metadata/t/data/f", 210, 100, None),
+            ("/metadata/t/data/f", 209, 100, Some(200)),
+            ("/t/metadata/f", 135, 100, None),
+            ("/t/metadata/f", 134, 100, Some(125)),
+            ("/t/data/f", 5, 100, Some(200)),
+            ("/t/data/f", 0, 0, None),
+        ] {
+            assert_eq!(
+                violated_reserve(Path::new(file), 10, free, min_free),
+                expected,
+                "{file} {free}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_new_file_is_on_the_device_of_its_nearest_ancestor() {
+        let dir = std::env::temp_dir();
+        assert_eq!(
+            device(&dir.join("missing/data/f")),
+            Some(dir.metadata().unwrap().dev())
+        );
     }
 }

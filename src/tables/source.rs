@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::batches::LogBatches;
 use crate::records::current_image;
 use crate::schemas::Schemas;
+use crate::topic::TopicTable;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
@@ -118,36 +119,37 @@ impl Source for TopicSource {
     }
 }
 
-/// Whether the position has a leader epoch that this cluster has not reached, as after a takeover of the table. A mirror has its source's epochs.
-fn has_foreign_epoch(
+/// The partition's leader epoch, if the position has a later one, as after a takeover of the table. A mirror has its source's epochs.
+pub(crate) fn exceeded_epoch(
     image: &MetadataImage,
     topic: TopicId,
     index: i32,
     position: Position,
-) -> bool {
-    let state = image
-        .topic_by_id(topic)
-        .and_then(|topic| topic.partition(PartitionId(index)));
-    state.is_some_and(|state| !state.is_mirrored() && position.epoch > Some(state.leader_epoch.0))
+) -> Option<i32> {
+    let state = image.topic_by_id(topic)?.partition(PartitionId(index))?;
+    let epoch = state.leader_epoch.0;
+    (!state.is_mirrored() && position.epoch > Some(epoch)).then_some(epoch)
 }
 
-fn published_offset(image: &MetadataImage, topic: TopicId, index: i32) -> Option<i64> {
-    let record = image.service_record::<TableOffsets>(&topic).ok()??;
-    record.offsets.get(usize::try_from(index).ok()?).copied()
+fn published_offset(image: &MetadataImage, topic: TopicId, index: i32) -> i64 {
+    TopicTable::of(image, topic).map_or(0, |table| {
+        TableOffsets::published(image, topic, table.name)
+            .offset(PartitionId(index))
+            .0
+    })
 }
 
-async fn read(node: Arc<Node>, topic: TopicId, index: i32, mut from: Position) -> Result<Read> {
+async fn read(node: Arc<Node>, topic: TopicId, index: i32, from: Position) -> Result<Read> {
     let partition = node
         .partition_by_id(topic, PartitionId(index))
         .map_err(|code| failed(index, code))?;
-    if has_foreign_epoch(&node.metadata(), topic, index, from) {
+    if exceeded_epoch(&node.metadata(), topic, index, from).is_some() {
         let image = current_image(&node).await?;
-        if has_foreign_epoch(&image, topic, index, from) {
-            // The epochs cannot show where the logs diverged, so resume where this cluster last left the table.
-            match published_offset(&image, topic, index) {
-                Some(own) if own < from.offset => return Ok(Read::TruncatedTo(own)),
-                _ => from.epoch = Some(LeaderEpoch::UNKNOWN.0),
-            }
+        if let Some(leader_epoch) = exceeded_epoch(&image, topic, index, from) {
+            return Ok(Read::ForeignEpoch {
+                leader_epoch,
+                published: published_offset(&image, topic, index),
+            });
         }
     }
     let (deadline, mut is_metadata_current) = (Instant::now() + DOWNLOAD_TIMEOUT, false);

@@ -137,7 +137,6 @@ impl TableTask {
         let wait_ms = self.committer.step(settings).await;
         let report = self.committer.report();
         self.log(&before, report);
-        let mut offsets = None;
         let conflict =
             check_no_other_writer(&self.engine.node.metadata(), &self.table, &self.topic);
         let waited_ms =
@@ -148,13 +147,12 @@ impl TableTask {
                 *error = conflict.message;
             }
             status.retention_waited_ms = waited_ms;
-            offsets = report.progress.is_some().then(|| status.offsets.clone());
         });
         let published = retention::publish(
             &self.engine.node,
             self.topic_id,
             &self.table,
-            offsets.as_ref(),
+            report.progress.as_ref(),
             self.committer.end_offsets(),
             &mut self.published_at,
         )

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
-use super::fixture::{ENABLE, OPTIONS, Topic, wait_for_text};
+use super::fixture::{ENABLE, OPTIONS, Topic, eventually, wait_for_text};
 use crate::broker::Broker;
 use crate::object_stores::Store;
 use crate::scenarios::tiered::copies::{copy_files, unstarted, wait_until_read_only};
@@ -92,10 +92,10 @@ pub fn copied_cluster() -> Result<()> {
     topic.check()
 }
 
-/// The table keeps the rows that the restored log has lost, and also gets the new records at their offsets.
+/// The table keeps the rows that the restored log has lost, and also gets the new records at their offsets. The original then takes the table back.
 pub fn restored_cluster() -> Result<()> {
     let store = Store::folder()?;
-    let (_original, mut copy, mut topic) = original_and_copy(&store)?;
+    let (mut original, mut copy, mut topic) = original_and_copy(&store)?;
     copy.command(&["standalone", "--yes", "--take-over", "--force"])?;
     copy.launch()?;
     topic.connect(&copy.address, copy.http_address()?)?;
@@ -103,7 +103,19 @@ pub fn restored_cluster() -> Result<()> {
     topic.wait_for_ownership_error()?;
     copy.command(&["tables", "take-over", "events", "--yes"])?;
     topic.check_unordered()?;
-    topic
-        .wait_for_status(|status| status["gaps"][0]["cause"] == "truncated")
-        .map(drop)
+    topic.wait_for_status(|status| status["gaps"][0]["cause"] == "truncated")?;
+    copy.end(Signal::TERM)?;
+
+    // The original has lower leader epochs, and reaches the copy's end offset. Disabling the table discards its published offsets.
+    original.launch()?;
+    wait_until_read_only(&original)?;
+    topic.connect(&original.address, original.http_address()?)?;
+    topic.disable()?;
+    topic.write(200..205)?;
+    original.command(&["bucket", "take-over", "--yes", "--force"])?;
+    topic.set(&[ENABLE])?;
+    eventually("the original takes the table back", || {
+        original.command(&["tables", "take-over", "events", "--yes"])
+    })?;
+    topic.check_unordered()
 }
