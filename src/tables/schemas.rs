@@ -24,6 +24,9 @@ use dohle_schema::{Schema, Strictness, memory};
 use dohle_security::http_login;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A lookup that fails after this time counts as stalled.
+const STALL_THRESHOLD: Duration = Duration::from_secs(1);
+const MAX_STALL_AGE: Duration = Duration::from_secs(60);
 /// The part of the memory budget for the schemas of an outside registry.
 const CACHE_DIVISOR: usize = 32;
 
@@ -95,6 +98,14 @@ impl Schemas {
 struct OutsideRegistry {
     client: RegistryClient,
     cache: Mutex<Cache>,
+    stalls: Mutex<BTreeMap<Arc<str>, Stall>>,
+}
+
+/// A topic's stalled lookup. A job holds memory that other tables need during `lookup`, but not yet during `subjects`, so only `subjects` retries.
+struct Stall {
+    id: SchemaId,
+    error: TableError,
+    failed_at: Instant,
 }
 
 struct Cache {
@@ -130,6 +141,7 @@ impl OutsideRegistry {
         );
         Some(Self {
             client: client.with_login_hint("set iceberg.schema.registry.basic.auth.user.info"),
+            stalls: Mutex::default(),
             cache: Mutex::new(Cache {
                 schemas: BTreeMap::new(),
                 lease: budget().charge(Purpose::Tables, 0),
@@ -145,17 +157,53 @@ impl OutsideRegistry {
             );
             found(self.client.get::<Vec<i64>>(&path)).map(|versions| versions.is_some())
         };
-        Ok((exists(Field::Key)?, exists(Field::Value)?))
+        let subjects = (exists(Field::Key)?, exists(Field::Value)?);
+        let stalled = self.stalls.lock().get(topic).map(|stall| stall.id);
+        if let Some(id) = stalled {
+            // Partitions that need no new schema continue after a failure.
+            let _ = self.fetch_and_track(topic.into(), id);
+        }
+        Ok(subjects)
     }
 
     fn lookup(&self, topic: Arc<str>, id: SchemaId) -> Result<SchemaLookup> {
         if matches!(id, SchemaId::Id(..0)) {
             return Ok(SchemaLookup::Unknown);
         }
-        let (subject, key) = (Field::Value.subject(&topic), (topic, id));
+        let key = (Arc::clone(&topic), id);
         if let Some(schema) = self.cache.lock().schemas.get(&key) {
             return Ok(SchemaLookup::Found(Arc::clone(schema)));
         }
+        if let Some(stall) = self.stalls.lock().get(&topic)
+            && stall.failed_at.elapsed() < MAX_STALL_AGE
+        {
+            return Err(stall.error.clone());
+        }
+        self.fetch_and_track(topic, id)
+    }
+
+    fn fetch_and_track(&self, topic: Arc<str>, id: SchemaId) -> Result<SchemaLookup> {
+        let started = Instant::now();
+        let outcome = self.fetch(Arc::clone(&topic), id);
+        let mut stalls = self.stalls.lock();
+        stalls.retain(|name, stall| *name != topic && stall.failed_at.elapsed() < MAX_STALL_AGE);
+        if let Err(error) = &outcome
+            && started.elapsed() >= STALL_THRESHOLD
+        {
+            stalls.insert(
+                topic,
+                Stall {
+                    id,
+                    error: error.clone(),
+                    failed_at: Instant::now(),
+                },
+            );
+        }
+        outcome
+    }
+
+    fn fetch(&self, topic: Arc<str>, id: SchemaId) -> Result<SchemaLookup> {
+        let (subject, key) = (Field::Value.subject(&topic), (topic, id));
         let Some(stored) = found(self.client.by_id(id, &subject))? else {
             return Ok(SchemaLookup::Unknown);
         };
