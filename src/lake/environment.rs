@@ -1,10 +1,12 @@
 //! The interfaces through which this crate reaches catalogs, stores, logs and other brokers. The service and the simulator implement them.
+//!
+//! The methods return `BoxFuture`, because `async_trait` makes the compiler prove `Node: Sync` again for each method, which takes a second.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use crate::error::Result;
 use crate::job::{Job, JobOutput};
@@ -13,15 +15,19 @@ use dohle_iceberg::{Commit, NewTable, TableMetadata};
 use dohle_rows::{Record, SchemaId, SchemaLookup};
 
 /// The files of one table. Paths are complete URLs, as they appear in Iceberg's metadata.
-#[async_trait]
 pub trait Store: Send + Sync {
-    async fn put(&self, path: &str, data: Bytes) -> Result<()>;
-    async fn get(&self, path: &str) -> Result<Bytes>;
-    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes>;
+    fn put<'a>(&'a self, path: &'a str, data: Bytes) -> BoxFuture<'a, Result<()>>;
+    fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes>>;
+    fn get_range<'a>(&'a self, path: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes>>;
     /// The first `limit` paths that sort after the path `after`, in order. `directory` ends with a slash, and has no subdirectories.
-    async fn list(&self, directory: &str, after: &str, limit: usize) -> Result<Vec<String>>;
+    fn list<'a>(
+        &'a self,
+        directory: &'a str,
+        after: &'a str,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>>>;
     /// A missing file is not an error.
-    async fn delete(&self, paths: Vec<String>) -> Result<()>;
+    fn delete(&self, paths: Vec<String>) -> BoxFuture<'_, Result<()>>;
 }
 
 #[derive(Clone)]
@@ -32,13 +38,17 @@ pub struct Loaded {
 }
 
 /// One namespace of a catalog. A load reflects every commit that has succeeded before it.
-#[async_trait]
 pub trait Catalog: Send + Sync {
-    async fn load(&self, name: &str) -> Result<Option<Loaded>>;
+    fn load<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Loaded>>>;
     /// Also creates the namespace. Fails with `Conflict` if the table exists.
-    async fn create(&self, name: &str, table: &NewTable) -> Result<Loaded>;
+    fn create<'a>(&'a self, name: &'a str, table: &'a NewTable) -> BoxFuture<'a, Result<Loaded>>;
     /// `Conflict` and `Rejected` prove that the commit will never take effect. After any other error, it still can.
-    async fn commit(&self, name: &str, base: &Loaded, commit: &Commit) -> Result<Loaded>;
+    fn commit<'a>(
+        &'a self,
+        name: &'a str,
+        base: &'a Loaded,
+        commit: &'a Commit,
+    ) -> BoxFuture<'a, Result<Loaded>>;
 }
 
 /// Identifies a key within its Kafka partition.
@@ -61,26 +71,28 @@ pub trait KeyIndex: Send + Sync {
 /// Permission to do work that needs much memory or CPU time. Dropping it admits the next task.
 pub type Permit = Box<dyn Send + Sync>;
 
-#[async_trait]
 pub trait Host: Send + Sync {
     fn now_ms(&self) -> i64;
     fn random(&self) -> u64;
     /// The memory that the holder of a permit may use.
     fn permit_bytes(&self) -> usize;
     /// Lets other tasks run during long work.
-    async fn yield_now(&self);
+    fn yield_now(&self) -> BoxFuture<'_, ()>;
     /// The holder of a permit must not wait for another permit, or for a job.
-    async fn permit(&self) -> Permit;
+    fn permit(&self) -> BoxFuture<'_, Permit>;
     fn new_key_index(&self) -> Box<dyn KeyIndex>;
 }
 
 /// The brokers, as the committer of one topic sees them.
-#[async_trait]
 pub trait Workers: Send + Sync {
     /// The last stable offsets of those partitions that the broker leads.
-    async fn end_offsets(&self, broker: i32, partitions: &[i32]) -> Result<Vec<(i32, i64)>>;
+    fn end_offsets<'a>(
+        &'a self,
+        broker: i32,
+        partitions: &'a [i32],
+    ) -> BoxFuture<'a, Result<Vec<(i32, i64)>>>;
     /// Calls `job::run` on a broker. After an error, the job may still be running.
-    async fn run(&self, broker: i32, job: Job) -> Result<JobOutput>;
+    fn run(&self, broker: i32, job: Job) -> BoxFuture<'_, Result<JobOutput>>;
 }
 
 /// Consecutive batches of a partition, below its last stable offset.
@@ -110,14 +122,13 @@ pub enum Read {
 }
 
 /// One topic, as the leader of some of its partitions sees it.
-#[async_trait]
 pub trait Source: Send + Sync {
     /// The last stable offset.
-    async fn end_offset(&self, partition: i32) -> Result<i64>;
+    fn end_offset(&self, partition: i32) -> BoxFuture<'_, Result<i64>>;
     /// Reads about a megabyte from either tier.
-    async fn read(&self, partition: i32, from: Position) -> Result<Read>;
+    fn read(&self, partition: i32, from: Position) -> BoxFuture<'_, Result<Read>>;
     /// Fails if the registry is unavailable. `SchemaLookup::Unknown` is never the result of a stale replica.
-    async fn schema(&self, id: SchemaId) -> Result<SchemaLookup>;
+    fn schema(&self, id: SchemaId) -> BoxFuture<'_, Result<SchemaLookup>>;
     /// Whether the registry has the subjects of the topic's keys and of its values.
-    async fn subjects(&self) -> Result<(bool, bool)>;
+    fn subjects(&self) -> BoxFuture<'_, Result<(bool, bool)>>;
 }

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::ownership::Ownership;
@@ -176,73 +176,83 @@ impl TopicCatalog {
     }
 }
 
-#[async_trait]
 impl Catalog for TopicCatalog {
-    async fn load(&self, name: &str) -> Result<Option<Loaded>> {
-        let (image, record) = self.record(name).await?;
-        let loaded = self.catalogs.clients()?.load(name, record.as_ref()).await?;
-        // A creation in an external catalog can be interrupted before the record is written.
-        if let (Some(loaded), None) = (&loaded, &record) {
-            let own = self.own_record(name).await?;
-            if rules::properties_match(&own, &loaded.metadata) {
-                records::replace(&self.catalogs.node, &image, name, Some(&own)).await?;
+    fn load<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Loaded>>> {
+        Box::pin(async move {
+            let (image, record) = self.record(name).await?;
+            let loaded = self.catalogs.clients()?.load(name, record.as_ref()).await?;
+            // A creation in an external catalog can be interrupted before the record is written.
+            if let (Some(loaded), None) = (&loaded, &record) {
+                let own = self.own_record(name).await?;
+                if rules::properties_match(&own, &loaded.metadata) {
+                    records::replace(&self.catalogs.node, &image, name, Some(&own)).await?;
+                }
             }
-        }
-        Ok(loaded)
+            Ok(loaded)
+        })
     }
 
-    async fn create(&self, name: &str, table: &NewTable) -> Result<Loaded> {
-        let clients = self.catalogs.clients()?;
-        let (image, record) = self.record(name).await?;
-        if image.topic_by_id(self.id).is_none() {
-            let message = format!(
-                "cannot create table {name}: topic {} has been deleted",
-                self.topic
-            );
-            return Err(TableError::new(ErrorKind::NotFound, message));
-        }
-        let mut own = self.own_record(name).await?;
-        let loaded = match &clients.outside {
-            // The record of a table that another client has dropped is replaced.
-            Some(client) => client.create(name, table).await?,
-            None if record.is_some() => {
-                return Err(TableError::new(
+    fn create<'a>(&'a self, name: &'a str, table: &'a NewTable) -> BoxFuture<'a, Result<Loaded>> {
+        Box::pin(async move {
+            let clients = self.catalogs.clients()?;
+            let (image, record) = self.record(name).await?;
+            if image.topic_by_id(self.id).is_none() {
+                let message = format!(
+                    "cannot create table {name}: topic {} has been deleted",
+                    self.topic
+                );
+                return Err(TableError::new(ErrorKind::NotFound, message));
+            }
+            let mut own = self.own_record(name).await?;
+            let loaded = match &clients.outside {
+                // The record of a table that another client has dropped is replaced.
+                Some(client) => client.create(name, table).await?,
+                None if record.is_some() => {
+                    return Err(TableError::new(
+                        ErrorKind::Conflict,
+                        format!("table {name} already exists"),
+                    ));
+                }
+                None => {
+                    let loaded = clients.built_in.write_first(name, table).await?;
+                    own.metadata_location = Some(loaded.metadata_location.clone());
+                    loaded
+                }
+            };
+            records::replace(&self.catalogs.node, &image, name, Some(&own)).await?;
+            Ok(loaded)
+        })
+    }
+
+    fn commit<'a>(
+        &'a self,
+        name: &'a str,
+        base: &'a Loaded,
+        commit: &'a Commit,
+    ) -> BoxFuture<'a, Result<Loaded>> {
+        Box::pin(async move {
+            let clients = self.catalogs.clients()?;
+            let conflict = || {
+                TableError::new(
                     ErrorKind::Conflict,
-                    format!("table {name} already exists"),
-                ));
+                    format!("table {name} has changed since it was loaded"),
+                )
+            };
+            let (image, record) = self.record(name).await?;
+            let mut record = record.ok_or_else(conflict)?;
+            rules::check_writer(name, &record, &self.own_record(name).await?)?;
+            if let Some(client) = &clients.outside {
+                return client.commit(name, commit).await;
             }
-            None => {
-                let loaded = clients.built_in.write_first(name, table).await?;
-                own.metadata_location = Some(loaded.metadata_location.clone());
-                loaded
+            if record.metadata_location.as_ref() != Some(&base.metadata_location) {
+                return Err(conflict());
             }
-        };
-        records::replace(&self.catalogs.node, &image, name, Some(&own)).await?;
-        Ok(loaded)
-    }
-
-    async fn commit(&self, name: &str, base: &Loaded, commit: &Commit) -> Result<Loaded> {
-        let clients = self.catalogs.clients()?;
-        let conflict = || {
-            TableError::new(
-                ErrorKind::Conflict,
-                format!("table {name} has changed since it was loaded"),
-            )
-        };
-        let (image, record) = self.record(name).await?;
-        let mut record = record.ok_or_else(conflict)?;
-        rules::check_writer(name, &record, &self.own_record(name).await?)?;
-        if let Some(client) = &clients.outside {
-            return client.commit(name, commit).await;
-        }
-        if record.metadata_location.as_ref() != Some(&base.metadata_location) {
-            return Err(conflict());
-        }
-        let loaded = clients.built_in.write_next(name, base, commit).await?;
-        record.metadata_location = Some(loaded.metadata_location.clone());
-        // The upload may have outlasted the permit.
-        self.catalogs.owner.confirm().await?;
-        records::replace(&self.catalogs.node, &image, name, Some(&record)).await?;
-        Ok(loaded)
+            let loaded = clients.built_in.write_next(name, base, commit).await?;
+            record.metadata_location = Some(loaded.metadata_location.clone());
+            // The upload may have outlasted the permit.
+            self.catalogs.owner.confirm().await?;
+            records::replace(&self.catalogs.node, &image, name, Some(&record)).await?;
+            Ok(loaded)
+        })
     }
 }

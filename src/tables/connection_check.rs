@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use crate::rest_client::{RestClient, Settings};
 use crate::store::{Buckets, Owner, address, from_bucket, rejected};
@@ -14,10 +14,9 @@ use dohle_lake::Result;
 
 struct ReadOnly;
 
-#[async_trait]
 impl Owner for ReadOnly {
-    async fn confirm(&self) -> Result<String> {
-        Err(rejected("a check cannot change tables"))
+    fn confirm(&self) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move { Err(rejected("a check cannot change tables")) })
     }
 }
 

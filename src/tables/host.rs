@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use crate::key_index::DiskIndex;
@@ -32,7 +32,6 @@ impl BrokerHost {
     }
 }
 
-#[async_trait]
 impl Host for BrokerHost {
     fn now_ms(&self) -> i64 {
         self.node.now().0
@@ -46,16 +45,20 @@ impl Host for BrokerHost {
         self.permit_bytes
     }
 
-    async fn yield_now(&self) {
-        tokio::task::yield_now().await;
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            tokio::task::yield_now().await;
+        })
     }
 
-    async fn permit(&self) -> Permit {
-        let turn = Arc::clone(&self.permits).acquire_owned().await;
-        Box::new((
-            turn,
-            budget().acquire(Purpose::Tables, self.permit_bytes).await,
-        ))
+    fn permit(&self) -> BoxFuture<'_, Permit> {
+        Box::pin(async move {
+            let turn = Arc::clone(&self.permits).acquire_owned().await;
+            Box::new((
+                turn,
+                budget().acquire(Purpose::Tables, self.permit_bytes).await,
+            )) as Permit
+        })
     }
 
     /// A random choice spreads the indexes over the disks, and lets a retry avoid a disk that is full.

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -181,36 +180,43 @@ fn unexpected() -> TableError {
     TableError::unavailable("unexpected response")
 }
 
-#[async_trait]
 impl Workers for Leaders {
-    async fn end_offsets(&self, broker: i32, partitions: &[i32]) -> Result<Vec<(i32, i64)>> {
-        if NodeId(broker) == self.engine.node.id {
-            return Ok(end_offsets(&self.engine, self.topic, partitions).await);
-        }
-        let request = Request::EndOffsets {
-            topic_id: self.topic.to_string(),
-            partitions: partitions.to_vec(),
-        };
-        match self.send(broker, request).await? {
-            Response::EndOffsets(offsets) => Ok(offsets),
-            _ => Err(unexpected()),
-        }
+    fn end_offsets<'a>(
+        &'a self,
+        broker: i32,
+        partitions: &'a [i32],
+    ) -> BoxFuture<'a, Result<Vec<(i32, i64)>>> {
+        Box::pin(async move {
+            if NodeId(broker) == self.engine.node.id {
+                return Ok(end_offsets(&self.engine, self.topic, partitions).await);
+            }
+            let request = Request::EndOffsets {
+                topic_id: self.topic.to_string(),
+                partitions: partitions.to_vec(),
+            };
+            match self.send(broker, request).await? {
+                Response::EndOffsets(offsets) => Ok(offsets),
+                _ => Err(unexpected()),
+            }
+        })
     }
 
-    async fn run(&self, broker: i32, job: Job) -> Result<JobOutput> {
-        if NodeId(broker) == self.engine.node.id {
-            return finish(&mut start(Arc::clone(&self.engine), self.topic, job)).await;
-        }
-        let mut request = Request::Start {
-            topic_id: self.topic.to_string(),
-            job: Box::new(job),
-        };
-        loop {
-            request = match self.send(broker, request).await? {
-                Response::Finished(output) => return Ok(*output),
-                Response::Running { ticket } => Request::Poll { ticket },
-                Response::EndOffsets(_) => return Err(unexpected()),
+    fn run(&self, broker: i32, job: Job) -> BoxFuture<'_, Result<JobOutput>> {
+        Box::pin(async move {
+            if NodeId(broker) == self.engine.node.id {
+                return finish(&mut start(Arc::clone(&self.engine), self.topic, job)).await;
+            }
+            let mut request = Request::Start {
+                topic_id: self.topic.to_string(),
+                job: Box::new(job),
             };
-        }
+            loop {
+                request = match self.send(broker, request).await? {
+                    Response::Finished(output) => return Ok(*output),
+                    Response::Running { ticket } => Request::Poll { ticket },
+                    Response::EndOffsets(_) => return Err(unexpected()),
+                };
+            }
+        })
     }
 }

@@ -12,8 +12,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use async_trait::async_trait;
 use axum::http::Method;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
@@ -341,22 +341,23 @@ impl GrantSource {
     }
 }
 
-#[async_trait]
 impl RootSource for GrantSource {
-    async fn root(&self) -> Result<Root> {
-        if let Some(grant) = self.grant()
-            && Instant::now() < grant.renewal
-        {
-            return grant.root;
-        }
-        let exists = self.client.load(&self.table).await?.is_some();
-        match self.grant() {
-            Some(grant) if exists => grant.root,
-            _ => Err(TableError::unavailable(format!(
-                "the catalog no longer has table {} at {}",
-                self.table, self.location
-            ))),
-        }
+    fn root(&self) -> BoxFuture<'_, Result<Root>> {
+        Box::pin(async move {
+            if let Some(grant) = self.grant()
+                && Instant::now() < grant.renewal
+            {
+                return grant.root;
+            }
+            let exists = self.client.load(&self.table).await?.is_some();
+            match self.grant() {
+                Some(grant) if exists => grant.root,
+                _ => Err(TableError::unavailable(format!(
+                    "the catalog no longer has table {} at {}",
+                    self.table, self.location
+                ))),
+            }
+        })
     }
 
     fn invalidate(&self) {

@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::{JoinError, spawn_blocking};
@@ -86,36 +86,43 @@ impl TopicSource {
     }
 }
 
-#[async_trait]
 impl Source for TopicSource {
-    async fn end_offset(&self, partition: i32) -> Result<i64> {
-        let (node, topic) = (Arc::clone(&self.node), self.topic);
-        let task = self.main_runtime.spawn(async move {
-            node.partition_by_id(topic, PartitionId(partition))?
-                .table_view(Offset::ZERO, LeaderEpoch::UNKNOWN)
-        });
-        let view = task.await.map_err(interrupted)?;
-        Ok(view.map_err(|code| failed(partition, code))?.readable.end.0)
+    fn end_offset(&self, partition: i32) -> BoxFuture<'_, Result<i64>> {
+        Box::pin(async move {
+            let (node, topic) = (Arc::clone(&self.node), self.topic);
+            let task = self.main_runtime.spawn(async move {
+                node.partition_by_id(topic, PartitionId(partition))?
+                    .table_view(Offset::ZERO, LeaderEpoch::UNKNOWN)
+            });
+            let view = task.await.map_err(interrupted)?;
+            Ok(view.map_err(|code| failed(partition, code))?.readable.end.0)
+        })
     }
 
-    async fn read(&self, partition: i32, from: Position) -> Result<Read> {
-        let task =
-            self.main_runtime
-                .spawn(read(Arc::clone(&self.node), self.topic, partition, from));
-        let result = task.await.map_err(interrupted)?;
-        *self.read_at.lock() = Instant::now();
-        result
+    fn read(&self, partition: i32, from: Position) -> BoxFuture<'_, Result<Read>> {
+        Box::pin(async move {
+            let task =
+                self.main_runtime
+                    .spawn(read(Arc::clone(&self.node), self.topic, partition, from));
+            let result = task.await.map_err(interrupted)?;
+            *self.read_at.lock() = Instant::now();
+            result
+        })
     }
 
-    async fn schema(&self, id: SchemaId) -> Result<SchemaLookup> {
-        let read_at = *self.read_at.lock();
-        let lookup = Arc::clone(&self.schemas).lookup(self.topic_name()?, id, read_at);
-        self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+    fn schema(&self, id: SchemaId) -> BoxFuture<'_, Result<SchemaLookup>> {
+        Box::pin(async move {
+            let read_at = *self.read_at.lock();
+            let lookup = Arc::clone(&self.schemas).lookup(self.topic_name()?, id, read_at);
+            self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+        })
     }
 
-    async fn subjects(&self) -> Result<(bool, bool)> {
-        let lookup = Arc::clone(&self.schemas).subjects(self.topic_name()?);
-        self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+    fn subjects(&self) -> BoxFuture<'_, Result<(bool, bool)>> {
+        Box::pin(async move {
+            let lookup = Arc::clone(&self.schemas).subjects(self.topic_name()?);
+            self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+        })
     }
 }
 

@@ -5,8 +5,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::free_space;
@@ -42,26 +42,26 @@ pub(crate) fn address(location: &str) -> Result<Address> {
 }
 
 /// The part of `Ownership` that stores and catalogs use.
-#[async_trait]
 pub(crate) trait Owner: Send + Sync {
     /// Returns the name of this cluster as an owner, if it may change tables now.
-    async fn confirm(&self) -> Result<String>;
+    fn confirm(&self) -> BoxFuture<'_, Result<String>>;
 
     /// Fails if a local file would take space that the logs need.
-    async fn check_space(&self, _file: PathBuf, _bytes: u64) -> Result<()> {
-        Ok(())
+    fn check_space(&self, _file: PathBuf, _bytes: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { Ok(()) })
     }
 }
 
-#[async_trait]
 impl Owner for Ownership {
-    async fn confirm(&self) -> Result<String> {
-        self.permit().await?;
-        Ok(self.owner())
+    fn confirm(&self) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move {
+            self.permit().await?;
+            Ok(self.owner())
+        })
     }
 
-    async fn check_space(&self, file: PathBuf, bytes: u64) -> Result<()> {
-        free_space::check(&self.node, file, bytes).await
+    fn check_space(&self, file: PathBuf, bytes: u64) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { free_space::check(&self.node, file, bytes).await })
     }
 }
 
@@ -85,17 +85,15 @@ impl Root {
 }
 
 /// Supplies a bucket whose credentials are still valid.
-#[async_trait]
 pub(crate) trait RootSource: Send + Sync {
-    async fn root(&self) -> Result<Root>;
+    fn root(&self) -> BoxFuture<'_, Result<Root>>;
     /// The store has rejected the credentials.
     fn invalidate(&self) {}
 }
 
-#[async_trait]
 impl RootSource for Root {
-    async fn root(&self) -> Result<Root> {
-        Ok(self.clone())
+    fn root(&self) -> BoxFuture<'_, Result<Root>> {
+        Box::pin(async move { Ok(self.clone()) })
     }
 }
 
@@ -164,70 +162,84 @@ impl TableStore {
     }
 }
 
-#[async_trait]
 impl Store for TableStore {
-    async fn put(&self, path: &str, data: Bytes) -> Result<()> {
-        let root = self.source.root().await?;
-        let key = self.writable_key(&root, path)?;
-        if root.address.is_folder() {
-            let file = Path::new("/").join(&root.address.key).join(&key);
-            self.owner.check_space(file, data.len() as u64).await?;
-        }
-        self.owner.confirm().await?;
-        let written = root.bucket.put(&key, data).await;
-        written.map_err(|error| self.failed(error))
+    fn put<'a>(&'a self, path: &'a str, data: Bytes) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let root = self.source.root().await?;
+            let key = self.writable_key(&root, path)?;
+            if root.address.is_folder() {
+                let file = Path::new("/").join(&root.address.key).join(&key);
+                self.owner.check_space(file, data.len() as u64).await?;
+            }
+            self.owner.confirm().await?;
+            let written = root.bucket.put(&key, data).await;
+            written.map_err(|error| self.failed(error))
+        })
     }
 
-    async fn get(&self, path: &str) -> Result<Bytes> {
-        let root = self.source.root().await?;
-        let data = root.bucket.get(&root.key(path)?).await;
-        data.map_err(|error| self.failed(error))
+    fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let root = self.source.root().await?;
+            let data = root.bucket.get(&root.key(path)?).await;
+            data.map_err(|error| self.failed(error))
+        })
     }
 
-    async fn get_range(&self, path: &str, range: Range<u64>) -> Result<Bytes> {
-        let root = self.source.root().await?;
-        let data = root.bucket.get_range(&root.key(path)?, range).await;
-        data.map_err(|error| self.failed(error))
+    fn get_range<'a>(&'a self, path: &'a str, range: Range<u64>) -> BoxFuture<'a, Result<Bytes>> {
+        Box::pin(async move {
+            let root = self.source.root().await?;
+            let data = root.bucket.get_range(&root.key(path)?, range).await;
+            data.map_err(|error| self.failed(error))
+        })
     }
 
     /// Omits the files in subdirectories, and keeps the spelling of `directory`.
-    async fn list(&self, directory: &str, after: &str, limit: usize) -> Result<Vec<String>> {
-        let root = self.source.root().await?;
-        let prefix = format!("{}/", root.key(directory)?);
-        let mut start = match after.strip_prefix(directory) {
-            Some(name) => format!("{prefix}{name}"),
-            None if after < directory => prefix.clone(),
-            None => return Ok(Vec::new()),
-        };
-        let mut paths = Vec::new();
-        while paths.len() < limit {
-            let keys = root.bucket.list_after(&prefix, &start, limit).await;
-            let keys = keys.map_err(|error| self.failed(error))?;
-            for key in &keys {
-                let name = key.strip_prefix(&prefix).filter(|name| !name.contains('/'));
-                paths.extend(name.map(|name| format!("{directory}{name}")));
+    fn list<'a>(
+        &'a self,
+        directory: &'a str,
+        after: &'a str,
+        limit: usize,
+    ) -> BoxFuture<'a, Result<Vec<String>>> {
+        Box::pin(async move {
+            let root = self.source.root().await?;
+            let prefix = format!("{}/", root.key(directory)?);
+            let mut start = match after.strip_prefix(directory) {
+                Some(name) => format!("{prefix}{name}"),
+                None if after < directory => prefix.clone(),
+                None => return Ok(Vec::new()),
+            };
+            let mut paths = Vec::new();
+            while paths.len() < limit {
+                let keys = root.bucket.list_after(&prefix, &start, limit).await;
+                let keys = keys.map_err(|error| self.failed(error))?;
+                for key in &keys {
+                    let name = key.strip_prefix(&prefix).filter(|name| !name.contains('/'));
+                    paths.extend(name.map(|name| format!("{directory}{name}")));
+                }
+                match keys.last() {
+                    Some(last) if keys.len() == limit => start.clone_from(last),
+                    _ => break,
+                }
             }
-            match keys.last() {
-                Some(last) if keys.len() == limit => start.clone_from(last),
-                _ => break,
-            }
-        }
-        paths.truncate(limit);
-        Ok(paths)
+            paths.truncate(limit);
+            Ok(paths)
+        })
     }
 
-    async fn delete(&self, paths: Vec<String>) -> Result<()> {
-        for batch in paths.chunks(DELETIONS_PER_PERMIT) {
-            let root = self.source.root().await?;
-            let mut keys = Vec::new();
-            for path in batch {
-                keys.push(self.writable_key(&root, path)?);
+    fn delete(&self, paths: Vec<String>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for batch in paths.chunks(DELETIONS_PER_PERMIT) {
+                let root = self.source.root().await?;
+                let mut keys = Vec::new();
+                for path in batch {
+                    keys.push(self.writable_key(&root, path)?);
+                }
+                self.owner.confirm().await?;
+                let deleted = root.bucket.delete(keys).await;
+                deleted.map_err(|error| self.failed(error))?;
             }
-            self.owner.confirm().await?;
-            let deleted = root.bucket.delete(keys).await;
-            deleted.map_err(|error| self.failed(error))?;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::mutation::Mutation;
 use super::process::Process;
@@ -115,58 +115,68 @@ impl Process {
     }
 }
 
-#[async_trait]
 impl Catalog for Process {
-    async fn load(&self, name: &str) -> Result<Option<Loaded>> {
-        self.world.call("load", 2, |_| Ok(())).await?;
-        Ok(self.respond(name).await)
+    fn load<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Loaded>>> {
+        Box::pin(async move {
+            self.world.call("load", 2, |_| Ok(())).await?;
+            Ok(self.respond(name).await)
+        })
     }
 
-    async fn create(&self, name: &str, table: &NewTable) -> Result<Loaded> {
-        let (key, table) = (name.to_owned(), table.clone());
-        let response = self.world.call("commit request", 8, move |state| {
-            if state.tables.contains_key(&key) {
-                return Err(TableError::new(ErrorKind::Conflict, "the table exists"));
-            }
-            let uuid = format!("{:x}", state.chance.next());
-            state.publish(
-                &key,
-                TableMetadata::create(&table, uuid, format!("sim://{key}"), START_MS),
-            );
-            Ok(())
-        });
-        response.await?;
-        Ok(self.respond(name).await.unwrap())
+    fn create<'a>(&'a self, name: &'a str, table: &'a NewTable) -> BoxFuture<'a, Result<Loaded>> {
+        Box::pin(async move {
+            let (key, table) = (name.to_owned(), table.clone());
+            let response = self.world.call("commit request", 8, move |state| {
+                if state.tables.contains_key(&key) {
+                    return Err(TableError::new(ErrorKind::Conflict, "the table exists"));
+                }
+                let uuid = format!("{:x}", state.chance.next());
+                state.publish(
+                    &key,
+                    TableMetadata::create(&table, uuid, format!("sim://{key}"), START_MS),
+                );
+                Ok(())
+            });
+            response.await?;
+            Ok(self.respond(name).await.unwrap())
+        })
     }
 
-    async fn commit(&self, name: &str, _: &Loaded, commit: &Commit) -> Result<Loaded> {
-        let (key, mut request, author) = (name.to_owned(), commit.clone(), self.author());
-        let response = self.world.call("commit request", 8, move |state| {
-            if state.outage.rejects_commits {
-                return Err(TableError::new(ErrorKind::Rejected, "access denied"));
+    fn commit<'a>(
+        &'a self,
+        name: &'a str,
+        _: &'a Loaded,
+        commit: &'a Commit,
+    ) -> BoxFuture<'a, Result<Loaded>> {
+        Box::pin(async move {
+            let (key, mut request, author) = (name.to_owned(), commit.clone(), self.author());
+            let response = self.world.call("commit request", 8, move |state| {
+                if state.outage.rejects_commits {
+                    return Err(TableError::new(ErrorKind::Rejected, "access denied"));
+                }
+                state.mutate(&key, &mut request);
+                let before = Arc::clone(&state.tables[&key].metadata);
+                state.apply(&key, &request)?;
+                let check = state.on_commit(&key, &before, &author);
+                state.require(check);
+                if state.is_faulty(4) {
+                    state.note("proxy retry", &key);
+                    return Err(TableError::new(ErrorKind::Conflict, "409 after a retry"));
+                }
+                Ok(())
+            });
+            let Err(error) = response.await else {
+                return Ok(self.respond(name).await.unwrap());
+            };
+            if error.kind == ErrorKind::Conflict
+                && self.world.has(Mutation::DeleteAfterConflict)
+                && let Some(Update::AddSnapshot { snapshot }) = commit.updates.first()
+            {
+                self.world
+                    .delete(vec![snapshot.manifest_list.clone()])
+                    .await?;
             }
-            state.mutate(&key, &mut request);
-            let before = Arc::clone(&state.tables[&key].metadata);
-            state.apply(&key, &request)?;
-            let check = state.on_commit(&key, &before, &author);
-            state.require(check);
-            if state.is_faulty(4) {
-                state.note("proxy retry", &key);
-                return Err(TableError::new(ErrorKind::Conflict, "409 after a retry"));
-            }
-            Ok(())
-        });
-        let Err(error) = response.await else {
-            return Ok(self.respond(name).await.unwrap());
-        };
-        if error.kind == ErrorKind::Conflict
-            && self.world.has(Mutation::DeleteAfterConflict)
-            && let Some(Update::AddSnapshot { snapshot }) = commit.updates.first()
-        {
-            self.world
-                .delete(vec![snapshot.manifest_list.clone()])
-                .await?;
-        }
-        Err(error)
+            Err(error)
+        })
     }
 }

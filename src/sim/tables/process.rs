@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use super::audit::Author;
@@ -98,7 +98,6 @@ impl Process {
     }
 }
 
-#[async_trait]
 impl Host for Process {
     fn now_ms(&self) -> i64 {
         let state = self.world.state();
@@ -113,15 +112,19 @@ impl Host for Process {
         self.world.state().permit_bytes
     }
 
-    async fn yield_now(&self) {
-        self.world.sleep(1).await;
+    fn yield_now(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.world.sleep(1).await;
+        })
     }
 
-    async fn permit(&self) -> Permit {
-        while Arc::strong_count(&self.permits[self.broker]) > 1 {
-            self.world.sleep(20).await;
-        }
-        Box::new(Arc::clone(&self.permits[self.broker]))
+    fn permit(&self) -> BoxFuture<'_, Permit> {
+        Box::pin(async move {
+            while Arc::strong_count(&self.permits[self.broker]) > 1 {
+                self.world.sleep(20).await;
+            }
+            Box::new(Arc::clone(&self.permits[self.broker])) as Permit
+        })
     }
 
     fn new_key_index(&self) -> Box<dyn KeyIndex> {
@@ -132,38 +135,45 @@ impl Host for Process {
     }
 }
 
-#[async_trait]
 impl Workers for Process {
-    async fn end_offsets(&self, broker: i32, partitions: &[i32]) -> Result<Vec<(i32, i64)>> {
-        let mut partitions = partitions.to_vec();
-        let response = self.world.call("offset request", 1, move |state| {
-            partitions.retain(|index| state.settings.leaders[*index as usize] == Some(broker));
-            let end = |index| (index, state.logs[index as usize].stable());
-            Ok(partitions.into_iter().map(end).collect())
-        });
-        response.await
+    fn end_offsets<'a>(
+        &'a self,
+        broker: i32,
+        partitions: &'a [i32],
+    ) -> BoxFuture<'a, Result<Vec<(i32, i64)>>> {
+        Box::pin(async move {
+            let mut partitions = partitions.to_vec();
+            let response = self.world.call("offset request", 1, move |state| {
+                partitions.retain(|index| state.settings.leaders[*index as usize] == Some(broker));
+                let end = |index| (index, state.logs[index as usize].stable());
+                Ok(partitions.into_iter().map(end).collect())
+            });
+            response.await
+        })
     }
 
-    async fn run(&self, broker: i32, job: Job) -> Result<JobOutput> {
-        self.world.state().count("job");
-        let logs: Arc<[Log]> = self.world.state().logs.as_slice().into();
-        for (partition, _) in &job.partitions {
-            self.views.lock().insert(*partition, Arc::clone(&logs));
-        }
-        let view = View {
-            world: self.world.clone(),
-            logs,
-        };
-        let host = Self {
-            broker: broker as usize,
-            ..self.clone()
-        };
-        let work = async move { job::run(&host, &host.world, &view, &job).await };
-        let output = self.world.request(6, Box::pin(work)).await?;
-        match self.world.state().outage.loses_job_outputs {
-            true => Err(TableError::unavailable("the job timed out")),
-            false => Ok(output),
-        }
+    fn run(&self, broker: i32, job: Job) -> BoxFuture<'_, Result<JobOutput>> {
+        Box::pin(async move {
+            self.world.state().count("job");
+            let logs: Arc<[Log]> = self.world.state().logs.as_slice().into();
+            for (partition, _) in &job.partitions {
+                self.views.lock().insert(*partition, Arc::clone(&logs));
+            }
+            let view = View {
+                world: self.world.clone(),
+                logs,
+            };
+            let host = Self {
+                broker: broker as usize,
+                ..self.clone()
+            };
+            let work = async move { job::run(&host, &host.world, &view, &job).await };
+            let output = self.world.request(6, Box::pin(work)).await?;
+            match self.world.state().outage.loses_job_outputs {
+                true => Err(TableError::unavailable("the job timed out")),
+                false => Ok(output),
+            }
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ops::{ControlFlow, Range};
 use std::sync::{Arc, LazyLock};
 
-use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 
 use super::mutation::Mutation;
 use super::scan::Row;
@@ -137,51 +137,60 @@ pub(super) struct View {
     pub logs: Arc<[Log]>,
 }
 
-#[async_trait]
 impl Source for View {
-    async fn end_offset(&self, partition: i32) -> Result<i64> {
-        let end = self.logs[partition as usize].stable();
-        self.world.call("log read", 1, move |_| Ok(end)).await
-    }
-
-    async fn read(&self, partition: i32, mut from: Position) -> Result<Read> {
-        let (log, end) = (
-            &self.logs[partition as usize],
-            self.end_offset(partition).await?,
-        );
-        from.epoch
-            .take_if(|_| self.world.has(Mutation::IgnoreLeaderEpoch));
-        Ok(match log.shared_end(from) {
-            offset if offset < from.offset => Read::TruncatedTo(offset),
-            offset if offset < log.start => Read::StartsAt(log.start),
-            offset if offset >= end => Read::End,
-            offset => {
-                // The first batch can start below the requested offset.
-                let first = (offset - self.world.below(3)).max(log.start);
-                let end = end.min(offset + 1 + self.world.below(16));
-                let mut entries = log.entries[first as usize..end as usize].to_vec();
-                if self.world.has(Mutation::ReadAborted) {
-                    entries
-                        .iter_mut()
-                        .for_each(|entry| entry.is_aborted = false);
-                }
-                Read::Batches(Box::new(Fetched(entries)))
-            }
+    fn end_offset(&self, partition: i32) -> BoxFuture<'_, Result<i64>> {
+        Box::pin(async move {
+            let end = self.logs[partition as usize].stable();
+            self.world.call("log read", 1, move |_| Ok(end)).await
         })
     }
 
-    async fn schema(&self, id: SchemaId) -> Result<SchemaLookup> {
-        let lookup = match id {
-            SchemaId::Id(id @ 1..=3) => SchemaLookup::Found(Arc::clone(&SCHEMAS[id as usize - 1])),
-            _ => SchemaLookup::Unknown,
-        };
-        self.world.call("registry request", 2, |_| Ok(lookup)).await
+    fn read(&self, partition: i32, mut from: Position) -> BoxFuture<'_, Result<Read>> {
+        Box::pin(async move {
+            let (log, end) = (
+                &self.logs[partition as usize],
+                self.end_offset(partition).await?,
+            );
+            from.epoch
+                .take_if(|_| self.world.has(Mutation::IgnoreLeaderEpoch));
+            Ok(match log.shared_end(from) {
+                offset if offset < from.offset => Read::TruncatedTo(offset),
+                offset if offset < log.start => Read::StartsAt(log.start),
+                offset if offset >= end => Read::End,
+                offset => {
+                    // The first batch can start below the requested offset.
+                    let first = (offset - self.world.below(3)).max(log.start);
+                    let end = end.min(offset + 1 + self.world.below(16));
+                    let mut entries = log.entries[first as usize..end as usize].to_vec();
+                    if self.world.has(Mutation::ReadAborted) {
+                        entries
+                            .iter_mut()
+                            .for_each(|entry| entry.is_aborted = false);
+                    }
+                    Read::Batches(Box::new(Fetched(entries)))
+                }
+            })
+        })
     }
 
-    async fn subjects(&self) -> Result<(bool, bool)> {
-        self.world
-            .call("registry request", 1, |_| Ok((false, true)))
-            .await
+    fn schema(&self, id: SchemaId) -> BoxFuture<'_, Result<SchemaLookup>> {
+        Box::pin(async move {
+            let lookup = match id {
+                SchemaId::Id(id @ 1..=3) => {
+                    SchemaLookup::Found(Arc::clone(&SCHEMAS[id as usize - 1]))
+                }
+                _ => SchemaLookup::Unknown,
+            };
+            self.world.call("registry request", 2, |_| Ok(lookup)).await
+        })
+    }
+
+    fn subjects(&self) -> BoxFuture<'_, Result<(bool, bool)>> {
+        Box::pin(async move {
+            self.world
+                .call("registry request", 1, |_| Ok((false, true)))
+                .await
+        })
     }
 }
 

@@ -9,14 +9,15 @@ pub(crate) fn owner() -> Arc<FakeOwner> {
     Arc::new(FakeOwner(Mutex::new("original")))
 }
 
-#[async_trait]
 impl Owner for FakeOwner {
-    async fn confirm(&self) -> Result<String> {
-        let name = *self.0.lock();
-        match name {
-            "" => Err(TableError::new(ErrorKind::NotOwner, "fenced")),
-            name => Ok(name.to_owned()),
-        }
+    fn confirm(&self) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move {
+            let name = *self.0.lock();
+            match name {
+                "" => Err(TableError::new(ErrorKind::NotOwner, "fenced")),
+                name => Ok(name.to_owned()),
+            }
+        })
     }
 }
 
