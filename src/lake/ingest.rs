@@ -149,6 +149,8 @@ pub(crate) async fn commit(
             return Err(error);
         }
     }
+    // The inventory detects a rollback only of a snapshot that it has seen, so the key index must not get ahead of it.
+    session.inventory.update(table).await?;
     for output in outputs {
         upserts.on_committed(table, output).await?;
     }

@@ -85,6 +85,22 @@ impl State {
         self.audit(MAIN).map(drop)
     }
 
+    /// Returns to the previous snapshot. The offsets stay, so the model forgets the last commit's records.
+    pub(super) fn roll_back(&mut self) -> Check {
+        let snapshot = self.tables[MAIN].metadata.current_snapshot().unwrap();
+        let commit = Commit {
+            requirements: Vec::new(),
+            updates: vec![Update::set_main(snapshot.parent_snapshot_id.unwrap())],
+        };
+        self.apply(MAIN, &commit).unwrap();
+        let files = self.scan(&Arc::clone(&self.tables[MAIN].metadata))?;
+        self.model.rows = files
+            .iter()
+            .flat_map(|file| file.rows.values().copied())
+            .collect();
+        self.audit(MAIN).map(drop)
+    }
+
     fn foreign_path(&mut self, directory: &str) -> String {
         self.count("foreign file");
         format!("sim://{MAIN}/{directory}{FOREIGN}{:x}", self.chance.next())

@@ -163,6 +163,23 @@ fn another_engine_may_delete_orphans_during_a_long_outage() {
     assert_eq!(result, Ok(()));
 }
 
+#[test]
+fn upserts_replace_the_rows_that_a_rollback_restores() {
+    let world = World::start(1, Mutation::None);
+    world.state().settings.is_maintained = false;
+    let update_keys = || {
+        (0..30).for_each(|_| world.state().append(0, Kind::Value(1)));
+        world.run_for(5000)
+    };
+    let result = update_keys()
+        .and_then(|()| update_keys())
+        .and_then(|()| world.state().roll_back())
+        .and_then(|()| update_keys());
+    world.stop();
+    assert_eq!(result, Ok(()));
+    assert_eq!(world.state().progress(MAIN).positions[&0].offset, 90);
+}
+
 fn find(mutation: Mutation, first_seed: u64, problem: &str) {
     soak::find(mutation, first_seed, problem, |seed, mutation| {
         run(seed, mutation).1
