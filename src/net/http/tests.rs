@@ -242,10 +242,11 @@ async fn the_first_page_leads_to_the_others() {
         "{head}"
     );
     let links: Vec<&str> = body.split("<a href=\"").skip(1).collect();
-    assert_eq!(links.len(), 12);
+    assert_eq!(links.len(), 13);
     for link in links {
         let path = format!("/{}", link.split('"').next().unwrap());
-        let is_of_a_service = ["/console", "/links", "/subjects"].contains(&path.as_str());
+        let is_of_a_service =
+            ["/console", "/iceberg/v1/config", "/links", "/subjects"].contains(&path.as_str());
         let is_missing = served.status("GET", &path).await == 404;
         assert_eq!(is_missing, is_of_a_service, "{path}");
     }
