@@ -29,6 +29,8 @@ const SETTLE_DELAY: Duration = Duration::from_millis(50);
 const MAX_WAIT_MS: u64 = 60_000;
 /// How often the lag is measured during a long step.
 const LAG_INTERVAL: Duration = Duration::from_secs(3);
+/// Limits the concurrent measurements, because each needs a connection, and all tables can be waiting for a step at once.
+static LAG_TURNS: Semaphore = Semaphore::const_new(8);
 
 pub(crate) struct TableTask {
     engine: Arc<Engine>,
@@ -216,6 +218,7 @@ async fn watch_lag(leaders: Leaders, statuses: Arc<Statuses>) -> std::convert::I
     let mut ends = BTreeMap::<i32, i64>::new();
     loop {
         sleep(LAG_INTERVAL).await;
+        let _turn = LAG_TURNS.acquire().await;
         let Some(table) = TopicTable::of(&leaders.engine.node.metadata(), leaders.topic) else {
             continue;
         };
