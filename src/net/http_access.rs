@@ -31,7 +31,7 @@ use tokio::sync::Semaphore;
 
 use crate::external_url::ExternalUrls;
 use crate::http_audit;
-use crate::http_credentials::{self, Presented};
+use crate::http_credentials::{CertificateLogins, Presented};
 use crate::listener_security::Secured;
 use crate::single_sign_on::{self, Registration};
 use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
@@ -91,8 +91,7 @@ pub struct Access {
     /// Whether the node has no client listeners. Such a node requires authentication if the brokers do, but has no passwords to check against.
     has_no_clients: bool,
     is_tls: bool,
-    /// Whether a certificate is a login even with SASL listeners or an external URL.
-    enables_certificate_login: bool,
+    certificate_logins: CertificateLogins,
     /// Whether other machines can reach a listener.
     is_reached: bool,
     /// Set once the node has its metadata.
@@ -117,7 +116,7 @@ impl Access {
             is_guarded: authorizer(config).is_on() || is_weaker_than_listeners(config),
             has_no_clients: config.listeners.is_empty(),
             is_tls: config.http_tls,
-            enables_certificate_login: http_credentials::enables_certificate_login(config),
+            certificate_logins: CertificateLogins::new(config),
             is_reached: !config.listeners.iter().all(is_local_only),
             known: OnceLock::new(),
             password_checks: Arc::new(Semaphore::new(1)),
@@ -166,8 +165,8 @@ impl Access {
         };
         if self.is_open() && !(self.has_no_clients && brokers_authenticate()) {
             // No login is required, but the audit log should name the user.
-            let user = self.log_in_by_certificate(&shown).ok().flatten();
-            return Ok(user.unwrap_or(Visitor::Unrestricted));
+            let user = self.certificate_user(&shown).ok().flatten();
+            return Ok(user.map_or(Visitor::Unrestricted, log_in_by_certificate));
         }
         let knows_users = self.is_guarded && !self.has_no_clients;
         let visitor = self.log_in(shown, from, knows_users).await?;
@@ -271,19 +270,14 @@ impl Access {
         Some(identity.principal)
     }
 
-    /// `None` if the request has no certificate that is sufficient for a login.
-    fn log_in_by_certificate(&self, shown: &Presented) -> Result<Option<Visitor>, Refused> {
+    /// `None` if the request has no certificate, or if certificates are only a second factor.
+    fn certificate_user<'a>(&self, shown: &'a Presented) -> Result<Option<&'a Principal>, Refused> {
         let Some(user) = &shown.certificate_user else {
             return Ok(None);
         };
         let listeners = self.listeners().ok_or(Refused::TooSoon)?;
-        if !self.enables_certificate_login
-            && http_credentials::is_second_factor(&listeners, &self.external_urls)
-        {
-            return Ok(None);
-        }
-        http_audit::note_login(crate::login_audit::CERTIFICATE, Ok(user));
-        Ok(Some(Visitor::User(user.clone())))
+        let logins = &self.certificate_logins;
+        Ok((!logins.is_second_factor(&listeners, &self.external_urls)).then_some(user))
     }
 
     /// With `knows_users`, a user login is accepted in place of a token.
@@ -307,8 +301,12 @@ impl Access {
         from: IpAddr,
         knows_users: bool,
     ) -> Result<Visitor, Refused> {
-        if knows_users && let Some(user) = self.log_in_by_certificate(&shown)? {
-            return Ok(user);
+        if knows_users
+            && let Some(user) = self.certificate_user(&shown)?
+            && let Some(known) = self.known.get()
+            && self.certificate_logins.is_chosen(user, &*known.users)
+        {
+            return Ok(log_in_by_certificate(user));
         }
         let shown = shown.header;
         let takes_logins = knows_users && (self.is_tls || from.to_canonical().is_loopback());
@@ -386,6 +384,11 @@ impl Access {
         let kind = tokens.find_map(|(kind, known)| known.is_some_and(is_shown).then_some(kind));
         kind.inspect(|kind| http_audit::note_token(kind)).is_some()
     }
+}
+
+fn log_in_by_certificate(user: &Principal) -> Visitor {
+    http_audit::note_login(crate::login_audit::CERTIFICATE, Ok(user));
+    Visitor::User(user.clone())
 }
 
 /// Whether Kafka clients must authenticate, while the HTTP listener requires no certificate.

@@ -1,11 +1,12 @@
 //! The credentials of an HTTP request: its `Authorization` header, and the client certificate of its connection.
 //!
-//! A user behind a proxy must not get the permissions of the proxy's certificate. The header therefore takes precedence even if it is invalid, and
-//! the certificate of a forwarded request is ignored.
+//! A user behind a proxy must not get the permissions of the proxy's certificate, and a request need not reveal that a proxy has forwarded it.
+//! A certificate is therefore a login only if the operator has chosen that. Even then, the header takes precedence although it may be invalid.
 
 use axum::http::{HeaderMap, header};
 
 use crate::external_url::ExternalUrls;
+use crate::http_access::Users;
 use crate::listener_security::Secured;
 use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
 use dohle_security::Principal;
@@ -56,21 +57,38 @@ fn is_forwarded(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Whether the HTTP port has an option whose only purpose is to log clients in by certificate. Behind a proxy, only mapping rules count, because
-/// they can exclude the proxy.
-pub(crate) fn enables_certificate_login(config: &BrokerConfig) -> bool {
-    let is_requested = config.for_listener(PAGES, None).ssl_client_auth == ClientAuth::Requested;
-    (is_requested && config.http_external_url.trim().is_empty())
-        || config
-            .of_listeners()
-            .any(|(name, ..)| name == HTTP_MAPPING_RULES)
+/// The operator's choice of the certificates that are logins. Any other certificate only admits the connection.
+pub(crate) struct CertificateLogins {
+    /// The HTTP port's own mapping rules have no other purpose than logins, and can exclude a proxy.
+    has_mapping_rules: bool,
+    is_optional: bool,
+    super_users: String,
 }
 
-/// Whether users have another login, or may connect through a proxy. A certificate then only admits the connection, unless
-/// `enables_certificate_login` applies.
-pub(crate) fn is_second_factor(listeners: &Secured, urls: &ExternalUrls) -> bool {
-    urls.first_origin().is_some()
-        || listeners
+impl CertificateLogins {
+    pub(crate) fn new(config: &BrokerConfig) -> Self {
+        Self {
+            has_mapping_rules: config
+                .of_listeners()
+                .any(|(name, ..)| name == HTTP_MAPPING_RULES),
+            is_optional: config.for_listener(PAGES, None).ssl_client_auth == ClientAuth::Requested,
+            super_users: config.super_users.clone(),
+        }
+    }
+
+    /// Whether users need another login as well, because they have one or may connect through a proxy.
+    pub(crate) fn is_second_factor(&self, listeners: &Secured, urls: &ExternalUrls) -> bool {
+        let has_sasl = listeners
             .iter()
-            .any(|(_, security)| security.sasl.is_some())
+            .any(|(_, security)| security.sasl.is_some());
+        !self.has_mapping_rules && (urls.first_origin().is_some() || has_sasl && !self.is_optional)
+    }
+
+    pub(crate) fn is_chosen(&self, user: &Principal, users: &dyn Users) -> bool {
+        let principal = format!("User:{}", user.name());
+        let mut super_users = self.super_users.split(';').map(str::trim);
+        self.has_mapping_rules
+            || super_users.any(|name| name == principal)
+            || users.has_allow_acl(&principal)
+    }
 }

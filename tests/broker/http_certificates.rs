@@ -1,7 +1,8 @@
-//! A client certificate is a login on the HTTP port.
+//! A client certificate is a login on the HTTP port if the operator has chosen that.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use rcgen::{CertificateParams, DnType, KeyPair};
 use tempfile::TempDir;
@@ -87,6 +88,7 @@ fn the_acls_of_the_certificates_user_apply_on_every_route() {
         "listeners=SSL://127.0.0.1:0",
         "ssl.client.auth=required",
         REQUIRED,
+        "listener.name.http.ssl.principal.mapping.rules=RULE:^CN=(admin|guest|http)$/$1/",
     ]);
     for (request, for_guest) in [
         (REGISTER, 403),
@@ -153,5 +155,42 @@ fn a_certificate_that_may_belong_to_a_proxy_is_no_login() {
             401,
             "{options:?}"
         );
+    }
+}
+
+#[test]
+fn a_certificate_is_no_login_until_the_operator_names_its_user() {
+    const PAGE: &str = "GET /console/topics";
+    for (options, expected) in [
+        (&["authorizer.class.name="][..], 401),
+        (&["listener.name.http.ssl.client.auth=requested"], 401),
+        (&["declared.acls=allow User:* read topic/t"], 401),
+        (&["declared.acls=deny User:guest read topic/t"], 401),
+        (&["declared.acls=allow User:guest read topic/t"], 200),
+    ] {
+        let common = [
+            "listeners=SSL://127.0.0.1:0",
+            "ssl.client.auth=required",
+            "allow.everyone.if.no.acl.found=true",
+            REQUIRED,
+        ];
+        let setup = start(&[&common, options].concat());
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while options[0].starts_with("declared")
+            && setup
+                .broker
+                .node
+                .metadata()
+                .security()
+                .acls()
+                .iter()
+                .next()
+                .is_none()
+        {
+            assert!(Instant::now() < deadline, "the ACL was not created");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert_eq!(setup.status("admin", PAGE, ""), 200, "{options:?}");
+        assert_eq!(setup.status("guest", PAGE, ""), expected, "{options:?}");
     }
 }

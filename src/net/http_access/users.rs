@@ -13,7 +13,7 @@ use crate::listener_security::{Sasl, Secured};
 use dohle_base::config::PAGES;
 use dohle_controller::records;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
-use dohle_security::acl::{AclSet, PatternType};
+use dohle_security::acl::{AclSet, PatternType, Permission};
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::sasl::Mechanism;
 use dohle_security::scram::ScramMechanism;
@@ -55,6 +55,10 @@ pub trait Users: Send + Sync {
     }
     /// Whether the user may describe every topic and group, including those that do not exist yet.
     fn allow_describing_all(&self, _: Requester<'_>) -> bool {
+        false
+    }
+    /// Whether an enforced ACL grants anything to exactly this principal. Wildcards and denials do not count.
+    fn has_allow_acl(&self, _principal: &str) -> bool {
         false
     }
     /// Whether a listener of this node authenticates its clients.
@@ -162,6 +166,14 @@ impl Users for NodeUsers {
     fn allow_describing_all(&self, user: Requester<'_>) -> bool {
         let image = self.metadata.image();
         may_describe_all(&self.authorizer, image.security().acls(), user)
+    }
+
+    fn has_allow_acl(&self, principal: &str) -> bool {
+        let image = self.metadata.image();
+        let mut acls = image.security().acls().iter();
+        self.authorizer.is_on()
+            && principal != "User:*"
+            && acls.any(|acl| acl.permission == Permission::Allow && acl.principal == principal)
     }
 
     fn listeners(&self) -> Option<Arc<Secured>> {
