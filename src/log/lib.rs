@@ -32,7 +32,7 @@ pub use integrity::offline::verify_stopped;
 pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem};
 pub use partition::deletion::Deletion;
 pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
-pub use partition::flush::{MANY_LOGS, flushed_together};
+pub use partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};
 pub use partition::leader_epoch_cache::LeaderEpochCache;
 pub use partition::log_config::{CompactionConfig, LogConfig};

@@ -5,7 +5,8 @@
 //!
 //! In a power failure, each unsynced sector survives or is lost independently. Changes to file names survive in order or not at all, and a new
 //! directory survives if all earlier changes do. Each top-level directory is a separate disk. The disk can also be stopped in the middle of an
-//! operation, after which every change fails until the crash.
+//! operation, after which every change fails until the crash. If only the process crashes after a failed sync, the unsynced writes stay
+//! readable, but no later sync stores them, as on Linux.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -70,6 +71,7 @@ struct Disk {
     unsynced_names: Vec<DirOperation>,
     /// The number of changes until the disk stops.
     left: Option<usize>,
+    has_failed_sync: bool,
 }
 
 impl Change {
@@ -255,15 +257,19 @@ impl SimDisk {
         }
         let mut after = Disk::default();
         after.names.dirs.clone_from(&names.dirs);
+        let keeps_cache = outcome == CrashOutcome::Everything;
+        let loses_writes = keeps_cache && disk.has_failed_sync;
         for (path, content) in names.into_files() {
             let content = &mut disk.contents[content];
             let mut left = std::mem::take(&mut content.durable);
             for change in std::mem::take(&mut content.unsynced) {
-                change.apply(&mut left, &mut survives);
+                if !(loses_writes && matches!(change, Change::Write(..))) {
+                    change.apply(&mut left, &mut survives);
+                }
             }
             after.names.files.insert(path, after.contents.len());
             after.contents.push(Content {
-                now: left.clone(),
+                now: if keeps_cache { &content.now } else { &left }.clone(),
                 durable: left,
                 unsynced: Vec::new(),
                 is_unreadable: content.is_unreadable,
@@ -377,6 +383,21 @@ impl Storage for SimDisk {
         Ok(())
     }
 
+    fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
+        let mut disk = self.0.lock();
+        let Some(at) = disk.names.files.get(path).copied() else {
+            return Ok(0);
+        };
+        let (content, from) = (&mut disk.contents[at], from as usize);
+        let cached = content.now.get(from..).unwrap_or_default();
+        if !content.unsynced.is_empty() || cached == content.durable.get(from..).unwrap_or_default()
+        {
+            return Ok(0);
+        }
+        Change::Write(from, cached.to_vec()).apply(&mut content.durable, || true);
+        Ok(cached.len() as u64)
+    }
+
     fn lock(&self, _path: &Path) -> io::Result<Option<Lock>> {
         Ok(Some(Box::new(())))
     }
@@ -420,7 +441,8 @@ impl File for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let mut disk = self.disk.0.lock();
-        disk.may_change()?;
+        disk.may_change()
+            .inspect_err(|_| disk.has_failed_sync = true)?;
         let content = &mut disk.contents[self.content];
         for change in std::mem::take(&mut content.unsynced) {
             change.apply(&mut content.durable, || true);

@@ -129,6 +129,8 @@ impl ZabLog {
         recovered: &Recovered,
     ) -> Result<Option<SuspectedLoss>, ZabLogError> {
         let path = self.dir.join(EXTENT);
+        let redone = self.storage.redo_failed_writes(&path, 0);
+        redone.map_err(|error| ZabLogError::io(&path, error))?;
         let bytes = snapshot::read_file(&*self.storage, &path).ok();
         let stored = bytes.and_then(|bytes| Extent::decode(&bytes));
         let mut extent = Extent {

@@ -335,6 +335,9 @@ impl LogReader<'_> {
         is_last: bool,
     ) -> Result<Option<OpenSegment>, ZabLogError> {
         let at_path = |error| ZabLogError::io(path, error);
+        if is_last {
+            self.storage.redo_failed_writes(path, 0).map_err(at_path)?;
+        }
         let bytes = snapshot::read_file(self.storage, path).map_err(at_path)?;
         let header = match Header::decode(&bytes) {
             Ok(header) => header,

@@ -598,3 +598,23 @@ fn after_a_failed_flush_nothing_is_taken() {
     ));
     assert_eq!(std::fs::read(&path).unwrap()[0], b'd');
 }
+
+#[test]
+fn a_restart_after_a_failed_flush_relies_only_on_what_is_on_the_disk() {
+    use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
+    let (disk, dir) = (CrashStorage::default(), Path::new("/data/zab"));
+    let start = || ZabLog::open(Arc::new(disk.clone()), dir, SALT).unwrap();
+    let mut log = start().log;
+    epochs(&mut log, 1);
+    append(&mut log, 1, 1..=1);
+    disk.fail_sync_after(Some(0));
+    log.persist(&[Write::Append(vec![large(2, 20_000)])])
+        .unwrap_err();
+    append(&mut start().log, 1, 3..=3);
+    let left = disk.after_crash(disk.steps(), CrashOutcome::Nothing);
+    let opened = ZabLog::open(Arc::new(left), dir, SALT).unwrap();
+    assert_eq!(
+        counters(&opened.recovered.proposals),
+        [(1, 1), (1, 2), (1, 3)]
+    );
+}

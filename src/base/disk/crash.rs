@@ -3,6 +3,8 @@
 //! Every change is one step. A crash keeps everything that was synced and a random part of the rest. Unsynced data survives sector by
 //! sector, and a file may be longer than its contents. Unsynced directory changes survive in order or not at all. Each top-level directory
 //! is a separate disk: a directory sync on one does not affect the others.
+//!
+//! Writeback fails as it does on Linux: the data stays readable, no later sync writes it, and the file and the file system each report the error once.
 
 #![allow(
     clippy::unwrap_used,
@@ -56,6 +58,8 @@ enum Change {
     Write(usize, Vec<u8>),
     Truncate(usize),
     SyncData,
+    /// The writes since the last sync never reach the disk.
+    FailWriteback,
 }
 
 #[derive(Debug, Clone)]
@@ -157,9 +161,32 @@ struct Disk {
     fails_after: Option<usize>,
     /// The number of calls of any kind, including reads.
     calls: usize,
+    /// The files whose writeback has failed, and whether their next sync reports that.
+    failed: BTreeMap<usize, bool>,
+    /// The next sync of the file system fails.
+    has_unreported_error: bool,
+    /// The number of file syncs that succeed before one fails.
+    syncs_until_failure: Option<usize>,
 }
 
 impl Disk {
+    fn fail_writeback(&mut self, inode: usize) {
+        let changes = changes_of(&self.steps, inode);
+        let last = changes
+            .iter()
+            .rfind(|change| !matches!(change, Change::Truncate(_)));
+        if let Some(Change::Write(..)) = last {
+            self.steps.push(Step::Content(inode, Change::FailWriteback));
+            self.failed.insert(inode, true);
+            self.has_unreported_error = true;
+        }
+    }
+
+    /// A file's contents on the disk, once its dirty pages are written.
+    fn stored(&self, inode: usize) -> Vec<u8> {
+        surviving_bytes(&self.steps, inode, &mut CrashOutcome::Everything)
+    }
+
     fn step(&mut self, step: Step) -> io::Result<()> {
         if self
             .fails_after
@@ -182,7 +209,7 @@ impl Disk {
 impl Change {
     fn apply(&self, to: &mut Vec<u8>, outcome: &mut CrashOutcome) {
         match self {
-            Change::SyncData => {}
+            Change::SyncData | Change::FailWriteback => {}
             Change::Truncate(len) => {
                 if outcome.strikes() {
                     to.resize(*len, 0);
@@ -242,6 +269,29 @@ impl CrashStorage {
     pub fn fail_after(&self, more: Option<usize>) {
         let mut disk = self.0.lock();
         disk.fails_after = more.map(|more| disk.steps.len() + more);
+    }
+
+    /// Fails the background writeback of all unsynced data under `path`.
+    pub fn fail_writeback(&self, path: impl AsRef<Path>) {
+        let mut disk = self.0.lock();
+        for (file, inode) in disk.names.files.clone() {
+            if file.starts_with(&path) {
+                disk.fail_writeback(inode);
+            }
+        }
+    }
+
+    /// Fails the writeback of one file sync, after `more` successful ones. `None` cancels that.
+    pub fn fail_sync_after(&self, more: Option<usize>) {
+        self.0.lock().syncs_until_failure = more;
+    }
+
+    /// Forgets failed pages and their errors, as Linux may do for closed files.
+    pub fn evict_failed_files(&self) {
+        let mut disk = self.0.lock();
+        for inode in std::mem::take(&mut disk.failed).into_keys() {
+            disk.contents[inode] = disk.stored(inode);
+        }
     }
 
     /// The state after a crash that follows the first `steps` steps.
@@ -307,27 +357,41 @@ fn disk_of(path: &Path) -> PathBuf {
     path.components().take(2).collect()
 }
 
-fn surviving_bytes(steps: &[Step], wanted: usize, outcome: &mut CrashOutcome) -> Vec<u8> {
-    let changes: Vec<&Change> = steps
+fn changes_of(steps: &[Step], wanted: usize) -> Vec<&Change> {
+    steps
         .iter()
         .filter_map(|step| match step {
             Step::Content(inode, change) if *inode == wanted => Some(change),
             Step::SyncAll => Some(&Change::SyncData),
             _ => None,
         })
-        .collect();
+        .collect()
+}
+
+fn surviving_bytes(steps: &[Step], wanted: usize, outcome: &mut CrashOutcome) -> Vec<u8> {
+    let changes = changes_of(steps, wanted);
+    let runs = changes
+        .split_inclusive(|change| matches!(change, Change::SyncData | Change::FailWriteback));
+    let failed = runs.flat_map(|run| {
+        std::iter::repeat_n(matches!(run.last(), Some(Change::FailWriteback)), run.len())
+    });
     let synced = changes
         .iter()
         .rposition(|change| matches!(change, Change::SyncData))
         .unwrap_or(0);
     let mut bytes = Vec::new();
-    for (at, change) in changes.iter().enumerate() {
+    for ((at, change), has_failed) in changes.iter().enumerate().zip(failed) {
         let outcome = if at < synced {
             &mut CrashOutcome::Everything
         } else {
             &mut *outcome
         };
-        change.apply(&mut bytes, outcome);
+        match change {
+            Change::Write(position, lost) if has_failed => {
+                bytes.resize(bytes.len().max(position + lost.len()), 0)
+            }
+            _ => change.apply(&mut bytes, outcome),
+        }
     }
     bytes
 }
@@ -436,6 +500,23 @@ impl Storage for CrashStorage {
         self.0.lock().step(Step::SyncDir(dir.to_owned()))
     }
 
+    fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
+        let disk = self.0.lock();
+        let inode = disk.names.files.get(path);
+        let Some(inode) = inode.filter(|inode| disk.failed.contains_key(inode)) else {
+            return Ok(0);
+        };
+        let copy = MemStorage::default();
+        copy.create_dir_all(path.parent().unwrap())?;
+        let direct = copy.open(path, OpenMode::Create)?;
+        // With an unreported error, a direct read returns nothing.
+        if !disk.failed[inode] {
+            direct.write_at(&mut [IoSlice::new(&disk.stored(*inode))], 0)?;
+        }
+        drop(disk);
+        super::failed_writes::redo(&*self.open(path, OpenMode::Write)?, Some(&*direct), from)
+    }
+
     fn file_system(&self, _dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
         Ok(Arc::new(self.clone()))
     }
@@ -485,7 +566,15 @@ impl File for CrashFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.change(Change::SyncData)
+        let mut disk = self.disk.0.lock();
+        if disk.syncs_until_failure == Some(0) {
+            disk.fail_writeback(self.inode);
+        }
+        disk.syncs_until_failure = disk
+            .syncs_until_failure
+            .and_then(|left| left.checked_sub(1));
+        disk.step(Step::Content(self.inode, Change::SyncData))?;
+        disk.failed.get_mut(&self.inode).map_or(Ok(()), report_once)
     }
 
     fn fd(&self) -> Option<BorrowedFd<'_>> {
@@ -495,7 +584,16 @@ impl File for CrashFile {
 
 impl FileSystem for CrashStorage {
     fn sync(&self) -> io::Result<()> {
-        self.0.lock().step(Step::SyncAll)
+        let mut disk = self.0.lock();
+        disk.step(Step::SyncAll)?;
+        report_once(&mut disk.has_unreported_error)
+    }
+}
+
+fn report_once(has_error: &mut bool) -> io::Result<()> {
+    match std::mem::take(has_error) {
+        true => Err(rustix::io::Errno::IO.into()),
+        false => Ok(()),
     }
 }
 

@@ -201,6 +201,10 @@ impl Storage for FaultStorage {
         self.inner.sync_dir(dir)
     }
 
+    fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
+        self.inner.redo_failed_writes(path, from)
+    }
+
     fn file_system(&self, dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
         Ok(Arc::new(FaultFileSystem {
             inner: self.inner.file_system(dir)?,

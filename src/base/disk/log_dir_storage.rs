@@ -11,6 +11,8 @@ use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
+
 use super::log_dir::{LogDir, LogDirOffline, META_PROPERTIES};
 use super::open_files::OpenFiles;
 use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
@@ -151,6 +153,7 @@ impl LogDirStorage {
             Some(dir) => Arc::new(LogDirFile {
                 inner,
                 dir: Arc::clone(dir),
+                syncing: Mutex::default(),
             }),
             None => inner,
         }
@@ -271,7 +274,14 @@ impl Storage for LogDirStorage {
         })
     }
 
-    /// Errors are not classified here. After one, the caller must sync each log's own files to find out which are affected.
+    fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
+        let failed = |error: &io::Error| !is_process_limit(error);
+        self.watch(path, "cannot repeat a failed write", failed, |s| {
+            self.with_room(|| s.redo_failed_writes(path, from))
+        })
+    }
+
+    /// An error of the result leaves the directory online, because it may concern another program's files.
     fn file_system(&self, dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
         let found = self.watch(dir, "cannot open the directory", is_broken_disk, |s| {
             s.file_system(dir)
@@ -282,7 +292,10 @@ impl Storage for LogDirStorage {
         {
             own.get_or_init(|| whole);
         }
-        Ok(found)
+        Ok(Arc::new(LogDirFileSystem {
+            inner: found,
+            failure: Mutex::default(),
+        }))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>> {
@@ -298,9 +311,32 @@ impl Storage for LogDirStorage {
     }
 }
 
+/// Repeats its first error, so that one caller cannot consume an error that concerns another caller's files.
+#[derive(Debug)]
+struct LogDirFileSystem {
+    inner: Arc<dyn FileSystem>,
+    failure: Mutex<Option<Arc<io::Error>>>,
+}
+
+impl FileSystem for LogDirFileSystem {
+    fn sync(&self) -> io::Result<()> {
+        let mut failure = self.failure.lock();
+        if let Err(error) = self.inner.sync() {
+            crate::warn!(%error, "the file system of a log directory reports a failed write; check the disk");
+            failure.get_or_insert(Arc::new(error));
+        }
+        match &*failure {
+            Some(error) => Err(io::Error::new(error.kind(), Arc::clone(error))),
+            None => Ok(()),
+        }
+    }
+}
+
 #[derive(Debug)]
 struct LogDirFile {
     inner: Arc<dyn File>,
+    /// Of two concurrent syncs on one descriptor, only one would get the error.
+    syncing: Mutex<()>,
     dir: Arc<LogDir>,
 }
 
@@ -367,7 +403,13 @@ impl File for LogDirFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.watch("fsync failed", is_failed_sync, |f| f.sync_data())
+        let _syncing = self.syncing.lock();
+        self.watch("fsync failed", is_failed_sync, |f| f.sync_data())?;
+        // Another descriptor may have received this file's error.
+        match self.dir.is_online() {
+            true => Ok(()),
+            false => Err(LogDirOffline::error()),
+        }
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {

@@ -7,6 +7,7 @@ pub mod block_writer;
 pub mod cold;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod crash;
+mod failed_writes;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod fault;
 pub mod free_space;

@@ -45,6 +45,8 @@ pub struct OpenFile {
     file: Mutex<Option<Arc<dyn File>>>,
     /// Whether the file was used since the clock hand last passed it.
     used: AtomicBool,
+    /// `OpenFiles` has closed the file since the last successful `check_if_evicted`.
+    was_evicted: AtomicBool,
 }
 
 impl OpenFile {
@@ -67,6 +69,19 @@ impl OpenFile {
         // Drop the file outside the lock, because closing the last handle of a deleted file frees its blocks.
         let file = self.file.lock().take();
         drop(file);
+    }
+
+    fn evict(&self) {
+        self.was_evicted.store(true, Ordering::SeqCst);
+        self.close();
+    }
+
+    /// Runs `check` if `OpenFiles` has closed the file since the last successful check. The kernel may forget the write errors of a closed file.
+    pub fn check_if_evicted(&self, check: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        if !self.was_evicted.swap(false, Ordering::SeqCst) {
+            return Ok(());
+        }
+        check().inspect_err(|_| self.was_evicted.store(true, Ordering::SeqCst))
     }
 
     pub fn is_open(&self) -> bool {
@@ -119,7 +134,10 @@ impl OpenFiles {
             // Use `try_lock`, because this may be the file that the caller is opening and has locked.
             let taken = oldest.file.try_lock().map(|mut file| file.take());
             match taken {
-                Some(file) => closed.push(file),
+                Some(file) => {
+                    oldest.was_evicted.store(true, Ordering::SeqCst);
+                    closed.push(file);
+                }
                 None => ring.push_back(oldest),
             }
         }
@@ -148,7 +166,7 @@ impl OpenFiles {
             }
             ring.push_back(Arc::clone(file));
         }
-        evicted.iter().for_each(|file| file.close());
+        evicted.iter().for_each(|file| file.evict());
     }
 
     /// Closes the files that have not been used since the last call.
@@ -159,7 +177,7 @@ impl OpenFiles {
             *ring = used;
             idle.into()
         };
-        idle.iter().for_each(|file| file.close());
+        idle.iter().for_each(|file| file.evict());
     }
 
     pub fn len(&self) -> usize {

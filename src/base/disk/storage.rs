@@ -17,7 +17,7 @@ use rustix::fs::{Advice, FallocateFlags, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use super::open_files::OpenFiles;
-use super::private;
+use super::{failed_writes, private};
 use crate::types::TimestampMs;
 
 /// How `Storage::open` treats existing and missing files.
@@ -45,7 +45,8 @@ pub struct DirEntry {
 /// A file system as a whole.
 pub trait FileSystem: Debug + Send + Sync {
     /// Syncs all files and directories, which is faster than syncing many files one by one. An error may concern an unrelated file, and may
-    /// date from any time since this handle was created.
+    /// date from any time since this handle was created. Success does not prove that a particular file is durable: Linux reports each error
+    /// once, and before version 5.8 not at all.
     fn sync(&self) -> io::Result<()>;
 }
 
@@ -78,6 +79,11 @@ pub trait Storage: Debug + Send + Sync {
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
     fn exists(&self, path: &Path) -> bool;
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+    /// Writes again whatever failed writes have left only in the page cache, from position `from` on. Call this before relying on data that an earlier
+    /// process may not have synced. The file still needs a sync. Returns the size of the affected ranges, which is 0 for a missing file.
+    fn redo_failed_writes(&self, _path: &Path, _from: u64) -> io::Result<u64> {
+        Ok(0)
+    }
     /// The file system that contains a directory.
     fn file_system(&self, _dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
         Err(io::ErrorKind::Unsupported.into())
@@ -332,6 +338,28 @@ impl Storage for RealStorage {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         fs::File::open(dir)?.sync_all()
+    }
+
+    fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
+        let cached = match self.open(path, OpenMode::Write) {
+            // dohle cannot have written a file that it may only read.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied
+                ) =>
+            {
+                return Ok(0);
+            }
+            file => file?,
+        };
+        let direct = RealFile(fs::File::open(path)?);
+        let direct = set_direct(&direct.0, true).then_some(&direct as &dyn File);
+        let bytes = failed_writes::redo(&*cached, direct, from)?;
+        if bytes > 0 {
+            crate::warn!(file = %path.display(), bytes, "rewrote data that a failed write had left in the page cache; check the disk");
+        }
+        Ok(bytes)
     }
 
     fn file_system(&self, dir: &Path) -> io::Result<Arc<dyn FileSystem>> {

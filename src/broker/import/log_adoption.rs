@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::kafka_log::{CHECKPOINTS, KafkaLog};
 use super::{Result, at, entries, name_of, run_in_parallel};
+use dohle_base::disk::storage::{RealStorage, write_atomically};
 
 /// The bytes that were hard-linked and copied.
 #[derive(Debug, Default)]
@@ -50,7 +51,7 @@ pub(super) fn take(dirs: &[PathBuf], logs: &[KafkaLog], links: bool) -> Result<T
                 });
             let (lines, path): (Vec<String>, _) = (lines.collect(), dir.join(name));
             let text = format!("0\n{}\n{}", lines.len(), lines.concat());
-            fs::write(&path, text).map_err(at(&path))?;
+            write_atomically(&RealStorage, &path, text.as_bytes()).map_err(at(&path))?;
         }
     }
     let taken = Taken::default();
@@ -100,6 +101,10 @@ fn take_log(log: &KafkaLog, place: &Path, links: bool, taken: &Taken) -> Result<
         // Records without timestamps take their age from the file's modification time.
         let aged = found.modified().and_then(|time| to.set_modified(time));
         aged.map_err(at(&copy))?;
+        // Only the descriptor that wrote the file is sure to get its write errors.
+        if bytes > 0 {
+            to.sync_all().map_err(at(&copy))?;
+        }
         taken.copied.fetch_add(bytes, Ordering::Relaxed);
     }
     Ok(())

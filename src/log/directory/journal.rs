@@ -99,7 +99,8 @@ struct Writing {
     /// The writer of the active file. `None` until the first write to it.
     writer: Option<BlockWriter>,
     generation: u64,
-    has_switched: bool,
+    /// A write has been attempted. Even a failed one may have reached the disk.
+    is_used: bool,
     groups: u32,
     /// A sync failed, so recovery might never find the groups after the failed one.
     failed: bool,
@@ -119,7 +120,7 @@ impl Journal {
                 active: 0,
                 writer: None,
                 generation,
-                has_switched: false,
+                is_used: false,
                 groups: 0,
                 failed: false,
                 buffer: budget().charge(Purpose::Storage, 0),
@@ -152,7 +153,6 @@ impl Journal {
         writing.buffer.resize(0);
         writing.groups = 0;
         writing.generation += 1;
-        writing.has_switched = true;
         let generation = writing.generation;
         self.generation.store(generation, Ordering::SeqCst);
         drop(writing);
@@ -188,8 +188,7 @@ impl Journal {
     /// was never written. Extends the file if necessary.
     pub fn void(&self, logs: &[JournalKey]) -> Result<(), JournalError> {
         let mut writing = self.writing.lock();
-        let is_empty = !writing.has_switched && writing.groups == 0;
-        if logs.is_empty() || is_empty && !writing.failed {
+        if logs.is_empty() || !writing.is_used {
             return Ok(());
         }
         let group = self.begin_group(&mut writing)?;
@@ -333,6 +332,7 @@ impl Writing {
         if let Some(place) = group.get_mut(4..CRC_FROM) {
             place.copy_from_slice(&crc.to_be_bytes());
         }
+        self.is_used = true;
         writer.write(0).map_err(JournalError::Write)?;
         if let Err(error) = writer.file().sync_data() {
             self.failed = true;

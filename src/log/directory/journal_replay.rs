@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::checkpoint::CLEAN_SHUTDOWN;
@@ -44,8 +44,8 @@ pub struct JournalContents {
     pub(super) has_gaps: bool,
 }
 
-/// Reads the durable entries of a directory's journal. A missing journal is treated as empty.
-pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
+/// Opens the files that exist.
+fn open_files(storage: &dyn Storage, dir: &Path) -> io::Result<Vec<(PathBuf, Groups)>> {
     let mut opened = Vec::new();
     for path in [path(dir, 0), path(dir, 1)] {
         match storage.open(&path, OpenMode::Read) {
@@ -54,6 +54,12 @@ pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
             Err(error) => return Err(error),
         }
     }
+    Ok(opened)
+}
+
+/// Reads the durable entries of a directory's journal. A missing journal is treated as empty.
+pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
+    let mut opened = open_files(storage, dir)?;
     let others: Vec<_> = opened
         .iter()
         .rev()
@@ -340,15 +346,30 @@ fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {
 }
 
 /// Empties a directory's journal. All its logs must have been flushed to their own files.
+///
+/// The older file is emptied first, because the newer one may void its entries. While the clean shutdown marker exists, neither is replayed.
 pub fn discard(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
-    for index in 0..2 {
-        let path = path(dir, index);
-        if !storage.exists(&path) {
-            continue;
+    let mut files = open_files(storage, dir)?;
+    if let [(_, first), (_, second)] = files.as_mut_slice()
+        && !storage.exists(&dir.join(CLEAN_SHUTDOWN))
+    {
+        let (of_first, of_second) = (first.generation(), second.generation());
+        if replayed_generation(first, of_second)? > replayed_generation(second, of_first)? {
+            files.reverse();
         }
+    }
+    for (path, _) in files {
         let file = storage.open(&path, OpenMode::Write)?;
         file.truncate(0)?;
         file.sync_data()?;
     }
     Ok(())
+}
+
+/// The generation that `read` finds in a file. The first header can differ, if it is damaged or belongs to an unfinished write.
+fn replayed_generation(groups: &mut Groups, other: Option<u64>) -> io::Result<Option<u64>> {
+    if let Some(other) = other {
+        groups.expect_next_to(other);
+    }
+    Ok(groups.next()?.map(|group| group.generation))
 }

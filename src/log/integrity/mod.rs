@@ -19,6 +19,7 @@ pub(crate) mod manifest;
 pub(crate) mod manifest_additions;
 pub(crate) mod manifest_file;
 pub(crate) mod offline;
+mod read_back;
 mod repair;
 mod repair_source;
 mod repair_target;

@@ -62,6 +62,8 @@ impl PartitionLog {
             } else {
                 active.state().index_checksums = None;
             }
+            let aborted = self.active()?.aborted_file(&*storage)?;
+            self.unsynced.extend(aborted);
             if creates_files {
                 let snapshot = self.write_producer_snapshot()?;
                 self.unsynced.extend(snapshot);

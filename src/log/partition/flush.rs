@@ -5,7 +5,7 @@
 //!
 //! Invariants: everything below the recovery point is durable in the log's own files, including file names, leader epochs, the topic id and
 //! the indexes of inactive segments (the active segment's indexes are rebuilt after a crash). Everything between the recovery point and the
-//! durable offset is in the journal, without gaps.
+//! durable offset is in the journal, without gaps. Only the successful sync of a file itself advances the recovery point.
 
 use std::io;
 use std::path::PathBuf;
@@ -18,12 +18,14 @@ use crate::directory::checkpoint;
 use crate::integrity::ManifestUpdate;
 use crate::segment::log_segment::LogSegment;
 use crate::segment::tail::{Tail, TailWrite};
-use dohle_base::disk::storage::{File, FileSystem, OpenMode, Storage};
+use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::{Offset, PartitionId, TopicId};
 
-/// With this many logs or more, startup and shutdown sync the whole file system instead of each file, although that also waits for other
-/// programs' writes.
+/// With this many logs or more, startup and shutdown first sync the whole file system. That also waits for other programs' writes, but leaves
+/// little work for each file's own sync.
 pub const MANY_LOGS: usize = 256;
+/// The maximum number of logs that one caller syncs concurrently. Concurrent syncs share the commits of the file system.
+pub const SYNC_THREADS: usize = 64;
 
 /// The maximum number of logs per flush that write their small files. Each keeps about four files open until the flush ends.
 pub fn flushed_together() -> usize {
@@ -64,39 +66,6 @@ impl FlushWork {
             self.storage.sync_dir(dir)?;
         }
         self.manifest.as_ref().map_or(Ok(()), ManifestUpdate::run)
-    }
-
-    /// Runs all flushes by syncing the file system: first for the files, and then for the renames. After an error, each flush can still be run
-    /// separately.
-    pub fn run_together<'a>(
-        works: impl Iterator<Item = &'a mut Self>,
-        file_system: &dyn FileSystem,
-    ) -> io::Result<()> {
-        file_system.sync()?;
-        // A rename that replaces a file may block while the old file's blocks are freed.
-        const THREADS: usize = 8;
-        let mut works: Vec<&mut Self> = works.collect();
-        let renamed: Vec<&mut Self> = works
-            .iter_mut()
-            .map(|work| &mut **work)
-            .filter(|work| work.epochs.is_some())
-            .collect();
-        let (has_new_names, failure) = (!renamed.is_empty(), parking_lot::Mutex::new(None));
-        let note = |done: io::Result<()>| {
-            if let Err(error) = done {
-                *failure.lock() = Some(error);
-            }
-        };
-        dohle_base::parallel::for_each(renamed, THREADS, |work| {
-            note(work.put_in_place().map(drop))
-        });
-        failure.lock().take().map_or(Ok(()), Err)?;
-        if has_new_names {
-            file_system.sync()?;
-        }
-        let manifests = works.iter().filter_map(|work| work.manifest.as_ref());
-        dohle_base::parallel::for_each(manifests.collect(), THREADS, |update| note(update.run()));
-        failure.into_inner().map_or(Ok(()), Err)
     }
 
     /// For callers that have synced the files by other means. Returns whether a file was renamed, in which case the directory must be synced too.
@@ -283,6 +252,8 @@ impl PartitionLog {
     }
 
     fn gather(&mut self, up_to: FlushPoint) -> io::Result<FlushWork> {
+        let segments = self.unflushed_segments()?;
+        self.read_back_journaled()?;
         let mut rest = Vec::new();
         let epochs = self.prepare_epochs()?.map(|(file, epochs)| {
             rest.push(file);
@@ -296,7 +267,6 @@ impl PartitionLog {
                 Err(error) => return Err(error),
             }
         }
-        let segments = self.unflushed_segments()?;
         // Nothing can fail from here on. Indexes and snapshots are synced first, because recovery does not reread a segment below the recovery point.
         let small_files = &mut self.flushes.small_files;
         small_files.extend(std::mem::take(&mut self.unsynced).into_iter().chain(rest));

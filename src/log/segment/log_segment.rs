@@ -236,6 +236,14 @@ impl LogSegment {
         }
     }
 
+    /// See `OpenFile::check_if_evicted`.
+    pub(crate) fn check_if_evicted(
+        &self,
+        check: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.file.check_if_evicted(check)
+    }
+
     pub fn is_open(&self) -> bool {
         self.file.is_open()
     }

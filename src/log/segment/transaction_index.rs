@@ -1,7 +1,7 @@
 //! `.txnindex`: the transactions whose abort markers are in one segment.
 //!
 //! Kafka's format: 34-byte entries, each a version (0) and four 64-bit fields (see [`AbortedTxn`]), in ascending order of last offset. A
-//! segment without aborts has no file. An entry is written with its marker and synced when the segment becomes inactive. Crash recovery
+//! segment without aborts has no file. An entry is written with its marker and synced when the segment becomes inactive or the log is closed. Crash recovery
 //! rebuilds the entries of the segments that it scans. The segment owns the path; the index stores only the valid length of the file.
 
 use std::io::{self, IoSlice};

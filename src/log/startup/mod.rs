@@ -1,5 +1,6 @@
 //! Opens a partition's log after a clean shutdown or a crash.
 
+mod failed_writes;
 pub(crate) mod folder_contents;
 pub(crate) mod log_summary;
 pub mod recovery;

@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::failed_writes::redo_manifest;
 use super::folder_contents::FolderContents;
 use super::recovery_scan::{Recovery, first_to_read};
 use crate::directory::journal_replay::JournalContents;
@@ -85,6 +86,9 @@ fn open_files(
 ) -> io::Result<(PartitionLog, Offset)> {
     let is_dense = !open.was_compacted && !open.config.cleanup_policy.compact;
     let dir: Arc<Path> = dir.into();
+    if !open.clean {
+        redo_manifest(&*storage, &dir)?;
+    }
     let contents = FolderContents::find(&*storage, &dir, &open, is_dense)?;
     let listed_end = contents
         .manifest
@@ -270,6 +274,7 @@ impl<'a> OpeningLog<'a> {
             old_index: Vec::new(),
             last_epoch: None,
             last_end: None,
+            auxiliary_from: Some(from),
             is_dense: self.contents.is_dense,
             progress,
         };

@@ -7,6 +7,7 @@
 use std::io;
 use std::path::Path;
 
+use super::failed_writes::{redo_auxiliary, redo_indexes};
 use super::recovery::OpenLog;
 use crate::integrity::blocks::{Block, Point};
 use crate::integrity::lost_range::LostRange;
@@ -50,6 +51,8 @@ pub(crate) struct Recovery<'a> {
     pub(crate) last_end: Option<Offset>,
     /// The log is not known to be compacted, and no batch has followed a gap so far.
     pub(crate) is_dense: bool,
+    /// The argument for `redo_auxiliary`, until that has run.
+    pub(crate) auxiliary_from: Option<Offset>,
     pub(crate) progress: &'a dyn Fn(u64),
 }
 
@@ -127,6 +130,7 @@ impl Recovery<'_> {
         segment.start_empty();
         segment.set_lacks_indexes(false);
         segment.suspect_reserve();
+        redo_indexes(self.storage, segment)?;
         self.old_index = match segment.aborted(self.storage) {
             Err(error) if is_damage(&error) => Vec::new(),
             entries => entries?,
@@ -193,6 +197,7 @@ impl Recovery<'_> {
                 .filter(|next| *next <= self.durable_end)
                 .unwrap_or(Offset(i64::MAX)),
         };
+        let mut is_on_disk = false;
         loop {
             let mut start = segment.state().blocks.end();
             if start.position >= end.position {
@@ -211,6 +216,21 @@ impl Recovery<'_> {
             };
             let scanned =
                 scan_unchecked(Some(&*file), &stretch, Depth::HeadersBelow(recovery_point))?;
+            if !is_on_disk
+                && scanned
+                    .blocks
+                    .iter()
+                    .any(|block| block.end.offset > recovery_point)
+            {
+                let flushed = scanned
+                    .batches
+                    .iter()
+                    .rfind(|batch| batch.header.next_offset() <= recovery_point);
+                self.redo_failed_writes(segment, flushed.map_or(start.position, FoundBatch::end))?;
+                is_on_disk = true;
+                // Scan again, because a failed page may have left the cache before it was compared.
+                continue;
+            }
             let mut batches = scanned.batches.iter().peekable();
             for mut block in scanned.blocks {
                 if block.is_damaged() {
@@ -226,6 +246,15 @@ impl Recovery<'_> {
                 segment.record_block(block);
                 start = block.end;
             }
+        }
+    }
+
+    fn redo_failed_writes(&mut self, segment: &LogSegment, from: u32) -> io::Result<()> {
+        self.storage
+            .redo_failed_writes(&segment.path(".log"), from.into())?;
+        match self.auxiliary_from.take() {
+            Some(first) => redo_auxiliary(self.storage, self.dir, first),
+            None => Ok(()),
         }
     }
 

@@ -338,6 +338,26 @@ fn an_index_is_on_disk_before_recovery_passes_its_segment() {
 }
 
 #[test]
+fn every_file_is_durable_after_a_clean_close() {
+    let disk = dohle_base::disk::crash::CrashStorage::default();
+    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+    let mut log = three_transactions(&storage);
+    // The second pass closes a log whose indexes recovery has rebuilt.
+    for _ in 0..2 {
+        flush(&mut log);
+        log.close_clean().unwrap();
+        let left: Arc<dyn Storage> = Arc::new(
+            disk.after_crash(disk.steps(), dohle_base::disk::crash::CrashOutcome::Nothing),
+        );
+        for file in storage.list(Path::new(DIR)).unwrap() {
+            let name = &file.name;
+            assert_eq!(contents(&left, name), contents(&storage, name), "{name}");
+        }
+        log = reopen(&storage, false, 6);
+    }
+}
+
+#[test]
 fn an_entry_that_was_cut_off_does_not_come_back() {
     let disk = dohle_base::disk::crash::CrashStorage::default();
     let storage: Arc<dyn Storage> = Arc::new(disk.clone());

@@ -219,10 +219,6 @@ impl Partition {
         }
     }
 
-    pub(crate) fn flusher(&self) -> Arc<Flusher> {
-        Arc::clone(&self.state.lock().place.flusher)
-    }
-
     pub(crate) fn needs_first_flush(&self) -> bool {
         self.state.lock().log.needs_first_flush()
     }

@@ -99,21 +99,9 @@ impl Flusher {
         self.filled.notify_one();
     }
 
-    fn disk(&self, metrics: &Arc<Metrics>) -> Disk {
-        let file_system = self
-            .journal
-            .as_ref()
-            .and_then(|journal| journal.file_system());
-        Disk {
-            file_system,
-            journal: self.journal.clone(),
-            metrics: Arc::clone(metrics),
-        }
-    }
-
     /// The main loop of the flusher thread.
     pub fn run(&self, metrics: &Arc<Metrics>) {
-        let (disk, progress) = (&self.disk(metrics), &self.monitor.flushes);
+        let (disk, progress) = (&Disk::new(metrics), &self.monitor.flushes);
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let mut rounds = Rounds::default();
         thread::scope(|scope| {

@@ -1,8 +1,8 @@
 //! Closes all logs within the time allowed for a clean shutdown.
 //!
-//! A small number of logs are flushed file by file, many in parallel so that they share file system commits. That costs four syncs per log,
-//! so if a directory has many modified logs, their files are only written and the whole file system is synced instead. Beyond `MAX_FULL_CLOSES`,
-//! logs leave their newest indexes and producer state to the directory's summary.
+//! Logs are flushed file by file, many in parallel so that they share file system commits. Closing costs four more syncs per log, for files that
+//! startup can verify and rebuild. If a directory has many modified logs, one sync of the file system covers those files, unless it has ever reported an
+//! error. Beyond `MAX_FULL_CLOSES`, logs leave their newest indexes and producer state to the directory's summary.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -13,9 +13,8 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::disk::storage::FileSystem;
 use dohle_base::parallel;
-use dohle_log::{FlushWork, MANY_LOGS, PartitionLog, ReplicaStore, flushed_together};
+use dohle_log::{FlushWork, MANY_LOGS, PartitionLog, ReplicaStore, SYNC_THREADS, flushed_together};
 
-const THREADS: usize = 64;
 /// More threads only contend with each other when no log waits for a sync.
 const UNSYNCED_THREADS: usize = 8;
 /// The number of logs per directory that create their index files and producer snapshot.
@@ -61,8 +60,9 @@ fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
         .iter()
         .cloned()
         .partition(|partition| partition.with_log(|log| log.lacks_snapshot()));
-    let Some(file_system) = store.file_system().filter(|_| written.len() >= MANY_LOGS) else {
-        return close_each(logs, THREADS, PartitionLog::close_clean);
+    let file_system = store.file_system().filter(|_| written.len() >= MANY_LOGS);
+    let Some(file_system) = file_system.filter(|whole| whole.sync().is_ok()) else {
+        return close_each(logs, SYNC_THREADS, PartitionLog::close_clean);
     };
     let mut flushes = logs
         .iter()
@@ -83,13 +83,12 @@ fn close_dir(store: &ReplicaStore, logs: Vec<Arc<Partition>>) -> bool {
     are_closed && synced.is_ok()
 }
 
-fn flush_together(mut begun: Vec<(&Arc<Partition>, FlushWork)>, file_system: &dyn FileSystem) {
-    let works = begun.iter_mut().map(|(_, work)| work);
-    let is_done = FlushWork::run_together(works, file_system).is_ok();
-    for (partition, work) in begun {
-        // The error may concern other files, so sync each log individually to find out.
-        partition.finish_flush(work.up_to, if is_done { Ok(()) } else { work.run() });
-    }
+fn flush_together(begun: Vec<(&Arc<Partition>, FlushWork)>, file_system: &dyn FileSystem) {
+    // This only speeds up the syncs below. The last sync of `close_dir` repeats any error.
+    let _ = file_system.sync();
+    parallel::for_each(begun, SYNC_THREADS, |(partition, work)| {
+        partition.finish_flush(work.up_to, work.run());
+    });
 }
 
 fn close_each(

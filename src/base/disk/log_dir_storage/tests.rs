@@ -176,7 +176,7 @@ fn every_method_of_the_storage_traits_is_passed_on() {
 
 /// Records its calls, and returns values that no default implementation returns.
 #[derive(Debug, Default)]
-struct Probe(parking_lot::Mutex<Vec<&'static str>>);
+struct Probe(Mutex<Vec<&'static str>>);
 
 impl Probe {
     fn note(&self, what: &'static str) {
@@ -236,6 +236,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
     let probe = Arc::new(Probe::default());
     let dir = Arc::new(LogDir::new("/a".into(), Arc::default()));
     let file = LogDirFile {
+        syncing: Mutex::default(),
         inner: Arc::clone(&probe) as Arc<dyn File>,
         dir: Arc::clone(&dir),
     };
@@ -306,4 +307,13 @@ fn segment_files_are_closed_when_descriptors_run_out() {
     // The oldest file is the one being opened.
     let opened = segments[0].get(open);
     assert!(opened.is_ok() && !segments[1].is_open());
+}
+
+#[test]
+fn a_file_system_error_is_reported_to_every_later_caller() {
+    let disk = disk();
+    let file_system = disk.storage.file_system(Path::new("/a")).unwrap();
+    disk.faults.fail_times("/a", Op::SyncAll, EIO, 1);
+    assert!(file_system.sync().is_err() && file_system.sync().is_err());
+    assert!(disk.dirs[0].is_online());
 }

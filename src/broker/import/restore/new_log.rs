@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::import::kafka_log::CHECKPOINTS;
 use crate::import::{Result, at};
-use dohle_base::disk::storage::RealStorage;
+use dohle_base::disk::storage::{RealStorage, write_atomically};
 use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use dohle_log::{LogConfig, OpenLog, PartitionLog};
 use dohle_protocol::record_batch::BatchHeader;
@@ -132,8 +132,8 @@ pub(super) fn write_checkpoints(dirs: &[PathBuf], logs: &[WrittenLog]) -> Result
                     ))
                 });
             let (lines, path): (Vec<String>, _) = (lines.collect(), dir.join(file));
-            fs::write(&path, format!("0\n{}\n{}", lines.len(), lines.concat()))
-                .map_err(at(&path))?;
+            let text = format!("0\n{}\n{}", lines.len(), lines.concat());
+            write_atomically(&RealStorage, &path, text.as_bytes()).map_err(at(&path))?;
         }
     }
     Ok(())

@@ -431,3 +431,39 @@ fn a_journal_that_does_not_fit_leaves_the_space_free() {
         assert_eq!(file.len().unwrap(), 0);
     }
 }
+
+#[test]
+fn a_crash_while_the_journal_is_emptied_revives_no_voided_entries() {
+    for switches in 0..2 {
+        let disk = CrashStorage::default();
+        let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+        let (mut log, journal) = (rooted(&storage, 0), prepared(&storage, 1 << 13));
+        (0..switches).for_each(|_| journal.switch());
+        append(&mut log, &batch(2, 1, 50));
+        journaled(&journal, &mut [&mut log]);
+        journal.switch();
+        journal.void(&[(log.topic_id(), PartitionId(0))]).unwrap();
+        let before = disk.steps();
+        journal_replay::discard(&disk, &dir()).unwrap();
+        for steps in before..=disk.steps() {
+            for outcome in [CrashOutcome::Nothing, CrashOutcome::Everything] {
+                let left = disk.after_crash(steps, outcome);
+                assert!(journal_replay::read(&left, &dir()).unwrap().is_empty());
+            }
+        }
+    }
+}
+
+#[test]
+fn a_group_that_reached_the_disk_despite_an_error_is_voided() {
+    let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+    let (mut log, journal) = (rooted(&storage, 0), prepared(&storage, 1 << 13));
+    append(&mut log, &batch(2, 1, 50));
+    let part = log.begin_journal(u32::MAX).unwrap().unwrap();
+    disk.room(1024);
+    journal.write(&[&part]).unwrap_err();
+    disk.heal();
+    journal.void(&[(log.topic_id(), PartitionId(0))]).unwrap();
+    assert!(journal_replay::read(&disk, &dir()).unwrap().is_empty());
+}

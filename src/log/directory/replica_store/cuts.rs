@@ -20,15 +20,11 @@ use parking_lot::Mutex;
 
 use super::{CheckpointDraft, CheckpointKind, ReplicaStore};
 use crate::directory::journal::JournalKey;
+use crate::partition::flush::SYNC_THREADS;
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::storage::File;
 use dohle_base::parallel;
 use dohle_base::types::Offset;
-
-/// The number of files that are synced in parallel.
-const SYNC_THREADS: usize = 8;
-/// With this many files or more, the whole file system is synced instead.
-const MANY_FILES: usize = 32;
 
 /// The remaining work after a log's truncation: see `ReplicaStore::settle_cuts`.
 #[derive(Debug)]
@@ -107,15 +103,7 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// With many files, one file system commit replaces a separate commit for each file.
     fn sync_cuts(&self, cuts: &[&CutLog]) -> io::Result<()> {
-        let files = cuts.iter().map(|cut| cut.files.len()).sum::<usize>();
-        if files >= MANY_FILES
-            && let Some(Some(file_system)) = self.file_system.get()
-            && file_system.sync().is_ok()
-        {
-            return Ok(());
-        }
         let failed = Mutex::new(None);
         parallel::for_each(cuts.to_vec(), SYNC_THREADS, |cut| {
             let files = cut.files.iter().try_for_each(|file| file.sync_data());

@@ -22,7 +22,7 @@ use crate::directory::journal_replay::{self, JournalContents};
 use crate::directory::log_manager::OpenError;
 use crate::integrity::manifest::Manifest;
 use crate::integrity::manifest_file::read_manifest;
-use crate::partition::flush::{FlushWork, MANY_LOGS, flushed_together};
+use crate::partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
 use crate::startup::recovery::{self, OpenLog};
@@ -105,6 +105,8 @@ impl ReplicaStore {
             storage.sync_dir(dir).map_err(at_dir())?;
         } else if !waiting.is_empty() {
             dohle_base::info!(dir = %dir.display(), logs = waiting.len(), "recovering logs after an unclean shutdown");
+            // A killed process may have removed the marker or replaced a checkpoint without syncing the directory.
+            storage.sync_dir(dir).map_err(at_dir())?;
         }
         let mut opened = self.open_all(waiting, &journal, opening)?;
         match logs.is_empty() {
@@ -491,18 +493,18 @@ fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> i
     let begun = logs
         .iter_mut()
         .filter_map(|log| Some((log.log.begin_flush().ok()??, log)));
-    let mut begun: Vec<_> = begun.collect();
-    let is_done =
-        FlushWork::run_together(begun.iter_mut().map(|(work, _)| work), file_system).is_ok();
-    for (work, opened) in begun {
+    let begun: Vec<_> = begun.collect();
+    // An error that concerns one of these logs also fails that log's own sync.
+    let _ = file_system.sync();
+    let failure = Mutex::new(None);
+    parallel::for_each(begun, SYNC_THREADS, |(work, opened)| {
         let up_to = work.up_to;
-        if !is_done {
-            // The error may concern other files. Flushing each log separately reveals its own errors.
-            work.run()?;
+        match work.run() {
+            Ok(()) => opened.log.finish_flush(up_to),
+            Err(error) => *failure.lock() = Some(error),
         }
-        opened.log.finish_flush(up_to);
-    }
-    Ok(())
+    });
+    failure.into_inner().map_or(Ok(()), Err)
 }
 
 /// Tolerates a full disk or a process limit, for work that can be done later.

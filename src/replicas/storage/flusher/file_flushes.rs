@@ -11,64 +11,44 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::partition::Partition;
 use crate::storage::disk_status::Progress;
-use dohle_base::disk::storage::FileSystem;
 use dohle_base::metrics::Metrics;
 use dohle_base::parallel;
-use dohle_log::{FlushWork, Journal, flushed_together};
+use dohle_log::{FlushWork, SYNC_THREADS, flushed_together};
 
-/// The number of logs that are synced concurrently.
+/// The size of the pool.
 const THREADS: usize = 8;
 /// A thread exits after being idle for this long.
 const IDLE: Duration = Duration::from_secs(10);
-/// With this many logs or more, the whole file system is synced instead.
+/// With this many logs or more, one thread of the pool takes them all, and starts further threads.
 pub(super) const MANY_FILES: usize = 32;
 
 /// The means to sync the logs of one directory.
 #[derive(Debug)]
 pub(super) struct Disk {
-    /// Opened before anything is written, so that a sync reports every later write error.
-    pub file_system: Option<Arc<dyn FileSystem>>,
-    /// Identifies the directory.
-    pub journal: Option<Arc<Journal>>,
     pub metrics: Arc<Metrics>,
 }
 
 impl Disk {
-    /// False if the log has moved since it was queued or journaled. It cannot move while its flush is in progress.
-    fn holds(&self, partition: &Partition) -> bool {
-        partition.flusher().journal.as_ref().map(Arc::as_ptr)
-            == self.journal.as_ref().map(Arc::as_ptr)
-    }
-
-    /// Many logs share a sync of the file system, because separate syncs would each wait for their own commit.
-    pub fn flush(&self, mut files: Vec<(Arc<Partition>, FlushWork)>) {
-        let moved = files.extract_if(.., |(partition, _)| !self.holds(partition));
-        self.flush_each(moved.collect());
-        if files.len() >= MANY_FILES
-            && let Some(file_system) = &self.file_system
-        {
-            let started = Instant::now();
-            match FlushWork::run_together(files.iter_mut().map(|(_, work)| work), &**file_system) {
-                Ok(()) => {
-                    for (partition, work) in files {
-                        partition.finish_flush(work.up_to, Ok(()));
-                    }
-                    return self.metrics.log_flushed(started.elapsed());
-                }
-                // The error may concern other files, so sync these individually to find out.
-                Err(error) => dohle_base::debug!(%error, "failed to sync the file system"),
-            }
+    pub fn new(metrics: &Arc<Metrics>) -> Self {
+        Self {
+            metrics: Arc::clone(metrics),
         }
-        self.flush_each(files);
     }
 
-    fn flush_each(&self, files: Vec<(Arc<Partition>, FlushWork)>) {
-        let threads = files.len().div_ceil(4).min(THREADS);
+    /// Syncs the files of each log. `syncfs` cannot replace that: it does not report which file has failed, and it waits for other programs' writes.
+    /// Returns the logs whose flush has failed.
+    pub fn flush(&self, files: Vec<(Arc<Partition>, FlushWork)>) -> Vec<Arc<Partition>> {
+        let threads = files.len().div_ceil(4).min(SYNC_THREADS);
+        let failed = Mutex::new(Vec::new());
         parallel::for_each(files, threads, |(partition, work)| {
-            let started = Instant::now();
-            partition.finish_flush(work.up_to, work.run());
+            let (started, up_to) = (Instant::now(), work.up_to);
+            let flushed = work
+                .run()
+                .inspect_err(|_| failed.lock().push(Arc::clone(&partition)));
+            partition.finish_flush(up_to, flushed);
             self.metrics.log_flushed(started.elapsed());
         });
+        failed.into_inner()
     }
 }
 
@@ -146,9 +126,7 @@ impl FileFlushes {
         };
         let count = match waiting.len() {
             0 => return false,
-            many if many >= MANY_FILES && disk.file_system.is_some() => {
-                many.min(flushed_together())
-            }
+            many if many >= MANY_FILES => many.min(flushed_together()),
             _ => 1,
         };
         let logs: Vec<_> = waiting.drain(..count).collect();

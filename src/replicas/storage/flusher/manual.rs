@@ -31,7 +31,7 @@ impl ManualFlusher {
             rounds.files.prepare_now(journal)?;
         }
         Ok(Self {
-            disk: flusher.disk(&METRICS),
+            disk: Disk::new(&METRICS),
             flusher,
             rounds,
         })

@@ -120,7 +120,7 @@ impl SegmentWriter {
     }
 }
 
-/// Returns the logs that still depend on the journal. A failed sync is not among them, because it takes the directory offline.
+/// Returns the logs that still depend on the journal.
 fn sync(logs: &[Weak<Partition>], disk: &Disk) -> Vec<Weak<Partition>> {
     let mut failed = Vec::new();
     for logs in logs.chunks(max_held_files()) {
@@ -131,7 +131,7 @@ fn sync(logs: &[Weak<Partition>], disk: &Disk) -> Vec<Weak<Partition>> {
                 Err(_) => failed.push(Arc::downgrade(&partition)),
             }
         }
-        disk.flush(files);
+        failed.extend(disk.flush(files).iter().map(Arc::downgrade));
     }
     failed
 }

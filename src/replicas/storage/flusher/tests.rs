@@ -1,4 +1,5 @@
 mod crashes;
+mod write_errors;
 
 use std::path::Path;
 
@@ -324,18 +325,12 @@ fn flush_ms_counts_from_the_first_unflushed_record() {
 }
 
 #[test]
-fn many_files_are_synced_together_and_separately_if_that_fails() {
+fn no_acknowledgment_waits_for_a_sync_of_the_file_system() {
     let mut world = World::new(MANY_FILES, 100, &[]);
-    for (end, fails, syncs) in [(2, 0, 1), (3, 1, MANY_FILES)] {
-        world.faults.fail_times("/data", Op::SyncAll, EIO, fails);
-        world.append_to_all(10);
-        let before = world.disk.syncs();
-        world.manual.round();
-        assert_eq!(
-            (world.disk.syncs() - before, world.recovery_points()),
-            (syncs, vec![end; MANY_FILES])
-        );
-    }
+    world.append_to_all(10);
+    world.manual.round();
+    assert_eq!(world.recovery_points(), [2; MANY_FILES]);
+    assert!(!world.operations().contains(&Op::SyncAll));
 }
 
 #[test]

@@ -52,8 +52,9 @@ fn ends(partitions: &Partitions) -> Vec<Offset> {
 }
 
 #[test]
-fn many_logs_are_closed_with_a_few_syncs() {
+fn many_flushed_logs_are_closed_with_a_few_syncs() {
     let (disk, image, partitions) = written();
+    partitions.all().iter().for_each(Partition::flush);
     let before = disk.syncs();
     assert_eq!(partitions.close_all(), BTreeSet::new());
     assert!(disk.syncs() - before < FEW_SYNCS);
@@ -69,12 +70,21 @@ fn many_logs_are_closed_with_a_few_syncs() {
 }
 
 #[test]
-fn many_logs_are_recovered_with_a_few_syncs() {
+fn a_write_error_among_many_logs_prevents_a_clean_shutdown() {
+    let (disk, _, partitions) = written();
+    disk.fail_writeback("/data/t-7");
+    // Another program's `syncfs` receives the error.
+    disk.sync().unwrap_err();
+    partitions.close_all();
+    assert!(!partitions.logs().dirs()[0].is_online());
+}
+
+#[test]
+fn many_logs_are_durable_after_their_recovery() {
     let (disk, image, killed) = written();
     drop(killed);
-    let before = disk.syncs();
+    disk.fail_writeback("/data/t-7");
     let _recovered = start(disk.clone(), &image);
-    assert!(disk.syncs() - before < FEW_SYNCS);
     let after = start(
         disk.after_crash(disk.steps(), CrashOutcome::Nothing),
         &image,
