@@ -509,10 +509,7 @@ impl Storage for CrashStorage {
         let copy = MemStorage::default();
         copy.create_dir_all(path.parent().unwrap())?;
         let direct = copy.open(path, OpenMode::Create)?;
-        // With an unreported error, a direct read returns nothing.
-        if !disk.failed[inode] {
-            direct.write_at(&mut [IoSlice::new(&disk.stored(*inode))], 0)?;
-        }
+        direct.write_at(&mut [IoSlice::new(&disk.stored(*inode))], 0)?;
         drop(disk);
         super::failed_writes::redo(&*self.open(path, OpenMode::Write)?, Some(&*direct), from)
     }

@@ -16,6 +16,8 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Implements `Storage::redo_failed_writes`. `direct` reads the same file from the disk. Without it, the whole range is written again.
 pub(super) fn redo(cached: &dyn File, direct: Option<&dyn File>, from: u64) -> io::Result<u64> {
+    // Collect any unreported error, or each affected file would fail one more startup. The comparison finds what that error was about.
+    let _ = cached.sync_data();
     let (len, modified) = (cached.len()?, cached.modified()?);
     let from = from - from % BLOCK_BYTES as u64;
     let chunk_len = |at: u64| len.saturating_sub(at).min(CHUNK_BYTES as u64) as usize;
@@ -65,7 +67,6 @@ impl Comparison<'_> {
         }
     }
 
-    /// A direct read first writes the dirty pages of its range, and fails if the file has an unreported write error.
     fn is_stored(&mut self, bytes: &[u8], at: u64) -> bool {
         let start = self.scratch.as_ptr().align_offset(BLOCK_BYTES);
         let aligned = start..start + bytes.len().next_multiple_of(BLOCK_BYTES);
@@ -77,10 +78,6 @@ impl Comparison<'_> {
     }
 
     fn rewrite(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
-        if self.rewritten == 0 {
-            // Collect the old error, or each affected file would fail one more startup. Everything from here on is compared after this sync.
-            let _ = self.cached.sync_data();
-        }
         // Drop the pages first, so that the file system keeps no block state from the failed attempt.
         if let Some(fd) = self.cached.fd() {
             let _ = fadvise(

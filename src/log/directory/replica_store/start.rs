@@ -107,6 +107,7 @@ impl ReplicaStore {
             dohle_base::info!(dir = %dir.display(), logs = waiting.len(), "recovering logs after an unclean shutdown");
             // A killed process may have removed the marker or replaced a checkpoint without syncing the directory.
             storage.sync_dir(dir).map_err(at_dir())?;
+            self.write_back_if_many(waiting.len());
         }
         let mut opened = self.open_all(waiting, &journal, opening)?;
         match logs.is_empty() {
@@ -145,6 +146,15 @@ impl ReplicaStore {
         empty_journal()?;
         logs.iter().for_each(|_| self.dir.log_added());
         Ok(logs)
+    }
+
+    /// Speeds up the syncs with which recovery begins. Recovery finds failed writes by itself, so an error is ignored.
+    fn write_back_if_many(&self, logs: usize) {
+        if logs >= MANY_LOGS
+            && let Ok(file_system) = self.storage.file_system(self.path())
+        {
+            let _ = file_system.sync();
+        }
     }
 
     fn note_vanished(&self, found: &LoadedCheckpoints, logs: &[FoundLog], clean: bool) {

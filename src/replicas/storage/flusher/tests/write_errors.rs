@@ -86,6 +86,12 @@ fn one_restart_handles_all_write_errors_that_a_killed_process_never_saw() {
     world.journal_and_write_tails();
     world.partitions[0].with_log(|log| log.roll()).unwrap();
     world.disk.fail_writeback("/data");
+    // A later write has stored this file's pages, so only its error remains.
+    let file = world.partitions[1].with_log(|log| log.active().unwrap().file(&world.disk).unwrap());
+    let mut bytes = vec![0; file.len().unwrap() as usize];
+    file.read_at(&mut bytes, 0).unwrap();
+    file.write_at(&mut [std::io::IoSlice::new(&bytes)], 0)
+        .unwrap();
     assert_eq!(start(Arc::new(world.disk.clone())).1.len(), 3);
     world.assert_nothing_is_lost();
 }
