@@ -69,6 +69,10 @@ impl Recovery<'_> {
             .map_or(Offset::ZERO, LogSegment::base_offset);
         // Snapshots beyond this offset may predate a truncation of the log.
         found.remove_beyond(from)?;
+        if first + 1 < segments.len() {
+            // A roll leaves unsynced files even if all records are flushed.
+            self.redo_auxiliary_once()?;
+        }
         let sources = Sources {
             storage: self.storage,
             snapshots: found,
@@ -190,7 +194,7 @@ impl Recovery<'_> {
         segment: &mut LogSegment,
         next_base: Option<Offset>,
     ) -> io::Result<bool> {
-        let (file, recovery_point) = (segment.file(self.storage)?, self.open.recovery_point);
+        let (mut file, recovery_point) = (segment.file(self.storage)?, self.open.recovery_point);
         let end = Point {
             position: segment.size(),
             offset: next_base
@@ -227,6 +231,9 @@ impl Recovery<'_> {
                     .iter()
                     .rfind(|batch| batch.header.next_offset() <= recovery_point);
                 self.redo_failed_writes(segment, flushed.map_or(start.position, FoundBatch::end))?;
+                // A descriptor that was already open would report the old error again.
+                segment.close_file();
+                file = segment.file(self.storage)?;
                 is_on_disk = true;
                 // Scan again, because a failed page may have left the cache before it was compared.
                 continue;
@@ -252,6 +259,10 @@ impl Recovery<'_> {
     fn redo_failed_writes(&mut self, segment: &LogSegment, from: u32) -> io::Result<()> {
         self.storage
             .redo_failed_writes(&segment.path(".log"), from.into())?;
+        self.redo_auxiliary_once()
+    }
+
+    fn redo_auxiliary_once(&mut self) -> io::Result<()> {
         match self.auxiliary_from.take() {
             Some(first) => redo_auxiliary(self.storage, self.dir, first),
             None => Ok(()),
