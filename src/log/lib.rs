@@ -49,6 +49,7 @@ pub use segment::tail::TailWrite;
 pub use segment::transaction_index::AbortedTxn;
 pub use startup::recovery::{OpenLog, open};
 pub use startup::recovery_progress::RecoveryProgress;
+pub use startup::resume_point::ResumePointUpdate;
 
 #[cfg(test)]
 mod tests;

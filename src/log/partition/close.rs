@@ -69,6 +69,7 @@ impl PartitionLog {
                 self.unsynced.extend(snapshot);
             }
             self.write_closing_manifest()?;
+            self.write_closing_resume_point();
             self.closed_at = Some(self.log_end);
         }
         Ok(())

@@ -4,7 +4,7 @@
 //! active segment keeps its newest entries in memory, and divides those in the file into at most `MAX_PAGES` pages. A lookup reads and verifies one
 //! page. If the page is damaged, the lookup uses the page's first entry, which is in memory, and the caller scans more batches.
 //!
-//! The active segment's files are not synced, because recovery rebuilds them. Trailing zeros, from Kafka's preallocation, are ignored.
+//! The active segment's files are synced only for a resume point, and recovery rebuilds the rest. Trailing zeros, from Kafka's preallocation, are ignored.
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;

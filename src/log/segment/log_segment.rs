@@ -5,6 +5,7 @@
 
 mod buffered;
 mod checked;
+mod resume;
 mod summary;
 
 use std::io::{self, IoSlice};
@@ -45,6 +46,7 @@ pub(crate) struct Indexes {
     pub(crate) offsets: OffsetIndex,
     pub(crate) times: TimeIndex,
     bytes_since_entry: u32,
+    bytes_since_resume_point: u32,
     /// The files were written earlier, so they may have been damaged since.
     has_old_entries: bool,
 }
@@ -296,6 +298,7 @@ impl LogSegment {
             offsets: OffsetIndex::load(&*offsets)?,
             times: TimeIndex::load(&*times)?,
             bytes_since_entry: 0,
+            bytes_since_resume_point: 0,
             has_old_entries: true,
         };
         let beyond = indexes
@@ -456,6 +459,8 @@ impl LogSegment {
                 indexes.bytes_since_entry = 0;
             }
             indexes.bytes_since_entry += bytes;
+            indexes.bytes_since_resume_point =
+                indexes.bytes_since_resume_point.saturating_add(bytes);
         }
     }
 

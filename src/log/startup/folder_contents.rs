@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::recovery::OpenLog;
+use super::resume_point::RESUME_POINT;
 use crate::cleaner;
 use crate::directory::checkpoint;
 use crate::integrity::manifest::{Manifest, Replacement, SegmentEntry, Summary};
@@ -84,6 +85,7 @@ impl<'a> FolderContents<'a> {
                 segments.push(LogSegment::new(Arc::clone(dir), Offset(base), size));
             }
         }
+        leftovers.retain(|path| !path.ends_with(RESUME_POINT));
         segments.sort_by_key(LogSegment::base_offset);
         let manifest = match has_manifest_file {
             true => read_manifest(storage, dir, true)?,

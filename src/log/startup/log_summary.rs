@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut};
 
 use super::recovery::OpenLog;
+use super::resume_point::RESUME_POINT;
 use crate::directory::checkpoint::{
     LEADER_EPOCHS, PARTITION_METADATA, PartitionMetadata, epochs_text,
 };
@@ -138,6 +139,7 @@ impl PartitionLog {
                     MANIFEST,
                     NEXT_MANIFEST,
                     ADDITIONS,
+                    RESUME_POINT,
                 ]
                 .contains(&name)
         };

@@ -6,3 +6,4 @@ pub(crate) mod log_summary;
 pub mod recovery;
 pub(crate) mod recovery_progress;
 pub(crate) mod recovery_scan;
+pub(crate) mod resume_point;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use super::failed_writes::redo_manifest;
 use super::folder_contents::FolderContents;
 use super::recovery_scan::{Recovery, first_to_read};
+use super::resume_point::ResumePoint;
 use crate::directory::journal_replay::JournalContents;
 use crate::integrity::manifest::Manifest;
 use crate::integrity::manifest_file::ManifestFile;
@@ -104,7 +105,7 @@ fn open_files(
     let (mut log_end, mut recovered) = match clean_end {
         Some(end) => (opening.accept(end)?, None),
         None => opening
-            .recover(progress)
+            .recover(&storage, progress)
             .map(|(end, producers)| (end, Some(producers)))?,
     };
     if log_end < open.log_start && !keeps_short {
@@ -238,7 +239,11 @@ impl<'a> OpeningLog<'a> {
         Ok(log_end)
     }
 
-    fn recover(&mut self, progress: &dyn Fn(u64)) -> io::Result<(Offset, Replayed)> {
+    fn recover(
+        &mut self,
+        storage: &Arc<dyn Storage>,
+        progress: &dyn Fn(u64),
+    ) -> io::Result<(Offset, Replayed)> {
         let segments = &self.contents.segments;
         let first = first_to_read(
             segments.iter().map(LogSegment::base_offset),
@@ -262,6 +267,8 @@ impl<'a> OpeningLog<'a> {
         // Limits the number of large segments that are recovered concurrently. The previous segment's indexes are still in memory.
         let _memory = budget().acquire_blocking(Purpose::Storage, 2 * index_bytes);
         let confirmed = self.confirmed_producers(first)?;
+        let resume_point = (self.contents.segments.get(first))
+            .and_then(|first| ResumePoint::load(storage, self.dir, self.open, first, &self.epochs));
         let mut recovery = Recovery {
             storage: self.storage,
             dir: self.dir,
@@ -271,6 +278,7 @@ impl<'a> OpeningLog<'a> {
             producers: Replayed::default(),
             durable_end: self.contents.durable_end,
             confirmed,
+            resume_point,
             old_index: Vec::new(),
             last_epoch: None,
             last_end: None,

@@ -1,6 +1,6 @@
 //! Crash recovery: scans the segments from the recovery point, rebuilds their indexes and producer state, and discards an incomplete write.
 //!
-//! Below the recovery point, only the headers of large batches are read. Invalid bytes count as an incomplete write if they are above the
+//! Batches before the `resume_point` are skipped. Below the recovery point, only the headers of large batches are read. Invalid bytes count as an incomplete write if they are above the
 //! recovery point and either contain an unwritten sector or have nothing intact after them. The log is truncated there. Any other invalid
 //! bytes are damage: they are kept, along with everything after them.
 
@@ -9,6 +9,7 @@ use std::path::Path;
 
 use super::failed_writes::{redo_auxiliary, redo_indexes};
 use super::recovery::OpenLog;
+use super::resume_point::ResumePoint;
 use crate::integrity::blocks::{Block, Point};
 use crate::integrity::lost_range::LostRange;
 use crate::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unchecked};
@@ -44,6 +45,8 @@ pub(crate) struct Recovery<'a> {
     pub(crate) producers: Replayed,
     /// The producers at the end of the first segment to be read, if the manifest confirms that segment's transaction index.
     pub(crate) confirmed: Option<ProducerStateManager>,
+    /// Applies to the first segment to be read.
+    pub(crate) resume_point: Option<ResumePoint>,
     /// The previous entries of the current segment's transaction index. They are the only remaining evidence of a damaged marker.
     pub(crate) old_index: Vec<AbortedTxn>,
     pub(crate) last_epoch: Option<LeaderEpoch>,
@@ -139,13 +142,14 @@ impl Recovery<'_> {
             Err(error) if is_damage(&error) => Vec::new(),
             entries => entries?,
         };
-        segment.reset_aborted(self.storage)?;
+        let from = self.start_scan(segment)?;
         let unknown_before = self.producers.unknown_from;
-        let (mut listed, damaged_index) = (segment.all_offsets(), segment.state().damaged_index);
+        let (mut listed, damaged_index) = (from..Offset(i64::MAX), segment.state().damaged_index);
         while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
             match step {
                 WalkStep::Batches(batches) => batches
                     .iter()
+                    .filter(|batch| batch.header.next_offset() > from)
                     .try_for_each(|batch| self.record(segment, batch))?,
                 WalkStep::Damage(start, end) => self.on_damage(segment, start, end)?,
             }
@@ -186,6 +190,21 @@ impl Recovery<'_> {
             segment.truncate_to_blocks(self.storage)?;
         }
         Ok(is_whole)
+    }
+
+    /// Prepares the indexes and the producer state, and returns the offset from which the segment must be scanned.
+    fn start_scan(&mut self, segment: &mut LogSegment) -> io::Result<Offset> {
+        let point = self.resume_point.take();
+        let Some(point) = point.filter(|_| self.producers.unknown_from.is_none()) else {
+            segment.reset_aborted(self.storage)?;
+            return Ok(segment.base_offset());
+        };
+        (self.progress)(point.segment.size().into());
+        segment.resume_from(self.storage, point.segment)?;
+        self.producers.state = point.producers;
+        self.last_epoch = self.recorded_epochs.epoch_of(point.end.plus(-1));
+        self.last_end = Some(point.end);
+        Ok(point.end)
     }
 
     /// Scans the bytes after the last block in the manifest.

@@ -302,6 +302,11 @@ impl Life {
 
     fn flush(&mut self, through_journal: bool) {
         self.model.durable = self.model.end;
+        if self.model.end % 2 == 0
+            && let Some(update) = self.log.resume_point_after(1)
+        {
+            update.run().unwrap();
+        }
         if through_journal && let Some(part) = self.log.begin_journal(u32::MAX).unwrap() {
             if !self.journal.fits(1, part.bytes()) {
                 self.settle();

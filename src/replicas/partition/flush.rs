@@ -12,7 +12,9 @@ use crate::storage::flusher::{Flusher, JOURNAL_PART_BYTES};
 use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
-use dohle_log::{CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, TailWrite};
+use dohle_log::{
+    CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, ResumePointUpdate, TailWrite,
+};
 
 /// The retry delay for a flush that could not start for lack of resources.
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
@@ -217,6 +219,15 @@ impl Partition {
             let point = work.up_to;
             self.finish_flush(point, work.run());
         }
+    }
+
+    /// Without `durable.acks` there is none, because a resume point needs a flush.
+    pub(crate) fn resume_point_update(&self) -> Option<ResumePointUpdate> {
+        let mut state = self.state.lock();
+        let is_wanted = state.config.durable_acks
+            && state.usable().is_ok()
+            && !state.place.dir.space().is_near_floor();
+        is_wanted.then(|| state.log.resume_point_update())?
     }
 
     pub(crate) fn needs_first_flush(&self) -> bool {

@@ -19,6 +19,8 @@ use dohle_replication::fetcher::{FollowedPartition, Position};
 
 /// The number of logs that are reset concurrently. Each waits for the disk several times.
 const BEGINNING_THREADS: usize = 8;
+/// The number of resume points that share a checkpoint. Each keeps up to four files open.
+const RESUME_POINTS_AT_ONCE: usize = 16;
 
 /// A log that must be discarded, and the leader's log start offset at which to restart it.
 #[derive(Debug, Clone)]
@@ -77,6 +79,28 @@ impl Partitions {
                     }
                 }
             }
+        }
+        if kind == CheckpointKind::HighWatermark {
+            self.write_resume_points(&changed);
+        }
+    }
+
+    /// Limits how much recovery reads from logs that have grown. Runs with the most frequent checkpoint.
+    fn write_resume_points(&self, changed: &[Arc<Partition>]) {
+        let mut due = changed
+            .iter()
+            .filter_map(|partition| Some((partition, partition.resume_point_update()?)))
+            .peekable();
+        while due.peek().is_some() {
+            let (logs, updates): (Vec<_>, Vec<_>) =
+                due.by_ref().take(RESUME_POINTS_AT_ONCE).unzip();
+            parallel::for_each(logs, RESUME_POINTS_AT_ONCE, Partition::flush);
+            self.checkpoint_changed(CheckpointKind::RecoveryPoint);
+            parallel::for_each(updates, RESUME_POINTS_AT_ONCE, |update| {
+                if let Err(error) = update.run() {
+                    dohle_base::debug!(%error, "cannot write a resume point");
+                }
+            });
         }
     }
 

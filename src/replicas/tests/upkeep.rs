@@ -234,3 +234,20 @@ fn producer_state_stays_within_its_share() {
     assert!(produce(partition, 1000, 0).is_some());
     assert!(produce(partition, 1000, 1).is_some());
 }
+
+#[test]
+fn a_log_that_has_grown_is_recovered_without_a_scan() {
+    let (disk, image) = (CrashStorage::default(), image_of(1));
+    let partitions = start(Arc::new(disk.clone()), &image);
+    let batch = dohle_log::test_log::batch(1, 1, 20_000);
+    for _ in 0..500 {
+        partitions.all()[0]
+            .append(&batch, AppendOrigin::Client, false, NOW)
+            .unwrap();
+    }
+    partitions.checkpoint_changed(CheckpointKind::HighWatermark);
+    let before = disk.calls();
+    let (_logs, found) = load(Arc::new(disk.clone()));
+    assert_eq!(found[0].log.log_end_offset(), Offset(500));
+    assert!(disk.calls() - before < 250);
+}

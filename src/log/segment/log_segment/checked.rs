@@ -366,6 +366,7 @@ impl LogSegment {
             self.largest = None;
             self.rebuild_indexes(storage, epochs, index_interval)?;
         }
+        self.set_bytes_since_resume_point(self.size);
         let indexed = self
             .indexes
             .as_ref()

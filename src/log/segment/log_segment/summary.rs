@@ -49,6 +49,7 @@ impl LogSegment {
                 offsets: IndexFile::decode(input)?,
                 times: IndexFile::decode(input)?,
                 bytes_since_entry: 0,
+                bytes_since_resume_point: 0,
                 has_old_entries: true,
             }))
         })?;

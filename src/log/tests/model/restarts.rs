@@ -5,6 +5,7 @@ use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, read_manifest};
 use crate::partition::partition_log::remove_files;
 use crate::startup::log_summary::get_owner;
+use crate::startup::resume_point::RESUME_POINT;
 
 /// Deletes the file that earlier releases do not read.
 pub(super) fn roll_back(storage: &dyn Storage) {
@@ -111,6 +112,7 @@ fn retention_takes_short_steps_and_survives_a_crash_in_each() {
         disk.list(Path::new(DIR))
             .unwrap()
             .iter()
+            .filter(|file| file.name != RESUME_POINT)
             .all(|file| file.name.ends_with(".deleted") || file.name >= format!("{:020}", 18))
     );
     for steps in first_step..=disk.steps() {
