@@ -32,7 +32,7 @@ pub use integrity::offline::verify_stopped;
 pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem};
 pub use partition::deletion::Deletion;
 pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
-pub use partition::flush::{MANY_LOGS, flushed_together};
+pub use partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};
 pub use partition::leader_epoch_cache::LeaderEpochCache;
 pub use partition::log_config::{CompactionConfig, LogConfig};
@@ -49,6 +49,7 @@ pub use segment::tail::TailWrite;
 pub use segment::transaction_index::AbortedTxn;
 pub use startup::recovery::{OpenLog, open};
 pub use startup::recovery_progress::RecoveryProgress;
+pub use startup::resume_point::ResumePointUpdate;
 
 #[cfg(test)]
 mod tests;

@@ -62,11 +62,14 @@ impl PartitionLog {
             } else {
                 active.state().index_checksums = None;
             }
+            let aborted = self.active()?.aborted_file(&*storage)?;
+            self.unsynced.extend(aborted);
             if creates_files {
                 let snapshot = self.write_producer_snapshot()?;
                 self.unsynced.extend(snapshot);
             }
             self.write_closing_manifest()?;
+            self.write_closing_resume_point();
             self.closed_at = Some(self.log_end);
         }
         Ok(())

@@ -1,13 +1,15 @@
 //! Crash recovery: scans the segments from the recovery point, rebuilds their indexes and producer state, and discards an incomplete write.
 //!
-//! Below the recovery point, only the headers of large batches are read. Invalid bytes count as an incomplete write if they are above the
+//! Batches before the `resume_point` are skipped. Below the recovery point, only the headers of large batches are read. Invalid bytes count as an incomplete write if they are above the
 //! recovery point and either contain an unwritten sector or have nothing intact after them. The log is truncated there. Any other invalid
 //! bytes are damage: they are kept, along with everything after them.
 
 use std::io;
 use std::path::Path;
 
+use super::failed_writes::{redo_auxiliary, redo_indexes};
 use super::recovery::OpenLog;
+use super::resume_point::ResumePoint;
 use crate::integrity::blocks::{Block, Point};
 use crate::integrity::lost_range::LostRange;
 use crate::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unchecked};
@@ -43,6 +45,8 @@ pub(crate) struct Recovery<'a> {
     pub(crate) producers: Replayed,
     /// The producers at the end of the first segment to be read, if the manifest confirms that segment's transaction index.
     pub(crate) confirmed: Option<ProducerStateManager>,
+    /// Applies to the first segment to be read.
+    pub(crate) resume_point: Option<ResumePoint>,
     /// The previous entries of the current segment's transaction index. They are the only remaining evidence of a damaged marker.
     pub(crate) old_index: Vec<AbortedTxn>,
     pub(crate) last_epoch: Option<LeaderEpoch>,
@@ -50,6 +54,8 @@ pub(crate) struct Recovery<'a> {
     pub(crate) last_end: Option<Offset>,
     /// The log is not known to be compacted, and no batch has followed a gap so far.
     pub(crate) is_dense: bool,
+    /// The argument for `redo_auxiliary`, until that has run.
+    pub(crate) auxiliary_from: Option<Offset>,
     pub(crate) progress: &'a dyn Fn(u64),
 }
 
@@ -66,6 +72,10 @@ impl Recovery<'_> {
             .map_or(Offset::ZERO, LogSegment::base_offset);
         // Snapshots beyond this offset may predate a truncation of the log.
         found.remove_beyond(from)?;
+        if first + 1 < segments.len() {
+            // A roll leaves unsynced files even if all records are flushed.
+            self.redo_auxiliary_once()?;
+        }
         let sources = Sources {
             storage: self.storage,
             snapshots: found,
@@ -127,17 +137,19 @@ impl Recovery<'_> {
         segment.start_empty();
         segment.set_lacks_indexes(false);
         segment.suspect_reserve();
+        redo_indexes(self.storage, segment)?;
         self.old_index = match segment.aborted(self.storage) {
             Err(error) if is_damage(&error) => Vec::new(),
             entries => entries?,
         };
-        segment.reset_aborted(self.storage)?;
+        let from = self.start_scan(segment)?;
         let unknown_before = self.producers.unknown_from;
-        let (mut listed, damaged_index) = (segment.all_offsets(), segment.state().damaged_index);
+        let (mut listed, damaged_index) = (from..Offset(i64::MAX), segment.state().damaged_index);
         while let Some(step) = segment.walk(self.storage, self.recorded_epochs, &mut listed)? {
             match step {
                 WalkStep::Batches(batches) => batches
                     .iter()
+                    .filter(|batch| batch.header.next_offset() > from)
                     .try_for_each(|batch| self.record(segment, batch))?,
                 WalkStep::Damage(start, end) => self.on_damage(segment, start, end)?,
             }
@@ -180,19 +192,35 @@ impl Recovery<'_> {
         Ok(is_whole)
     }
 
+    /// Prepares the indexes and the producer state, and returns the offset from which the segment must be scanned.
+    fn start_scan(&mut self, segment: &mut LogSegment) -> io::Result<Offset> {
+        let point = self.resume_point.take();
+        let Some(point) = point.filter(|_| self.producers.unknown_from.is_none()) else {
+            segment.reset_aborted(self.storage)?;
+            return Ok(segment.base_offset());
+        };
+        (self.progress)(point.segment.size().into());
+        segment.resume_from(self.storage, point.segment)?;
+        self.producers.state = point.producers;
+        self.last_epoch = self.recorded_epochs.epoch_of(point.end.plus(-1));
+        self.last_end = Some(point.end);
+        Ok(point.end)
+    }
+
     /// Scans the bytes after the last block in the manifest.
     fn recover_unlisted(
         &mut self,
         segment: &mut LogSegment,
         next_base: Option<Offset>,
     ) -> io::Result<bool> {
-        let (file, recovery_point) = (segment.file(self.storage)?, self.open.recovery_point);
+        let (mut file, recovery_point) = (segment.file(self.storage)?, self.open.recovery_point);
         let end = Point {
             position: segment.size(),
             offset: next_base
                 .filter(|next| *next <= self.durable_end)
                 .unwrap_or(Offset(i64::MAX)),
         };
+        let mut is_on_disk = false;
         loop {
             let mut start = segment.state().blocks.end();
             if start.position >= end.position {
@@ -211,6 +239,24 @@ impl Recovery<'_> {
             };
             let scanned =
                 scan_unchecked(Some(&*file), &stretch, Depth::HeadersBelow(recovery_point))?;
+            if !is_on_disk
+                && scanned
+                    .blocks
+                    .iter()
+                    .any(|block| block.end.offset > recovery_point)
+            {
+                let flushed = scanned
+                    .batches
+                    .iter()
+                    .rfind(|batch| batch.header.next_offset() <= recovery_point);
+                self.redo_failed_writes(segment, flushed.map_or(start.position, FoundBatch::end))?;
+                // A descriptor that was already open would report the old error again.
+                segment.close_file();
+                file = segment.file(self.storage)?;
+                is_on_disk = true;
+                // Scan again, because a failed page may have left the cache before it was compared.
+                continue;
+            }
             let mut batches = scanned.batches.iter().peekable();
             for mut block in scanned.blocks {
                 if block.is_damaged() {
@@ -226,6 +272,19 @@ impl Recovery<'_> {
                 segment.record_block(block);
                 start = block.end;
             }
+        }
+    }
+
+    fn redo_failed_writes(&mut self, segment: &LogSegment, from: u32) -> io::Result<()> {
+        self.storage
+            .redo_failed_writes(&segment.path(".log"), from.into())?;
+        self.redo_auxiliary_once()
+    }
+
+    fn redo_auxiliary_once(&mut self) -> io::Result<()> {
+        match self.auxiliary_from.take() {
+            Some(first) => redo_auxiliary(self.storage, self.dir, first),
+            None => Ok(()),
         }
     }
 
