@@ -42,6 +42,8 @@ pub use partition::read::TimeSearch;
 pub use partition::read::search_batches;
 pub use partition::retention::FilesToDelete;
 pub use partition::schedule::{LogSchedule, LogTask};
+pub use producers::producer_recovery::producer_snapshot_paths;
+pub use producers::producer_snapshot::kafka_snapshot_len;
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};
 pub use producers::verification::{NewTransaction, VerificationGuard};
 pub use segment::segment_reader::{NotCached, Reads};

@@ -192,28 +192,24 @@ impl Uploader {
 
     /// Blocks on the disk.
     fn facts(&self, id: ObjectId, local: LocalSegment) -> Result<SegmentFacts, TierError> {
-        let (aborted, last_epoch, snapshot) = self.partition.with_log(|log| {
-            let path = log
-                .directory()
-                .join(format!("{:020}.snapshot", local.end.0));
+        let (aborted, last_epoch, (storage, paths)) = self.partition.with_log(|log| {
+            let paths = dohle_log::producer_snapshot_paths(log.directory(), local.end);
             // Below the log start offset, the log may have forgotten transactions and epochs.
             let is_present = log.log_start_offset() <= local.start;
             let aborted = is_present.then(|| log.collect_aborted(local.start, local.end));
             (
                 aborted,
                 log.epoch_of(local.end.plus(-1)),
-                (Arc::clone(log.storage()), path),
+                (Arc::clone(log.storage()), paths),
             )
         });
         let deleted = || TierError::new(ErrorKind::NotCommitted, "the records were deleted");
         let aborted = aborted.ok_or_else(deleted)?.map_err(local_error)?;
-        let producer_snapshot = snapshot
-            .0
-            .open(&snapshot.1, OpenMode::Read)
-            .and_then(|file| {
-                let mut bytes = vec![0; file.len()? as usize];
-                read_exact_at(&*file, &mut bytes, 0).map(|()| bytes)
-            });
+        let [producer_snapshot, earlier_batches] = paths.map(|path| {
+            let file = storage.open(&path, OpenMode::Read)?;
+            let mut bytes = vec![0; file.len()? as usize];
+            read_exact_at(&*file, &mut bytes, 0).map(|()| bytes)
+        });
         let aborted = aborted.into_iter().map(|transaction| Aborted {
             producer_id: transaction.producer_id,
             first_offset: transaction.first_offset,
@@ -233,6 +229,7 @@ impl Uploader {
             last_epoch: last_epoch.unwrap_or(LeaderEpoch::UNKNOWN),
             aborted: aborted.collect(),
             producer_snapshot: producer_snapshot.unwrap_or_default(),
+            earlier_batches: earlier_batches.unwrap_or_default(),
         })
     }
 }

@@ -33,6 +33,8 @@ pub struct SegmentFacts {
     pub aborted: Vec<Aborted>,
     /// Empty if the broker has no snapshot at the segment's end.
     pub producer_snapshot: Vec<u8>,
+    /// The producer state that Kafka's snapshot format omits. It follows the snapshot, and is not listed in the manifest, which other programs read too.
+    pub earlier_batches: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -212,10 +214,13 @@ impl SegmentBuilder {
             place
         };
         let transactions = self.transaction_index(&facts.aborted);
+        let (offsets, times) = (append(&self.offset_index), append(&self.time_index));
+        let snapshot = append(&facts.producer_snapshot);
+        append(&facts.earlier_batches);
         let places = json!({
-            "offset": append(&self.offset_index),
-            "timestamp": append(&self.time_index),
-            "producerSnapshot": append(&facts.producer_snapshot),
+            "offset": offsets,
+            "timestamp": times,
+            "producerSnapshot": snapshot,
             "leaderEpoch": append(self.epoch_checkpoint().as_bytes()),
             "transaction": (!transactions.is_empty()).then(|| append(&transactions)),
         });

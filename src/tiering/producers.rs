@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::objects::Objects;
 use crate::{TierError, TierHead, layout, list, succession};
 
-/// The producer snapshot of the last segment. It is empty if the tier has no segments, or the uploader had no snapshot. The snapshot has its own checksum.
+/// The producer snapshot of the last segment, followed by its earlier batches. It is empty if the tier has no segments, or the uploader had no snapshot. The snapshot has its own checksum.
 pub async fn load_snapshot(store: &impl Objects, head: &TierHead) -> Result<Bytes, TierError> {
     let Some(summary) = head.live_list() else {
         return Ok(Bytes::new());
@@ -26,9 +26,13 @@ pub async fn load_snapshot(store: &impl Objects, head: &TierHead) -> Result<Byte
 
 fn snapshot_in(manifest: &[u8], indexes: &[u8]) -> Option<Bytes> {
     let manifest: Value = serde_json::from_slice(manifest).ok()?;
-    let place = manifest.pointer("/segmentIndexes/producerSnapshot")?;
-    let field = |name: &str| usize::try_from(place.get(name)?.as_u64()?).ok();
-    let snapshot = indexes.get(field("position")?..)?.get(..field("size")?)?;
+    let places = manifest.get("segmentIndexes")?;
+    let field = |path: &str| usize::try_from(places.pointer(path)?.as_u64()?).ok();
+    let start = field("/producerSnapshot/position")?;
+    let end = start.checked_add(field("/producerSnapshot/size")?)?;
+    // The earlier batches fill the space up to the next index.
+    let next = field("/leaderEpoch/position").unwrap_or(end);
+    let snapshot = indexes.get(start..end.max(next))?;
     Some(Bytes::copy_from_slice(snapshot))
 }
 
@@ -59,10 +63,11 @@ mod tests {
             last_epoch: LeaderEpoch(0),
             aborted: Vec::new(),
             producer_snapshot: b"snapshot".to_vec(),
+            earlier_batches: b", batches".to_vec(),
         });
         let [_, indexes, manifest] = layout::segment_keys(DIRECTORY, last.start, last.id);
         run(store.put(&indexes, built.indexes)).unwrap();
         run(store.put(&manifest, built.manifest)).unwrap();
-        assert_eq!(load(), Ok(Bytes::from_static(b"snapshot")));
+        assert_eq!(load(), Ok(Bytes::from_static(b"snapshot, batches")));
     }
 }

@@ -17,6 +17,7 @@ use super::clean::CleanError;
 use crate::integrity::ManifestUpdate;
 use crate::partition::partition_log::{PartitionLog, remove_files};
 use crate::partition::retention::{DELETED, FilesToDelete};
+use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::segment::batch_scan::BatchScan;
 use crate::segment::log_segment::{LogSegment, file_name};
 use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage, read_exact_at};
@@ -161,6 +162,9 @@ impl PartitionLog {
         for (offset, _) in &cleaned.replaced {
             // Truncation only uses the producer snapshots of segments that still exist.
             let snapshot = (*offset != base).then_some(".snapshot");
+            if snapshot.is_some() {
+                remove_files(storage, &[place(dir, *offset, EARLIER_BATCHES, "")])?;
+            }
             for kind in SEGMENT.into_iter().chain(snapshot) {
                 let from = place(dir, *offset, kind, "");
                 let to = place(dir, *offset, kind, DELETED);

@@ -63,8 +63,7 @@ impl PartitionLog {
                 active.state().index_checksums = None;
             }
             if creates_files {
-                let snapshot = self.write_producer_snapshot()?;
-                self.unsynced.extend(snapshot);
+                self.write_producer_snapshot()?;
             }
             self.write_closing_manifest()?;
             self.closed_at = Some(self.log_end);

@@ -13,12 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::partition_log::PartitionLog;
+use super::partition_log::{PartitionLog, remove_files};
 use super::retention::{DELETED, FilesToDelete};
 use crate::integrity::ManifestUpdate;
-use crate::producers::producer_recovery::snapshot_path;
+use crate::producers::earlier_batches::EARLIER_BATCHES;
+use crate::producers::producer_recovery::sync_snapshot;
 use crate::segment::log_segment::file_name;
-use dohle_base::disk::storage::{OpenMode, Storage};
+use dohle_base::disk::storage::Storage;
 use dohle_base::types::{Offset, TimestampMs};
 
 const SEGMENTS_PER_STEP: usize = if cfg!(test) { 2 } else { 8 };
@@ -69,11 +70,7 @@ impl Deletion {
         match &self.phase {
             Phase::WriteManifest(update) => {
                 if self.syncs_snapshot {
-                    let path = snapshot_path(&self.dir, self.until);
-                    match self.storage.open(&path, OpenMode::Read) {
-                        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                        file => file?.sync_data()?,
-                    }
+                    sync_snapshot(&*self.storage, &self.dir, self.until)?;
                 }
                 // A new segment's directory entry must be durable before the old ones are removed.
                 self.storage.sync_dir(&self.dir)?;
@@ -191,6 +188,9 @@ impl PartitionLog {
             for suffix in [".log", ".index", ".timeindex", ".snapshot"] {
                 deletion.rename(segment.base_offset(), suffix)?;
             }
+            // Not renamed, because earlier releases would not recognize the new name.
+            let earlier = file_name(segment.base_offset(), EARLIER_BATCHES);
+            remove_files(&*self.storage, &[self.dir.join(earlier)])?;
             match segment.has_aborted() {
                 true => deletion.with_aborts.push(segment.base_offset()),
                 false => deletion.rename(segment.base_offset(), TRANSACTION_INDEX)?,

@@ -55,7 +55,7 @@ impl PartitionLog {
         let start = self.log_start;
         let first = BatchHeader::parse(records)?.base_offset;
         if self.log_end == start && first < start {
-            self.truncate_fully_and_start_at(first)?;
+            self.reset(first, self.producers.before(first))?;
         }
         // The source log's epochs need no validation.
         self.append_as_follower(records, LeaderEpoch(i32::MAX), now)?;
@@ -75,10 +75,7 @@ impl PartitionLog {
         self.track_like(log);
         self.set_cleaner_checkpoint(log.storable_cleaner_checkpoint());
         self.snapshot_offset = None;
-        if let Some(snapshot) = self.write_producer_snapshot()? {
-            self.unsynced.push(snapshot);
-        }
-        Ok(())
+        self.write_producer_snapshot()
     }
 }
 

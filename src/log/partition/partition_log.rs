@@ -21,15 +21,16 @@ use crate::cleaner::Cleaning;
 use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::replica_store::LogIncarnation;
 use crate::integrity::manifest_file::ManifestFile;
-use crate::producers::producer_recovery::{snapshot_path, write_snapshot};
-use crate::producers::producer_snapshot;
+use crate::producers::producer_recovery::{
+    StagedSnapshot, producer_snapshot_paths, write_snapshot,
+};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::producers::verification::Verifications;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment};
 use crate::segment::offset_index;
 use crate::segment::segment_reader::NotCached;
 use crate::segment::time_index;
-use dohle_base::disk::storage::{File, OpenMode, Storage, write_atomically};
+use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
 
@@ -466,9 +467,7 @@ impl PartitionLog {
         }
         active.release_reserve(&*storage)?;
         active.write_indexes(&*storage)?;
-        if let Some(snapshot) = self.write_producer_snapshot()? {
-            self.unsynced.push(snapshot);
-        }
+        self.write_producer_snapshot()?;
         self.ensure_manifest_file()?;
         self.start_segment(base_offset)?;
         self.manifest.has_rolled = true;
@@ -494,22 +493,26 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Writes a producer snapshot at the log end, unless one exists.
-    pub(crate) fn write_producer_snapshot(&mut self) -> io::Result<Option<Arc<dyn File>>> {
+    /// Writes a producer snapshot at the log end, unless one exists. The next flush syncs it.
+    pub(crate) fn write_producer_snapshot(&mut self) -> io::Result<()> {
         if self.snapshot_offset == Some(self.log_end) || self.producers_unknown_from.is_some() {
-            return Ok(None);
+            return Ok(());
         }
-        let path = snapshot_path(&self.dir, self.log_end);
-        let file = if self.is_tiered && self.log_end == self.first_base_offset() {
+        let (storage, dir) = (&*self.storage, &*self.dir);
+        if self.is_tiered && self.log_end == self.first_base_offset() {
             // Replace the file atomically, because the existing snapshot is the only local record of these producers.
-            let snapshot = producer_snapshot::encode(&self.producers);
-            write_atomically(&*self.storage, &path, &snapshot)?;
-            None
+            StagedSnapshot::write(storage, dir, &self.producers)?.install(
+                storage,
+                dir,
+                self.log_end,
+            )?;
         } else {
-            Some(write_snapshot(&*self.storage, &path, &self.producers)?)
-        };
+            let paths = producer_snapshot_paths(dir, self.log_end);
+            self.unsynced
+                .extend(write_snapshot(storage, &paths, &self.producers)?);
+        }
         self.snapshot_offset = Some(self.log_end);
-        Ok(file)
+        Ok(())
     }
 
     /// Updates the leader epoch file, for a flush or a clean close.

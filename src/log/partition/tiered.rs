@@ -10,10 +10,9 @@ use std::io;
 
 use super::future_log::CopyBounds;
 use super::partition_log::PartitionLog;
-use crate::producers::producer_recovery::snapshot_path;
+use crate::producers::producer_recovery::sync_snapshot;
 use crate::producers::producer_snapshot;
 use crate::segment::log_segment::LogSegment;
-use dohle_base::disk::storage::OpenMode;
 use dohle_base::types::Offset;
 
 impl PartitionLog {
@@ -25,9 +24,9 @@ impl PartitionLog {
         }
     }
 
-    /// A snapshot of the producer state that a replica cannot rebuild from the batches at and after `offset`.
+    /// The complete encoding of the producer state that a replica cannot rebuild from the batches at and after `offset`.
     pub fn export_producers(&self, offset: Offset) -> Vec<u8> {
-        producer_snapshot::encode(&self.producers.before(offset))
+        producer_snapshot::encode_complete(&self.producers.before(offset))
     }
 
     /// The producer state with which a future log must restart, if this log is tiered and the copy does not reach its start.
@@ -51,7 +50,7 @@ impl PartitionLog {
         snapshot: &[u8],
     ) -> io::Result<()> {
         self.is_tiered = true;
-        let producers = producer_snapshot::decode(snapshot).unwrap_or_default();
+        let producers = producer_snapshot::decode_complete(snapshot).unwrap_or_default();
         self.reset(offset, producers.before(offset))
     }
 
@@ -89,11 +88,7 @@ impl PartitionLog {
             if end > self.flushed {
                 segment.file(&*self.storage)?.sync_data()?;
             }
-            let path = snapshot_path(&self.dir, end);
-            match self.storage.open(&path, OpenMode::Read) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                file => file?.sync_data()?,
-            }
+            sync_snapshot(&*self.storage, &self.dir, end)?;
         }
         Ok(())
     }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use super::partition_log::PartitionLog;
 use crate::directory::checkpoint::{self, PartitionMetadata};
-use crate::producers::producer_recovery::{ProducerSnapshots, snapshot_path, write_snapshot};
+use crate::producers::producer_recovery::{ProducerSnapshots, StagedSnapshot};
 use crate::producers::producer_state_manager::ProducerStateManager;
-use crate::segment::log_segment::{LogSegment, file_name};
+use crate::segment::log_segment::LogSegment;
 use dohle_base::disk::storage::write_atomically;
 use dohle_base::types::Offset;
 
@@ -89,12 +89,10 @@ impl PartitionLog {
     ) -> io::Result<()> {
         self.ensure_made()?;
         let storage = Arc::clone(&self.storage);
-        let staged = self.dir.join(file_name(offset, ".snapshot.tmp"));
         let has_snapshot = !producers.is_empty();
-        if has_snapshot {
-            // Written first, so that a full disk fails the reset before anything is deleted.
-            write_snapshot(&*storage, &staged, &producers)?.sync_data()?;
-        }
+        // Written first, so that a full disk fails the reset before anything is deleted.
+        let staged = has_snapshot.then(|| StagedSnapshot::write(&*storage, &self.dir, &producers));
+        let staged = staged.transpose()?;
         self.remove_manifest()?;
         if let Some(life) = self.incarnation.next() {
             let path = self.dir.join(checkpoint::PARTITION_METADATA);
@@ -110,10 +108,9 @@ impl PartitionLog {
         LogSegment::remove_all(&*storage, &self.dir, &removed)?;
         self.retired_bytes = 0;
         self.unsynced.clear();
-        if has_snapshot {
+        if let Some(staged) = staged {
             ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
-            storage.rename(&staged, &snapshot_path(&self.dir, offset))?;
-            storage.sync_dir(&self.dir)?;
+            staged.install(&*storage, &self.dir, offset)?;
         }
         self.start_segment(offset)?;
         self.log_start = offset;

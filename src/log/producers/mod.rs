@@ -1,5 +1,6 @@
 //! The state of idempotent and transactional producers, and its snapshots.
 
+pub(crate) mod earlier_batches;
 pub(crate) mod producer_recovery;
 pub mod producer_snapshot;
 pub(crate) mod producer_state_manager;

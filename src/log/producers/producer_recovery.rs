@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::earlier_batches::{self, EARLIER_BATCHES};
 use super::producer_snapshot;
 use super::producer_state_manager::{ProducerBatch, ProducerStateManager};
 use crate::directory::checkpoint::{SmallFile, read_small_file};
@@ -53,6 +54,13 @@ impl<'a> ProducerSnapshots<'a> {
         }
     }
 
+    /// Whether the file with this name has the earlier batches of an existing snapshot.
+    pub(crate) fn owns(&self, name: &str) -> bool {
+        let stem = name.strip_suffix(EARLIER_BATCHES);
+        let offset = stem.and_then(|stem| stem.parse().ok());
+        offset.is_some_and(|offset| self.offsets.binary_search(&Offset(offset)).is_ok())
+    }
+
     /// Keeps the newest snapshot, and those at segment boundaries, which truncation uses.
     pub(crate) fn remove_strays(&mut self, segments: &[LogSegment]) -> io::Result<()> {
         let newest = self.offsets.last().copied();
@@ -75,7 +83,7 @@ impl<'a> ProducerSnapshots<'a> {
         self.offsets = kept;
         let gone = gone
             .into_iter()
-            .map(|offset| snapshot_path(self.dir, offset));
+            .flat_map(|offset| producer_snapshot_paths(self.dir, offset));
         remove_files(self.storage, &gone.collect::<Vec<_>>())
     }
 
@@ -83,10 +91,15 @@ impl<'a> ProducerSnapshots<'a> {
     pub fn load(&self, up_to: Offset) -> io::Result<Option<(ProducerStateManager, Offset)>> {
         let usable = |offset: &&Offset| **offset <= up_to;
         for offset in self.offsets.iter().rev().filter(usable) {
-            let path = snapshot_path(self.dir, *offset);
+            let [path, earlier] = producer_snapshot_paths(self.dir, *offset);
             if let SmallFile::Bytes(bytes) = read_small_file(self.storage, &path)?
-                && let Some(state) = producer_snapshot::decode(&bytes)
+                && let Some(mut state) = producer_snapshot::decode(&bytes)
             {
+                if !state.is_empty()
+                    && let SmallFile::Bytes(earlier) = read_small_file(self.storage, &earlier)?
+                {
+                    earlier_batches::restore(&mut state, &bytes, &earlier);
+                }
                 return Ok(Some((state, *offset)));
             }
             dohle_base::warn!(file = %path.display(), "ignoring damaged producer snapshot");
@@ -99,20 +112,77 @@ pub(crate) fn snapshot_path(dir: &Path, offset: Offset) -> PathBuf {
     dir.join(file_name(offset, ".snapshot"))
 }
 
+/// The snapshot in Kafka's format, and the optional file with its earlier batches.
+pub fn producer_snapshot_paths(dir: &Path, offset: Offset) -> [PathBuf; 2] {
+    [
+        snapshot_path(dir, offset),
+        dir.join(file_name(offset, EARLIER_BATCHES)),
+    ]
+}
+
+/// Returns the files that the caller must sync.
 pub(crate) fn write_snapshot(
     storage: &dyn Storage,
-    path: &Path,
+    paths: &[PathBuf; 2],
     producers: &ProducerStateManager,
-) -> io::Result<Arc<dyn File>> {
-    let file = storage.open(path, OpenMode::Create)?;
-    let bytes = producer_snapshot::encode(producers);
-    file.truncate(0)?;
-    if let Err(error) = file.write_at(&mut [IoSlice::new(&bytes)], 0) {
-        // A partial snapshot is useless. Startup ignores it if this deletion fails.
-        let _ = storage.remove_file(path);
-        return Err(error);
+) -> io::Result<Vec<Arc<dyn File>>> {
+    let write = |(path, bytes): (&PathBuf, Vec<u8>)| {
+        let file = storage.open(path, OpenMode::Create)?;
+        file.truncate(0)?;
+        if let Err(error) = file.write_at(&mut [IoSlice::new(&bytes)], 0) {
+            // A partial snapshot is useless. Startup ignores it if this deletion fails.
+            let _ = remove_files(storage, paths);
+            return Err(error);
+        }
+        Ok(file)
+    };
+    let parts = paths.iter().zip(producer_snapshot::encode_parts(producers));
+    parts
+        .filter(|(_, bytes)| !bytes.is_empty())
+        .map(write)
+        .collect()
+}
+
+/// Does nothing if the snapshot is missing.
+pub(crate) fn sync_snapshot(storage: &dyn Storage, dir: &Path, offset: Offset) -> io::Result<()> {
+    for path in producer_snapshot_paths(dir, offset) {
+        match storage.open(&path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            file => file?.sync_data()?,
+        }
     }
-    Ok(file)
+    Ok(())
+}
+
+/// The temporary names of a `StagedSnapshot`. Startup deletes these files.
+pub(crate) const STAGED_SNAPSHOT: [&str; 2] = ["producers.tmp", "earlier-batches.tmp"];
+
+/// A snapshot that is durable under temporary names, so that it can replace another one atomically.
+pub(crate) struct StagedSnapshot(Vec<PathBuf>);
+
+impl StagedSnapshot {
+    pub(crate) fn write(
+        storage: &dyn Storage,
+        dir: &Path,
+        producers: &ProducerStateManager,
+    ) -> io::Result<Self> {
+        let paths = STAGED_SNAPSHOT.map(|name| dir.join(name));
+        let files = write_snapshot(storage, &paths, producers)?;
+        files.iter().try_for_each(|file| file.sync_data())?;
+        Ok(Self(paths.into_iter().take(files.len()).collect()))
+    }
+
+    pub(crate) fn install(
+        self,
+        storage: &dyn Storage,
+        dir: &Path,
+        offset: Offset,
+    ) -> io::Result<()> {
+        for (from, to) in self.0.iter().zip(producer_snapshot_paths(dir, offset)) {
+            storage.rename(from, &to)?;
+        }
+        storage.sync_dir(dir)
+    }
 }
 
 /// Producer state that is being rebuilt from batches.

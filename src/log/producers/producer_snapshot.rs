@@ -2,9 +2,11 @@
 //!
 //! The file has a version (2 bytes), a CRC32C of the rest, and an array of 46-byte entries: producer id, epoch, last sequence, last offset,
 //! offset delta, timestamp, coordinator epoch, and first offset of the open transaction. As in Kafka, only a producer's last batch is stored.
+//! The *complete* encoding, for the shutdown summary and for other replicas, appends `earlier_batches`.
 
 use std::collections::VecDeque;
 
+use super::earlier_batches;
 use super::producer_state_manager::{BatchMetadata, ProducerEntry, ProducerStateManager};
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
@@ -42,6 +44,36 @@ pub(crate) fn encode(state: &ProducerStateManager) -> Vec<u8> {
     bytes.extend(crc32c::crc32c(&body).to_be_bytes());
     bytes.extend(body);
     bytes
+}
+
+/// The snapshot and its earlier batches.
+pub(crate) fn encode_parts(state: &ProducerStateManager) -> [Vec<u8>; 2] {
+    let snapshot = encode(state);
+    let earlier = earlier_batches::encode(state, &snapshot);
+    [snapshot, earlier]
+}
+
+pub(crate) fn encode_complete(state: &ProducerStateManager) -> Vec<u8> {
+    let [mut bytes, earlier] = encode_parts(state);
+    bytes.extend(earlier);
+    bytes
+}
+
+/// The length of the snapshot in Kafka's format at the start of a complete encoding. Never exceeds the length of `complete`.
+pub fn kafka_snapshot_len(complete: &[u8]) -> usize {
+    let head = complete.first_chunk::<HEAD_BYTES>();
+    let count = head.and_then(|head| head.last_chunk());
+    let count = count.map_or(0, |count| u32::from_be_bytes(*count) as usize);
+    let len = count.saturating_mul(ENTRY_BYTES).saturating_add(HEAD_BYTES);
+    len.min(complete.len())
+}
+
+/// Also accepts a snapshot without earlier batches.
+pub(crate) fn decode_complete(bytes: &[u8]) -> Option<ProducerStateManager> {
+    let (snapshot, earlier) = bytes.split_at(kafka_snapshot_len(bytes));
+    let mut state = decode(snapshot)?;
+    earlier_batches::restore(&mut state, snapshot, earlier);
+    Some(state)
 }
 
 /// Returns `None` for a corrupt snapshot. The state is then rebuilt from an earlier point.

@@ -144,6 +144,16 @@ impl ProducerStateManager {
         }
     }
 
+    /// Adds a batch that precedes a producer's retained batches.
+    pub(super) fn add_earlier_batch(&mut self, producer: ProducerId, batch: BatchMetadata) {
+        if let Some(ProducerEntry { batches, .. }) = self.producers.get_mut(&producer)
+            && (1..BATCHES_KEPT).contains(&batches.len())
+        {
+            batches.reserve_exact(BATCHES_KEPT - batches.len());
+            batches.push_front(batch);
+        }
+    }
+
     pub fn len(&self) -> usize {
         self.producers.len()
     }

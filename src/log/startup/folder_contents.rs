@@ -67,12 +67,16 @@ impl<'a> FolderContents<'a> {
         let entries = cleaner::swap::recover(storage, dir)?;
         let (mut segments, mut leftovers, mut has_manifest_file) = (Vec::new(), Vec::new(), false);
         let mut has_additions = false;
+        let snapshots = ProducerSnapshots::among(&entries, storage, dir);
         for DirEntry { name, len, .. } in &entries {
             if name == MANIFEST || name == NEXT_MANIFEST {
                 has_manifest_file = true;
             } else if name == ADDITIONS {
                 has_additions = true;
-            } else if name.ends_with(".deleted") || name.ends_with(".tmp") || name == NEW_EPOCHS {
+            } else if name.ends_with(".deleted")
+                || name.ends_with(".tmp") && !snapshots.owns(name)
+                || name == NEW_EPOCHS
+            {
                 leftovers.push(dir.join(name));
             } else if let Some(base) = name.strip_suffix(".log").and_then(|stem| stem.parse().ok())
             {
@@ -92,7 +96,7 @@ impl<'a> FolderContents<'a> {
         leftovers.extend((has_additions && manifest.is_none()).then(|| dir.join(ADDITIONS)));
         let mut contents = Self {
             segments,
-            snapshots: ProducerSnapshots::among(&entries, storage, dir),
+            snapshots,
             manifest: None,
             has_manifest_file,
             is_manifest_stale: has_manifest_file,

@@ -1,6 +1,6 @@
 //! One log's entry in the shutdown summary, from which startup restores the log without opening its files.
 //!
-//! An entry has the topic id, `after_checkpoint`, the log start and end offsets, three flags, the leader epochs, the segments and a producer snapshot.
+//! An entry has the topic id, `after_checkpoint`, the log start and end offsets, three flags, the leader epochs, the segments and the producer state.
 //! It uses the manifest's encoding. The entry is only a cache: if anything disagrees with it, `recovery` opens the log from its files.
 
 use std::io;
@@ -18,6 +18,7 @@ use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, ManifestFile, NEXT_MANIFEST};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::{LogParts, PartitionLog};
+use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::producers::producer_recovery::ProducerSnapshots;
 use crate::producers::producer_snapshot;
 use crate::segment::log_segment::{LogSegment, file_name};
@@ -62,7 +63,7 @@ impl PartitionLog {
             out.put_i64(start.0);
         });
         put_list(out, &self.segments, |out, segment| segment.summarize(out));
-        out.extend(producer_snapshot::encode(&self.producers));
+        out.extend(producer_snapshot::encode_complete(&self.producers));
     }
 
     /// Decodes the rest of an entry. Returns `None` if it disagrees with the checkpoints.
@@ -96,7 +97,7 @@ impl PartitionLog {
             config: open.config,
             segments,
             epochs: LeaderEpochCache::new(epochs),
-            producers: producer_snapshot::decode(input)?,
+            producers: producer_snapshot::decode_complete(input)?,
             log_start,
             log_end,
             flushed: log_end,
@@ -132,6 +133,7 @@ impl PartitionLog {
         };
         let is_auxiliary = |name: &str| {
             name.ends_with(".snapshot")
+                || name.ends_with(EARLIER_BATCHES)
                 || [
                     LEADER_EPOCHS,
                     PARTITION_METADATA,

@@ -14,7 +14,7 @@ use crate::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unch
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::remove_files;
 use crate::producers::producer_recovery::{
-    ProducerSnapshots, Replayed, Sources, record_producer, snapshot_path, write_snapshot,
+    ProducerSnapshots, Replayed, Sources, producer_snapshot_paths, record_producer, write_snapshot,
 };
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment, WalkStep};
@@ -96,8 +96,8 @@ impl Recovery<'_> {
                 break;
             }
             if at > first && self.producers.unknown_from.is_none() {
-                let path = snapshot_path(self.dir, base_offset);
-                snapshots.push(write_snapshot(self.storage, &path, &self.producers.state)?);
+                let paths = producer_snapshot_paths(self.dir, base_offset);
+                snapshots.extend(write_snapshot(self.storage, &paths, &self.producers.state)?);
             }
             let is_whole = self.recover(segment, next_base)?;
             end = segment.state().blocks.end().offset;

@@ -64,6 +64,7 @@ impl Uploader {
             last_epoch: last_epoch.unwrap_or(LeaderEpoch::UNKNOWN),
             aborted: aborted.collect(),
             producer_snapshot: Vec::new(),
+            earlier_batches: Vec::new(),
         })
     }
 

@@ -294,6 +294,7 @@ impl Archive {
             last_epoch: segment.last_epoch,
             aborted: table.aborted,
             producer_snapshot: Vec::new(),
+            earlier_batches: Vec::new(),
         });
         self.store.put(&indexes, built.indexes).await?;
         self.store.put(&manifest, built.manifest).await?;

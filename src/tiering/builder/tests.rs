@@ -26,6 +26,7 @@ fn finish(builder: SegmentBuilder) -> (BuiltSegment, SegmentTable) {
         last_epoch: LeaderEpoch(4),
         aborted: Vec::new(),
         producer_snapshot: Vec::new(),
+        earlier_batches: Vec::new(),
     });
     let table = sealed::open(
         "table",

@@ -18,7 +18,7 @@ use dohle_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use dohle_protocol::messages::list_offsets_response::ListOffsetsPartitionResponse;
 use dohle_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use dohle_runtime::replicas::partition::Partition;
-use dohle_runtime::replicas::remote_log::PRODUCERS_TAG;
+use dohle_runtime::replicas::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
@@ -104,11 +104,12 @@ impl Lookup<'_> {
             && self
                 .ctx
                 .authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER)
-            && let Some(producers) = self.partition.export_producers(Offset(result.offset))
+            && let Some(mut producers) = self.partition.export_producers(Offset(result.offset))
         {
-            result
-                .unknown_tagged_fields
-                .insert(PRODUCERS_TAG, producers.into());
+            let earlier = producers.split_off(dohle_log::kafka_snapshot_len(&producers));
+            let tags = &mut result.unknown_tagged_fields;
+            tags.insert(PRODUCERS_TAG, producers.into());
+            tags.insert(EARLIER_BATCHES_TAG, earlier.into());
         }
     }
 

@@ -9,6 +9,7 @@ use crate::directory::checkpoint::{self, LEADER_EPOCHS, PARTITION_METADATA};
 use crate::directory::log_manager::ZAB_DIR;
 use crate::integrity::manifest_additions::ADDITIONS;
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST};
+use crate::producers::producer_recovery::STAGED_SNAPSHOT;
 use dohle_base::config::table_options::TABLES_DIR;
 use dohle_base::disk::storage::DirEntry;
 use dohle_base::types::TopicPartition;
@@ -89,7 +90,7 @@ pub(super) fn holds_only_a_log(entries: &[DirEntry]) -> bool {
 }
 
 fn is_log_folder(name: &str) -> bool {
-    if [MANIFEST, NEXT_MANIFEST, ADDITIONS].contains(&name) {
+    if [MANIFEST, NEXT_MANIFEST, ADDITIONS].contains(&name) || STAGED_SNAPSHOT.contains(&name) {
         return true;
     }
     let finished = UNFINISHED

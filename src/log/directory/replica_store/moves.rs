@@ -36,10 +36,8 @@ impl ReplicaStore {
         future.incarnation = LogIncarnation::new(&self.count);
         future.ensure_made()?;
         let start = log.log_start_offset();
-        match log.is_tiered {
-            true => future.reset_with_snapshot(start, &log.export_producers(start))?,
-            false => future.truncate_fully_and_start_at(start)?,
-        }
+        future.is_tiered = log.is_tiered;
+        future.reset(start, log.producers.before(start))?;
         self.dir.log_added();
         Ok(future)
     }

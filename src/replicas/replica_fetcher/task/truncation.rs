@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{BeginsWithin, RESPONSE_TIMEOUT, Task, from_leader};
 use crate::partition::Partition;
 use crate::partition::following::FollowError;
-use crate::remote_log::PRODUCERS_TAG;
+use crate::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
 use crate::storage::checkpoints::Beginning;
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_host::{monotonic_clock, wall_clock};
@@ -174,8 +174,11 @@ impl Task {
                 let Some((partition, leader_epoch)) = known else {
                     continue;
                 };
-                let snapshot = found.unknown_tagged_fields.remove(&PRODUCERS_TAG);
-                producers.extend(snapshot.map(|snapshot| (partition.tier_key(), snapshot)));
+                let tags = &mut found.unknown_tagged_fields;
+                if let Some(snapshot) = tags.remove(&PRODUCERS_TAG) {
+                    let earlier = tags.remove(&EARLIER_BATCHES_TAG).unwrap_or_default();
+                    producers.insert(partition.tier_key(), [snapshot, earlier].concat().into());
+                }
                 beginnings.push(Beginning {
                     offset: Offset(found.offset),
                     partition,
