@@ -111,13 +111,16 @@ impl<'a> OffsetCopy<'a> {
             let own_from = linked.own_from(key.1.partition);
             // A partition has no checkpoint if the reverse link has never been able to write to it.
             let written = noted.get(&key.1).copied();
+            let local = self.node.partitions.by_name(&key.1.topic, key.1.partition);
             let how = match own_from.zip(written.or(own_from.map(Written::at_promotion))) {
                 Some((own_from, written)) => translation(
                     at.offset,
                     own_from,
                     written,
                     last,
-                    is_compacted(self.node, &key.1),
+                    is_compacted(self.node, &key.1)
+                        || local
+                            .is_ok_and(|replica| replica.with_log(|log| log.may_be_compacted())),
                 ),
                 None if linked.state == MirrorState::Own => continue,
                 None => Translation::Known(at.offset),

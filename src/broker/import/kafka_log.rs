@@ -51,6 +51,8 @@ pub(super) struct Segment {
     /// The offset after the last batch.
     pub(super) end: i64,
     bytes: u64,
+    /// Offsets are missing between its batches, which only compaction explains.
+    has_gaps: bool,
     /// The greatest record timestamp, or -1 if the records have none.
     pub(super) newest: TimestampMs,
     /// An index does not match the batches, so all of the segment's indexes are rebuilt.
@@ -124,6 +126,8 @@ impl KafkaLog {
             ))
         };
         let [.., cleaned] = self.offsets;
+        // A replica that was added after `cleanup.policy` changed has gaps, but no cleaner checkpoint.
+        let may_have_gaps = may_have_gaps || self.segments.iter().any(|segment| segment.has_gaps);
         let first = self.segments.first().map(|first| first.base);
         let mut next = self.start().max(first.filter(|_| is_tiered).unwrap_or(0));
         for (index, segment) in self.segments.iter().enumerate() {
@@ -174,11 +178,13 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
         ["index", "timeindex", "txnindex"].map(|suffix| read_bytes(&path.with_extension(suffix)));
     let mut indexes = Indexes::new(base, [offsets?, times?, aborted?]);
     let last_indexed = indexes.last_position();
+    let mut has_gaps = false;
     let bytes = each_batch(path, |header, batch| {
         // The batch checksum does not cover the base offset.
         if header.base_offset.0 < end {
             return Err(format!("duplicate offset {}", header.base_offset));
         }
+        has_gaps |= position > 0 && header.base_offset.0 > end;
         end = header.next_offset().0;
         newest = newest.max(header.max_timestamp);
         let marker = match header.is_control() {
@@ -206,6 +212,7 @@ fn check_segment(path: &Path, transactions: &mut Transactions) -> Result<Segment
         base,
         end,
         bytes,
+        has_gaps,
         newest,
         has_invalid_index: !indexes.fit(),
     })

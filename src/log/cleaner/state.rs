@@ -32,6 +32,8 @@ pub(crate) struct Cleaning {
     checkpoint: Option<Offset>,
     /// The checkpoint before the first cleaning that skipped an oversized batch.
     incomplete_from: Option<Offset>,
+    /// A cleaning has started, or the log has copied batches that another replica's cleaner left.
+    pub(crate) was_compacted: bool,
     phase: Phase,
     uncleanable: bool,
 }
@@ -124,9 +126,15 @@ impl PartitionLog {
         self.cleaning.checkpoint
     }
 
-    /// The offset for the log directory's cleaner checkpoint.
+    /// Whether compaction may have removed records, under the current `cleanup.policy` or an earlier one.
+    pub fn may_be_compacted(&self) -> bool {
+        self.config.cleanup_policy.compact || self.cleaning.was_compacted
+    }
+
+    /// The offset for the log directory's cleaner checkpoint. An entry also tells the next process that the log may have gaps.
     pub(crate) fn storable_cleaner_checkpoint(&self) -> Option<Offset> {
-        self.cleaning.incomplete_from.or(self.cleaning.checkpoint)
+        let offset = self.cleaning.incomplete_from.or(self.cleaning.checkpoint);
+        offset.or(self.cleaning.was_compacted.then_some(Offset::ZERO))
     }
 
     /// Call before `end_cleaning` if the cleaning skipped an oversized batch. The next process may have the memory to open that batch. It must then map
@@ -140,6 +148,7 @@ impl PartitionLog {
     /// count as clean once the log grew past it.
     pub fn set_cleaner_checkpoint(&mut self, offset: Option<Offset>) {
         self.cleaning.checkpoint = offset.filter(|at| *at <= self.log_end);
+        self.cleaning.was_compacted |= offset.is_some();
         self.on_changed();
     }
 
@@ -325,6 +334,7 @@ impl PartitionLog {
             .map_or(self.log_start, LogSegment::base_offset);
         let aborted = self.collect_aborted(start, found.first_uncleanable)?;
         self.cleaning.begin();
+        self.cleaning.was_compacted = true;
         Ok(Some(CleaningPlan {
             storage: Arc::clone(&self.storage),
             dir: Arc::clone(&self.dir),

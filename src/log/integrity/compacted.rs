@@ -46,6 +46,8 @@ fn lease_keys() -> Lease {
 pub(super) struct CompactedLog {
     pub segments: Vec<StoredSegment>,
     pub checkpoint: Offset,
+    /// False if `cleanup.policy` has changed since the compaction. Newer records then do not supersede each other.
+    pub is_still_compacted: bool,
     /// The last offsets of the batches whose headers must stay: each producer's last batch, and the log's.
     pub last_batches: HashSet<Offset>,
 }
@@ -76,7 +78,10 @@ impl Progress {
                 }
                 Part::Batch(batch, _) => {
                     let header = &batch.header;
-                    if !has_all_records(header) || header.delete_horizon().is_some() {
+                    // `dohle log skip` writes empty batches too.
+                    let may_be_skip = header.records_count == 0 && !log.is_still_compacted;
+                    if !has_all_records(header) && !may_be_skip || header.delete_horizon().is_some()
+                    {
                         progress.until = progress.until.max(header.next_offset());
                     } else if header.base_offset > next {
                         progress.until = progress.until.max(header.base_offset);

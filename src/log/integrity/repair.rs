@@ -3,6 +3,7 @@
 //! The new segment is swapped in like a compacted one, and a repair reserves the log as the cleaner does: retention waits for the repair, and a
 //! truncation or a move cancels it. The copy runs without the partition's lock. A range that cannot be refilled keeps its bytes and stays damaged.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -115,7 +116,7 @@ impl PartitionLog {
         else {
             return Ok(None);
         };
-        let (stored, is_compacted) = (self.stored(segment)?, self.config.cleanup_policy.compact);
+        let (stored, is_compacted) = (self.stored(segment)?, self.may_be_compacted());
         let needs_producers = stored.aborted.is_none() || skip.is_some();
         let producers = needs_producers.then(|| self.producers_before(base_offset));
         let needs_all = is_compacted || skip.is_some();
@@ -158,6 +159,7 @@ impl PartitionLog {
         CompactedLog {
             segments,
             checkpoint: self.cleaner_checkpoint().unwrap_or(Offset::ZERO),
+            is_still_compacted: self.config.cleanup_policy.compact,
             last_batches: last.chain([self.log_end.plus(-1)]).collect(),
         }
     }
@@ -218,6 +220,7 @@ impl RepairPlan {
                 aborted: self.all_aborted.as_deref(),
                 high_watermark: self.high_watermark,
                 shortfall: Shortfall::default(),
+                unused: BTreeMap::new(),
             },
         };
         let (mut repaired, mut is_sound) = (Repaired::default(), false);

@@ -3,6 +3,7 @@
 //! A batch from another replica is accepted only if its leader epoch is the one that this log has recorded for its offset. Two batches with the same
 //! epoch and offset are the same batch, whether or not the other replica is in sync.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
@@ -95,9 +96,42 @@ pub(super) struct Replicas<'a> {
     pub aborted: Option<&'a [AbortedTxn]>,
     pub high_watermark: Offset,
     pub shortfall: Shortfall,
+    /// The rest of each replica's last response, and the offset from which it is complete.
+    pub unused: BTreeMap<NodeId, (Offset, Bytes)>,
 }
 
 impl Replicas<'_> {
+    /// Unless the log is known to be compacted, all replicas are compared at each gap. One response then serves all the gaps that it covers.
+    fn read(&mut self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        let unused = self
+            .unused
+            .remove(&replica)
+            .filter(|(from, _)| *from <= offset);
+        let rest = unused.and_then(|(_, records)| {
+            let mut position = 0;
+            for (header, batch) in Batches::new(&records).map_while(Result::ok) {
+                if header.last_offset() >= offset {
+                    return Some(records.slice(position..));
+                }
+                position += batch.len();
+            }
+            None
+        });
+        let answer = match rest {
+            Some(records) => ReplicaAnswer::Records {
+                records,
+                aborted: Vec::new(),
+            },
+            None => self.source.read(replica, offset),
+        };
+        if let ReplicaAnswer::Records { records, .. } = &answer
+            && !self.is_compacted
+        {
+            self.unused.insert(replica, (offset, records.clone()));
+        }
+        answer
+    }
+
     /// Asks the other replicas for the batches at `wanted`, which is `from`, or the log start if that is higher. The damage ends at `end`.
     /// `is_suspected` is set if the damage is only a suspected gap.
     pub fn fetch(
@@ -113,7 +147,7 @@ impl Replicas<'_> {
             if self.shortfall.unreachable.contains(&replica) {
                 continue;
             }
-            let answer = self.source.read(replica, wanted);
+            let answer = self.read(replica, wanted);
             is_damaged |= matches!(answer, ReplicaAnswer::Damaged { .. });
             match answer {
                 ReplicaAnswer::Records { records, aborted } => {
@@ -164,10 +198,10 @@ impl Replicas<'_> {
         }
     }
 
-    /// The exact original batches of a damaged block of a compacted log, if a replica has them.
+    /// The exact original batches of a damaged block, if a replica has them. The checksum proves this whether or not the log has gaps.
     pub(crate) fn exact_copy(&mut self, start: Point, block: Block) -> Option<Vec<Bytes>> {
         let len = (block.end.position - start.position) as usize;
-        if !self.is_compacted || len == 0 {
+        if len == 0 {
             return None;
         }
         for replica in self.source.replicas() {

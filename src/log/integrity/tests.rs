@@ -245,7 +245,7 @@ fn repair(
 
 fn repair_or_skip(
     log: &mut PartitionLog,
-    others: &Others<'_>,
+    others: &dyn ReplicaSource,
     skip: Option<&Skip>,
 ) -> Option<Shortfall> {
     log.scrub_now().unwrap();

@@ -22,6 +22,18 @@ struct Pending {
     len: usize,
 }
 
+/// Whether a cleaner has rewritten the segment that these batches were read from. A gap between two segments is no proof, and neither is an empty
+/// batch: lost or skipped records look the same.
+fn shows_compaction(batches: &[LeadersBatch]) -> bool {
+    let headers = || batches.iter().map(|(header, _)| header);
+    let mut pairs = headers().zip(headers().skip(1));
+    pairs.any(|(one, next)| one.next_offset() < next.base_offset)
+        || headers().any(|header| {
+            (1..=header.last_offset_delta).contains(&header.records_count)
+                || header.delete_horizon().is_some()
+        })
+}
+
 impl PartitionLog {
     /// Appends complete batches unchanged. Skips a partial batch at the end, and batches from a later epoch than the replica knows. Returns
     /// `None` if no batch remains. All batches are validated before any is written. Producer state is not validated, because the leader has
@@ -52,6 +64,8 @@ impl PartitionLog {
             bytes: headers().map(BatchHeader::size_in_bytes).sum(),
             duplicate: false,
         };
+        let follows_gap = self.config.cleanup_policy.compact && first.base_offset > self.log_end;
+        self.cleaning.was_compacted |= follows_gap || shows_compaction(&batches);
         // Drop an epoch that starts at the log end, because it has no records here. The appended batches carry their own epochs.
         self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
         let mut pending = Pending::default();

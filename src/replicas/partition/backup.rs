@@ -32,7 +32,7 @@ impl Partition {
         (bounds.start <= bounds.end).then(|| BackupView {
             now,
             leader_epoch,
-            is_compacted: state.config.cleanup_policy.compact,
+            is_compacted: log.may_be_compacted(),
             bounds,
             segments: segments.collect(),
             epochs: log.leader_epochs().entries().to_vec(),

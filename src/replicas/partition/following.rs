@@ -327,7 +327,7 @@ impl Partition {
             dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
             state.trust.on_discarded(state.log.log_end_offset());
             // Fetch a compacted log again from its start, because the leader may have removed tombstones for records that this log still has.
-            let from = if state.config.cleanup_policy.compact { state.log.log_start_offset() } else { range.first };
+            let from = if state.log.may_be_compacted() { state.log.log_start_offset() } else { range.first };
             Ok(state.log.cut_to(from)?)
         })
     }

@@ -144,7 +144,7 @@ impl State {
         let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
         outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));
         if request.isolation == Isolation::ReadCommitted
-            || request.is_repair() && log.config().cleanup_policy.compact
+            || request.is_repair() && log.may_be_compacted()
         {
             outcome.aborted = Some(match next {
                 Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound))?,

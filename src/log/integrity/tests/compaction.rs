@@ -171,3 +171,67 @@ fn a_crash_while_earlier_segments_are_pruned_changes_no_key() {
         assert_eq!(table_of(&log), table, "step {step}");
     }
 }
+
+#[test]
+fn a_repair_changes_no_key_after_compaction_was_turned_off() {
+    for seed in 0..30 {
+        let random = &mut StdRng::seed_from_u64(seed);
+        let ([mut old, source], table) = replicas(random);
+        if old.cleaner_checkpoint().is_none() {
+            continue;
+        }
+        let mut log = reopened(storage_with(&damaged_files(&mut old, random)));
+        log.set_config(small_segments());
+        // A replica that has only copied the compacted batches remembers that too.
+        let origin = if seed % 2 == 0 { &old } else { &copy_of(&old) };
+        log.set_cleaner_checkpoint(origin.storable_cleaner_checkpoint());
+        let shortfall = repair(&mut log, &Others(vec![Some(&source)]), None);
+        assert_eq!((shortfall, table_of(&log)), (None, table), "seed {seed}");
+    }
+}
+
+/// Counts the fetches.
+struct Counted<'a>(Others<'a>, std::cell::Cell<usize>);
+
+impl ReplicaSource for Counted<'_> {
+    fn replicas(&self) -> Vec<NodeId> {
+        self.0.replicas()
+    }
+
+    fn read(&self, replica: NodeId, offset: Offset) -> ReplicaAnswer {
+        self.1.set(self.1.get() + 1);
+        self.0.read(replica, offset)
+    }
+}
+
+#[test]
+fn unexpected_gaps_cost_no_fetches() {
+    const BATCHES: usize = 48;
+    let with_gaps = |missing: usize| {
+        let mut log = crate::test_log::log(&storage_with(&Files::new()), crate::test_log::config());
+        for at in (0..BATCHES).filter(|at| *at != missing) {
+            let mut batch = BatchBuilder::new(Offset(2 * at as i64), Compression::None);
+            batch.append(TimestampMs(1), None, None, &[]);
+            let mut batch = batch.build();
+            batch[12..16].fill(0);
+            log.append_as_follower(&batch, LeaderEpoch(0), TimestampMs(1))
+                .unwrap();
+        }
+        log.roll().unwrap();
+        flush(&mut log);
+        log.close_clean().unwrap();
+        log
+    };
+    let files = files_of(&*with_gaps(BATCHES).storage);
+    // Only the first source has an exact copy.
+    for source in [with_gaps(BATCHES), with_gaps(3)] {
+        let mut log = reopened(storage_with(
+            &Harm::Remove.apply(&files, &segments(&files)[0]),
+        ));
+        log.set_config(crate::test_log::config());
+        let others = Counted(Others(vec![Some(&source)]), 0.into());
+        assert_eq!(repair_or_skip(&mut log, &others, None), None);
+        assert_eq!(log.size_bytes(), source.size_bytes());
+        assert!(others.1.get() < BATCHES / 2, "{:?} fetches", others.1);
+    }
+}

@@ -48,7 +48,7 @@ impl Peers<'_> {
                 ReplicaState::default().with_replica_id(BrokerId(REPAIR_REPLICA_ID.0)),
             )
             // For a compacted log, use `read_committed` to get the list of aborted transactions.
-            .with_isolation_level(if self.partition.config().cleanup_policy.compact {
+            .with_isolation_level(if self.partition.with_log(|log| log.may_be_compacted()) {
                 READ_COMMITTED
             } else {
                 0
