@@ -370,7 +370,8 @@ impl Partition {
         };
         let repaired = plan.run(source, &mut |new| {
             let base_offset = new.base_offset();
-            self.swap_repaired(logs, new).map_err(|error| {
+            let swapped = self.rewriting_from(base_offset, || self.swap_repaired(logs, new));
+            swapped.map_err(|error| {
                 if !matches!(error, CleanError::Broken(_)) {
                     self.with_log(|log| log.discard_rewritten(base_offset));
                 }

@@ -321,15 +321,22 @@ impl Partition {
     /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
     pub fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
         let epoch = self.state.lock().leader_epoch;
-        self.cut(epoch, |state| {
-            let first = state.first_damaged_records().filter(|_| state.leading.is_none() && !state.health.is_in_sync());
+        let discard = |state: &mut State| {
+            let first = state
+                .first_damaged_records()
+                .filter(|_| state.leading.is_none() && !state.health.is_in_sync());
             let range = first.ok_or(FollowError::Stale)?;
             dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
             state.trust.on_discarded(state.log.log_end_offset());
             // Fetch a compacted log again from its start, because the leader may have removed tombstones for records that this log still has.
-            let from = if state.log.may_be_compacted() { state.log.log_start_offset() } else { range.first };
+            let from = if state.log.may_be_compacted() {
+                state.log.log_start_offset()
+            } else {
+                range.first
+            };
             Ok(state.log.cut_to(from)?)
-        })
+        };
+        self.rewriting_from(Offset::ZERO, || self.cut(epoch, discard))
     }
 
     /// Discards the whole log, because it does not overlap the leader's log. Appends are refused until `Partitions::settle_cuts`.

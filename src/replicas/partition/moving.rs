@@ -12,9 +12,11 @@ use parking_lot::Mutex;
 use super::{Partition, State};
 use crate::storage::log_dirs::Place;
 use dohle_base::disk::LogDir;
+use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::types::{Offset, TimestampMs};
-use dohle_log::{AppendError, LogConfig, LogManager, PartitionLog, ReadError};
+use dohle_log::integrity::DamagedRange;
+use dohle_log::{AppendError, FetchedSlice, LogConfig, LogManager, PartitionLog, ReadError};
 
 /// The most bytes that are copied while the partition is locked.
 const LAST_PIECE_BYTES: u64 = 256 << 10;
@@ -61,7 +63,7 @@ impl From<AppendError> for MoveError {
     fn from(error: AppendError) -> Self {
         MoveError::Io(match error {
             AppendError::Disk(error) => error,
-            error => io::Error::other(error.to_string()),
+            error => io::Error::new(io::ErrorKind::InvalidData, error.to_string()),
         })
     }
 }
@@ -132,10 +134,45 @@ impl Partition {
 
     /// Copies about `max_bytes` more. Returns the bytes copied, which is 0 once the copy has caught up.
     pub fn copy_to_future(&self, max_bytes: usize, now: TimestampMs) -> Result<u64, MoveError> {
+        match self.copy_piece(max_bytes, now) {
+            Err(MoveError::Io(error))
+                if is_damage(&error) && DamagedRange::of(&error).is_none() =>
+            {
+                // The bytes were trusted without verification. The second attempt verifies them and reports the damage.
+                self.with_log(|log| log.distrust_files());
+                self.copy_piece(max_bytes, now)
+            }
+            copied => copied,
+        }
+    }
+
+    /// Runs `rewrite`, which replaces the log's records from `offset` on, after removing them from the copy. Otherwise the copy could keep a record
+    /// whose tombstone the rewritten log no longer has.
+    pub(super) fn rewriting_from<T>(
+        self: &Arc<Self>,
+        offset: Offset,
+        rewrite: impl FnOnce() -> T,
+    ) -> T {
+        let Some(future) = self.future() else {
+            return rewrite();
+        };
+        let mut copy = future.log.lock();
+        let is_moving = || !self.state.lock().unmovable(&future);
+        let offset = offset.max(copy.log_start_offset());
+        if is_moving()
+            && let Err(error) = copy.truncate_to(offset)
+            && is_moving()
+        {
+            dohle_base::error!(partition = %self, %error, "failed to move replica to another log directory");
+            self.cancel_move();
+        }
+        rewrite()
+    }
+
+    fn copy_piece(&self, max_bytes: usize, now: TimestampMs) -> Result<u64, MoveError> {
         let future = self.future().ok_or(MoveError::Over)?;
         let mut copy = future.log.lock();
         let (end, epoch) = (copy.log_end_offset(), copy.latest_epoch());
-        // Only this thread takes the partition's lock while it holds the copy's.
         let (bounds, producers, slice) = {
             let state = self.state.lock();
             if state.unmovable(&future) {
@@ -151,10 +188,8 @@ impl Partition {
         let Some(slice) = slice else {
             return Ok(0);
         };
-        let mut bytes = vec![0; slice.len as usize];
-        read_exact_at(&*slice.file, &mut bytes, slice.position)?;
-        copy.append_copied(&bytes, now)?;
-        Ok(bytes.len() as u64)
+        append_slice(&mut copy, &slice, now)?;
+        Ok(slice.len.into())
     }
 
     pub fn flush_future(&self) -> Result<(), MoveError> {
@@ -252,6 +287,16 @@ impl Partition {
     }
 }
 
+fn append_slice(
+    copy: &mut PartitionLog,
+    slice: &FetchedSlice,
+    now: TimestampMs,
+) -> Result<(), MoveError> {
+    let mut bytes = vec![0; slice.len as usize];
+    read_exact_at(&*slice.file, &mut bytes, slice.position)?;
+    Ok(copy.append_copied(&bytes, now)?)
+}
+
 impl State {
     fn unmovable(&self, future: &Arc<FutureLog>) -> bool {
         let same = |mine: &Arc<FutureLog>| Arc::ptr_eq(mine, future);
@@ -286,9 +331,11 @@ impl State {
             let Some(slice) = slice else {
                 return Ok(false);
             };
-            let mut bytes = vec![0; slice.len as usize];
-            read_exact_at(&*slice.file, &mut bytes, slice.position)?;
-            copy.append_copied(&bytes, now)?;
+            match append_slice(copy, &slice, now) {
+                // `copy_to_future` locates the damage.
+                Err(MoveError::Io(error)) if is_damage(&error) => return Ok(false),
+                appended => appended?,
+            }
             left = left.saturating_sub(u64::from(slice.len));
         }
         copy.take_state_of(&self.log)?;

@@ -22,6 +22,7 @@ use dohle_base::types::TimestampMs;
 use dohle_controller::command::DirectoryAssignment;
 use dohle_controller::records::DirectoryId;
 use dohle_log::CheckpointKind;
+use dohle_log::integrity::DamagedRange;
 
 const PIECE_BYTES: usize = 1 << 20;
 /// The pause after a temporary error, such as a full disk or an unavailable controller.
@@ -37,6 +38,8 @@ pub(super) struct Move {
     future: Weak<FutureLog>,
     /// The controller knows the directory of `future`.
     assigned: bool,
+    /// The last step stopped at damage, and that has been logged.
+    awaits_repair: bool,
 }
 
 impl Move {
@@ -77,6 +80,12 @@ enum StepOutcome {
     Over,
 }
 
+/// Damage in the copy does not count, because nothing repairs it.
+fn is_damage_in_source(error: &std::io::Error, partition: &Partition) -> bool {
+    DamagedRange::of(error)
+        .is_some_and(|range| partition.with_log(|log| range.file.starts_with(log.directory())))
+}
+
 impl ReplicaMover {
     pub fn add(&self, partition: Arc<Partition>) {
         let (mut queue, key) = (self.queue.lock(), Arc::as_ptr(&partition).addr());
@@ -94,6 +103,7 @@ impl ReplicaMover {
             future: Weak::new(),
             due: Instant::now(),
             assigned: false,
+            awaits_repair: false,
         });
         self.changed.notify_one();
     }
@@ -134,6 +144,7 @@ impl ReplicaMover {
     pub(super) fn step(&self, mut next: Move, context: &MoveContext<'_>) {
         let key = Arc::as_ptr(&next.partition).addr();
         self.queue.lock().is_restarted.insert(key, false);
+        let awaited_repair = std::mem::take(&mut next.awaits_repair);
         let wait = match self.try_step(&mut next, context) {
             Ok(StepOutcome::Over) => return self.finish(next.partition),
             Err(MoveError::Over) => {
@@ -142,6 +153,14 @@ impl ReplicaMover {
             }
             Ok(StepOutcome::RetryAfter(wait)) => wait,
             Err(MoveError::Io(error)) if is_disk_full(&error) || is_process_limit(&error) => {
+                BACKOFF
+            }
+            Err(MoveError::Io(error)) if is_damage_in_source(&error, &next.partition) => {
+                next.partition.collect_damage();
+                next.awaits_repair = true;
+                if !awaited_repair {
+                    dohle_base::warn!(partition = %next.partition, %error, "replica move is waiting for a log repair");
+                }
                 BACKOFF
             }
             Err(MoveError::Io(error)) => {

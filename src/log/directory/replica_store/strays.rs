@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use super::folders::{STRAY_SUFFIX, retired_name};
-use crate::partition::partition_log::PartitionLog;
+use crate::integrity::DamagedRange;
+use crate::partition::partition_log::{FetchedSlice, PartitionLog, ReadError};
 use crate::segment::log_segment::file_name;
 use dohle_base::disk::storage::{OpenMode, read_exact_at};
 use dohle_base::types::Offset;
@@ -15,7 +16,19 @@ use dohle_protocol::record_batch::Batches;
 const PIECE_BYTES: usize = 32 << 20;
 
 impl PartitionLog {
-    /// Copies the batches of a range to a new stray directory, and returns that directory, or `None` if the range has no batches. A failed copy
+    fn read_past_damage(&self, mut offsets: Range<Offset>) -> io::Result<Option<FetchedSlice>> {
+        loop {
+            match self.read(offsets.start, PIECE_BYTES, offsets.end, true) {
+                Err(ReadError::Io(error)) => {
+                    let end = DamagedRange::of(&error).map(|range| range.end.min(self.log_end));
+                    offsets.start = end.filter(|end| *end > offsets.start).ok_or(error)?;
+                }
+                found => return found.map_err(io::Error::other),
+            }
+        }
+    }
+
+    /// Copies the intact batches of a range to a new stray directory, and returns that directory, or `None` if the range has no batches. A failed copy
     /// is deleted.
     pub fn copy_to_stray(&self, offsets: Range<Offset>) -> io::Result<Option<PathBuf>> {
         let folder = self
@@ -23,10 +36,7 @@ impl PartitionLog {
             .join(retired_name(&self.topic_partition, STRAY_SUFFIX));
         let copy = || {
             let mut next = offsets.start.max(self.log_start);
-            while let Some(slice) = self
-                .read(next, PIECE_BYTES, offsets.end, true)
-                .map_err(io::Error::other)?
-            {
+            while let Some(slice) = self.read_past_damage(next..offsets.end)? {
                 let mut bytes = vec![0; slice.len as usize];
                 read_exact_at(&*slice.file, &mut bytes, slice.position)?;
                 let whole = Batches::new(&bytes).map_while(Result::ok);
