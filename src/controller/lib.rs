@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod command;
 pub mod configs;
 mod decide;
+pub mod deleted_records;
 pub mod image;
 pub mod links;
 pub mod partitions;

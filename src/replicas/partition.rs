@@ -12,6 +12,7 @@ pub mod following;
 mod leadership;
 pub mod leading;
 pub(crate) mod load;
+mod log_start;
 mod maintenance;
 pub mod mirroring;
 pub mod moving;
@@ -36,6 +37,7 @@ pub(crate) use self::flush::FlushStep;
 use self::flushed_bytes::FlushedBytes;
 use self::following::TruncationState;
 use self::leading::Leading;
+use self::log_start::StoredStart;
 use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
 pub use self::statistics::{PartitionOffsets, TopicCounters};
@@ -87,6 +89,7 @@ struct State {
     /// Flushes are suspended while a copy replaces the log.
     flushes_held: bool,
     cut: TruncationState,
+    stored_start: StoredStart,
     trust: Trust,
     health: Health,
     tier: Option<Box<Tier>>,
@@ -172,6 +175,7 @@ impl Partition {
             counters,
             _memory: budget().charge(Purpose::Partitions, size_of::<Self>() + REPLICATION_BYTES),
             state: StateLock::new(State {
+                stored_start: StoredStart::new(log.log_start_offset()),
                 log,
                 place,
                 future: None,

@@ -414,9 +414,15 @@ impl Partitions {
                 self.remove_replica(topic, index, now);
                 continue;
             }
+            let update = |partition: &Arc<Partition>| {
+                if state.leader == self.me {
+                    partition.apply_missed_deletion(configs.image, state);
+                }
+                partition.on_metadata(state, self.me, &self.isr_changes);
+            };
             let (partition, is_new) = match self.slot(topic.id, index) {
                 Slot::Held(partition) => {
-                    partition.on_metadata(state, self.me, &self.isr_changes);
+                    update(&partition);
                     if state.leader == self.me && !partition.is_online() {
                         // An unclean election chose this replica, although its log is offline. The controller either does not know that or expects a new log,
                         // so report the directory again.
@@ -435,7 +441,7 @@ impl Partitions {
                     if is_replica {
                         self.note_directory(topic.id, index, state, &partition);
                     }
-                    partition.on_metadata(state, self.me, &self.isr_changes);
+                    update(&partition);
                     if !partition.with_log(|log| log.is_made()) {
                         self.maker.add(&partition);
                     }

@@ -11,6 +11,7 @@ mod follower;
 
 use self::follower::Follower;
 use crate::high_watermark::ReplicaProgress;
+use crate::repair::FollowerAlert;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset};
 use dohle_controller::PartitionState;
@@ -365,6 +366,12 @@ impl Replicas {
             .map(|f| f.log_start)
             .min()
             .map_or(leader_start, |low| low.min(leader_start))
+    }
+
+    /// Whether every follower, live or not, has reported a log start offset of at least `offset`.
+    pub fn have_all_deleted(&self, offset: Offset) -> bool {
+        let mut starts = self.followers.iter().map(|follower| follower.log_start);
+        starts.all(|start| start >= offset && FollowerAlert::of(start).is_none())
     }
 
     /// The ISR to request, with each follower's broker epoch. `None` if no change is needed or a response is pending. `may_join` returns whether the controller

@@ -2,8 +2,8 @@
 //!
 //! v2 is flexible. Offset -1 means the high watermark. The response waits until every replica has advanced its log start offset, which
 //! is immediate with a single replica. Retention later removes segments that lie entirely below that offset. Kafka checkpoints the log
-//! start offset once a minute, so deleted records can reappear after a crash; dohle flushes it on the leader before responding. For a tiered
-//! partition, the offset is committed to the metadata first.
+//! start offset once a minute, so deleted records can reappear after a crash; dohle responds once it is durable on every live replica. The offset
+//! is also committed to the metadata if a replica has missed it, or if the partition is tiered.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -16,11 +16,13 @@ use kafka_protocol::messages::delete_records_response::{
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 
 use futures_util::future::join_all;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId};
+use dohle_controller::Reply;
+use dohle_controller::deleted_records::DeletedRecords;
 use dohle_controller::tiers::TierChange;
 use dohle_controller::topics::is_internal;
 use dohle_log::CheckpointKind;
@@ -31,8 +33,10 @@ use dohle_security::{Operation, ResourceType};
 const HIGH_WATERMARK: i64 = -1;
 /// In a response: the low watermark is unknown.
 const INVALID_LOW_WATERMARK: i64 = -1;
-/// The time that the controller gets for a tiered partition, however short the request's timeout is.
+/// The time that the controller gets, however short the request's timeout is.
 const MIN_CONTROLLER_WAIT: Duration = Duration::from_secs(1);
+/// The pause after a failed checkpoint. On a full disk, the deletion itself may free the space.
+const CHECKPOINT_BACKOFF: Duration = Duration::from_millis(500);
 
 pub(crate) async fn handle(
     ctx: RequestContext,
@@ -53,8 +57,7 @@ pub(crate) async fn handle(
         let in_time = |(index, deleted): (PartitionId, Result<Deleted, ErrorCode>)| {
             let ctx = &ctx;
             async move {
-                let moved =
-                    tokio::time::timeout_at(deadline.max(minimum), move_tier(ctx, deleted)).await;
+                let moved = timeout_at(deadline.max(minimum), move_tier(ctx, deleted)).await;
                 (index, moved.unwrap_or(Err(ErrorCode::RequestTimedOut)))
             }
         };
@@ -63,15 +66,17 @@ pub(crate) async fn handle(
     }
     let moved = deleted.iter().flat_map(|(_, partitions)| partitions);
     let moved = moved.filter_map(|(_, deleted)| deleted.as_ref().ok());
-    checkpoint_log_starts(&ctx, moved.map(|(partition, _)| partition)).await;
+    let unstored =
+        checkpoint_log_starts(&ctx, moved.map(|(partition, _)| partition), deadline).await;
     let mut topics = Vec::new();
     for (name, partitions) in deleted {
+        let confirm = |(index, deleted): (PartitionId, Result<Deleted, ErrorCode>)| {
+            let confirmed = everywhere(&ctx, deleted, &unstored, deadline);
+            async move { (index, confirmed.await) }
+        };
+        let confirmations: Vec<_> = partitions.into_iter().map(confirm).collect();
         let mut answers = Vec::new();
-        for (index, deleted) in partitions {
-            let low_watermark = match deleted {
-                Ok(deleted) => everywhere(&ctx, deleted, deadline).await,
-                Err(code) => Err(code),
-            };
+        for (index, low_watermark) in join_all(confirmations).await {
             let response = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
             answers.push(match low_watermark {
                 Ok(low_watermark) => response.with_low_watermark(low_watermark.0),
@@ -120,36 +125,83 @@ async fn move_tier(
     Ok((partition, start))
 }
 
-/// Checkpoints the log start offsets on a blocking thread. Requests that arrive meanwhile share a write.
-async fn checkpoint_log_starts(ctx: &RequestContext, moved: impl Iterator<Item = &Arc<Partition>>) {
-    let dirs: BTreeSet<PathBuf> = moved.map(|log| log.dir().path().to_owned()).collect();
-    if dirs.is_empty() {
-        return;
-    }
-    let partitions = Arc::clone(&ctx.node.partitions);
-    let written = tokio::task::spawn_blocking(move || {
-        for dir in &dirs {
-            partitions.checkpoint_dir(CheckpointKind::LogStartOffset, dir);
+/// Checkpoints the log start offsets on a blocking thread. Requests that arrive meanwhile share a write. Returns the directories that still fail at
+/// the deadline.
+async fn checkpoint_log_starts(
+    ctx: &RequestContext,
+    moved: impl Iterator<Item = &Arc<Partition>>,
+    deadline: Instant,
+) -> BTreeSet<PathBuf> {
+    let mut dirs: BTreeSet<PathBuf> = moved.map(|log| log.dir().path().to_owned()).collect();
+    while !dirs.is_empty() {
+        let (partitions, mut failed) = (Arc::clone(&ctx.node.partitions), dirs.clone());
+        let written = tokio::task::spawn_blocking(move || {
+            failed.retain(|dir| !partitions.checkpoint_dir(CheckpointKind::LogStartOffset, dir));
+            failed
+        });
+        dirs = written.await.unwrap_or(dirs);
+        if dirs.is_empty() || Instant::now() + CHECKPOINT_BACKOFF >= deadline {
+            break;
         }
-    });
-    // A failed write is logged, and retried with the next checkpoint.
-    let _ = written.await;
+        tokio::time::sleep(CHECKPOINT_BACKOFF).await;
+    }
+    dirs
 }
 
-/// Returns the low watermark once every live replica has deleted the records too.
+/// Returns the low watermark once no replica can serve the records again. `unstored` is the result of `checkpoint_log_starts`.
 async fn everywhere(
     ctx: &RequestContext,
-    (partition, start): Deleted,
+    deleted: Result<Deleted, ErrorCode>,
+    unstored: &BTreeSet<PathBuf>,
     deadline: Instant,
 ) -> Result<Offset, ErrorCode> {
-    if !partition.leads_replicas() {
-        return Ok(start);
+    let (partition, start) = deleted?;
+    let is_in_metadata = partition
+        .tier_head()
+        .is_some_and(|head| head.start >= start);
+    if !is_in_metadata && unstored.contains(partition.dir().path()) {
+        return Err(ErrorCode::KafkaStorageError);
     }
-    let low = partition.deleted_below(start, |node| ctx.node.metadata().is_active(node));
-    let low = tokio::time::timeout_at(deadline, low).await;
-    // Cap the result, because the local logs of a tiered partition may start after the partition's log start offset.
-    low.map(|low| low.min(start))
-        .map_err(|_| ErrorCode::RequestTimedOut)
+    let term_epoch = partition.reign()?;
+    if partition.leads_replicas() {
+        let low = partition.deleted_below(start, |node| ctx.node.metadata().is_active(node));
+        timeout_at(deadline, low)
+            .await
+            .map_err(|_| ErrorCode::RequestTimedOut)?;
+    }
+    if !is_in_metadata && start > Offset::ZERO && !partition.have_all_deleted(start) {
+        let deadline = deadline.max(Instant::now() + MIN_CONTROLLER_WAIT);
+        let committed = timeout_at(deadline, commit_deletion(ctx, &partition)).await;
+        committed.unwrap_or(Err(ErrorCode::RequestTimedOut))?;
+    }
+    // The wait also ends with the leadership term, and the next leader may still have the records.
+    match partition.reign()? == term_epoch {
+        true => Ok(start),
+        false => Err(ErrorCode::NotLeaderOrFollower),
+    }
+}
+
+/// Commits the log start offset for the replicas that have not confirmed it.
+async fn commit_deletion(ctx: &RequestContext, partition: &Partition) -> Result<(), ErrorCode> {
+    let key = (partition.topic_id, partition.index);
+    let deleted = DeletedRecords {
+        leader_epoch: partition.leader_epoch()?,
+        before: partition.offsets().log_start,
+    };
+    loop {
+        let image = ctx.node.metadata();
+        if DeletedRecords::of(&image, key) >= Some(deleted) {
+            return Ok(());
+        }
+        let command = image.replace_service_record(&key, Some(&deleted));
+        let reply = ctx.node.replicas.submit_while_led(command).await;
+        match reply.map_err(|_| ErrorCode::RequestTimedOut)? {
+            Reply::Done(Err(refused)) if refused.error == ErrorCode::InvalidUpdateVersion => {}
+            Reply::Done(Err(_)) => return Err(ErrorCode::RequestTimedOut),
+            // Committed, unless the controller runs a release that cannot store the record.
+            _ => return Ok(()),
+        }
+    }
 }
 
 fn may_delete(ctx: &RequestContext, topic: &str) -> Result<(), ErrorCode> {

@@ -14,6 +14,7 @@ use crate::command::{
 };
 use crate::configs;
 use crate::decide::Environment;
+use crate::deleted_records::DeletedRecords;
 use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
 use crate::image::node_list::NodeList;
@@ -316,6 +317,7 @@ pub fn delete(
             let topic = image.topic_by_id(*id).filter(|_| deleted.insert(*id));
             let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
             env.mutations.charge(image, topic.partition_count())?;
+            records.extend(DeletedRecords::removals(image, *id));
             records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: *id }));
             records.extend(crate::links::deleted(image, &topic.name));
             Ok(())

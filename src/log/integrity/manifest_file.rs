@@ -309,6 +309,14 @@ impl PartitionLog {
         has_moved
     }
 
+    /// Makes the log start offset durable without a checkpoint, unless the name of the first segment implies it. Blocks on disk I/O.
+    pub fn store_start_in_manifest(&mut self) -> io::Result<()> {
+        match self.log_start > self.first_base_offset() {
+            true => self.prepare_manifest(self.flushed, false).write(),
+            false => Ok(()),
+        }
+    }
+
     /// The update for a flush up to `durable`.
     pub(crate) fn manifest_for_flush(&mut self, durable: Offset) -> Option<ManifestUpdate> {
         let has_rolled = self.segments.len() > 1;

@@ -59,6 +59,11 @@ impl PartitionLog {
         first.map_or(self.log_start, LogSegment::base_offset)
     }
 
+    /// Lower than the log start offset only while a tiered log has unflushed records below its start.
+    pub fn log_start_for_checkpoint(&self) -> Offset {
+        self.storable_log_start(self.flushed)
+    }
+
     /// The log start offset for a checkpoint or a manifest, if the segment files are durable up to `flushed`.
     pub(crate) fn storable_log_start(&self, flushed: Offset) -> Offset {
         match self.is_tiered {

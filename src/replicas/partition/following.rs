@@ -64,7 +64,7 @@ impl State {
         let alert = self.health.alert().filter(|_| self.leading.is_none());
         Position {
             offset: self.log.log_end_offset(),
-            log_start: alert.map_or(self.log.log_start_offset(), FollowerAlert::as_log_start),
+            log_start: alert.map_or(self.stored_start.offset, FollowerAlert::as_log_start),
             last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
             leader_epoch: self.leader_epoch,
         }
@@ -379,6 +379,7 @@ impl Partition {
         }
         state.notify_flush_listener();
         let (start, end) = (state.log.log_start_offset(), state.log.log_end_offset());
+        state.stored_start.on_truncated(start);
         state.high_watermark = state.high_watermark.clamp(start, end);
         Ok(state.position())
     }

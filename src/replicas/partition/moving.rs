@@ -255,7 +255,13 @@ impl Partition {
             }
         }
         future.flush()?;
+        // During the swap, neither directory's checkpoint may have the log start offset.
+        if self.with_log(|log| log.require_start_in_manifest()) {
+            self.update_manifest();
+        }
         let mut copy = future.log.lock();
+        copy.store_start_in_manifest()?;
+        let stored_start = copy.log_start_offset();
         let mut old = {
             let mut state = self.state.lock();
             if state.unmovable(&future) {
@@ -271,6 +277,9 @@ impl Partition {
             }
             if !state.copy_last_piece(&mut copy, durable, now)? {
                 return Ok(Swap::Behind);
+            }
+            if copy.log_start_offset() != stored_start {
+                copy.store_start_in_manifest()?;
             }
             to.promote(&mut copy)?;
             std::mem::swap(&mut state.log, &mut *copy);

@@ -6,6 +6,7 @@
 //! Invariant: within a leadership term, one task at a time changes a partition's log. When a partition moves to another task, the new task
 //! starts only after the old one has released it. Across terms, the leader epoch rejects the old task's changes.
 
+mod log_starts;
 mod task;
 
 use std::collections::HashMap;
@@ -192,7 +193,9 @@ impl ReplicaFetchers {
             table.tasks.entry(task).or_insert_with(|| {
                 let (sender, changes) = mpsc::unbounded_channel();
                 let task = Task::new(self.parts.clone(), task, changes);
-                table.running.spawn_on(task.run(), &self.runtime);
+                table
+                    .running
+                    .spawn_on(task.run(sender.downgrade()), &self.runtime);
                 sender
             });
             table.assign(partition, assigned, &self.table);

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, mpsc};
 
+use super::log_starts::UnstoredStarts;
 use super::{Change, FetcherParts, TaskId};
 use crate::change_feed::ChangeFeed;
 use crate::partition::Partition;
@@ -61,6 +62,7 @@ pub(super) struct Task {
     unreachable: bool,
     /// Partitions whose logs must be truncated at the damaged range before the next fetch.
     to_recopy: Vec<Arc<Partition>>,
+    unstored_starts: Arc<UnstoredStarts>,
 }
 
 /// The follow-up work from one response.
@@ -98,11 +100,21 @@ impl Task {
             interrupts: InterruptSupport::Unknown,
             unreachable: false,
             to_recopy: Vec::new(),
+            unstored_starts: Arc::default(),
         }
     }
 
     /// Runs until the channel of partition changes is closed.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(self, own_changes: mpsc::WeakUnboundedSender<Change>) {
+        let partitions = Arc::clone(&self.parts.partitions);
+        let storing = Arc::clone(&self.unstored_starts).run(partitions, own_changes);
+        tokio::select! {
+            () = self.replicate() => {}
+            () = storing => {}
+        }
+    }
+
+    async fn replicate(mut self) {
         loop {
             long_work::for_partitions(self.changes.len(), || {
                 while let Ok(change) = self.changes.try_recv() {
@@ -154,6 +166,7 @@ impl Task {
                     Some((position, _)) => {
                         self.fetcher.follow(key, position);
                         self.pipeline.track(key, position, 0);
+                        self.unstored_starts.check(&partition);
                         self.partitions.insert(key, partition);
                     }
                     // The replica is now the leader, or was removed. That change is also sent to this task.
@@ -244,6 +257,9 @@ impl Task {
     fn advance(&mut self, key: FollowedPartition, position: Position, bytes: usize) {
         self.fetcher.moved(key, position);
         self.pipeline.track(key, position, bytes);
+        if let Some(partition) = self.partitions.get(&key) {
+            self.unstored_starts.check(partition);
+        }
     }
 
     /// Returns the durable offsets that have changed.
@@ -549,8 +565,11 @@ impl Task {
                 leader_epoch: requested.leader_epoch,
                 data,
             }),
-            // This task will receive the partition's new state shortly.
-            Err(FollowError::Stale) => self.fetcher.refused(key, monotonic_clock()),
+            // The disk is too full for the records, or this task will receive the partition's new state shortly.
+            Err(FollowError::Stale) => {
+                self.unstored_starts.check(&partition);
+                self.fetcher.refused(key, monotonic_clock());
+            }
             Err(error) => {
                 dohle_base::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");
                 self.fetcher.refused(key, monotonic_clock());

@@ -30,8 +30,11 @@ pub struct Beginning {
 }
 
 fn gather_from(partitions: &[Arc<Partition>], store: &ReplicaStore, draft: &mut CheckpointDraft) {
+    // Recovery rebuilds the other offsets of a failed log, but would serve its deleted records again.
+    let includes_failed = draft.kind() == CheckpointKind::LogStartOffset;
     for partition in partitions {
-        if Arc::ptr_eq(&partition.dir(), store.dir()) && partition.is_online() {
+        if Arc::ptr_eq(&partition.dir(), store.dir()) && (includes_failed || partition.is_online())
+        {
             partition.add_to(draft);
         }
         let future = partition.future();
@@ -78,6 +81,34 @@ impl Partitions {
                 }
             }
         }
+    }
+
+    /// Makes the log start offsets of these followers durable, so that they can report them. Returns false on failure. Blocks on the disk.
+    pub(crate) fn store_log_starts(&self, followers: &[Arc<Partition>]) -> bool {
+        let (kind, mut is_complete) = (CheckpointKind::LogStartOffset, true);
+        for store in self.logs().stores() {
+            let is_here = |log: &&Arc<Partition>| Arc::ptr_eq(&log.dir(), store.dir());
+            let starts: Vec<_> = followers
+                .iter()
+                .filter(is_here)
+                .map(|log| (log, log.begin_storing_start()))
+                .collect();
+            if starts.is_empty() || !store.dir().is_online() {
+                continue;
+            }
+            let is_updated = store.dir().log_count() >= MANY_LOGS
+                && store
+                    .checkpoint_changes(kind, |draft| gather_from(followers, store, draft))
+                    .unwrap_or(false);
+            if is_updated || self.checkpoint_store(kind, store) {
+                for (log, start) in starts.into_iter().filter(|(log, _)| is_here(log)) {
+                    log.on_start_stored(start);
+                }
+            } else {
+                is_complete = false;
+            }
+        }
+        is_complete
     }
 
     fn take_uncheckpointed(&self, kind: CheckpointKind) -> Vec<Arc<Partition>> {

@@ -205,6 +205,10 @@ impl CheckpointDraft {
         }
     }
 
+    pub fn kind(&self) -> CheckpointKind {
+        self.kind
+    }
+
     pub(super) fn logs(&self) -> usize {
         self.offsets.len()
     }
@@ -222,7 +226,7 @@ impl CheckpointDraft {
         let offset = match self.kind {
             // A log start of 0 is the default, and is omitted.
             CheckpointKind::LogStartOffset => {
-                Some(log.storable_log_start(log.recovery_point())).filter(|start| start.0 > 0)
+                Some(log.log_start_for_checkpoint()).filter(|start| start.0 > 0)
             }
             _ if log.is_future() => None,
             CheckpointKind::RecoveryPoint => Some(log.recovery_point()),

@@ -24,7 +24,10 @@ fn a_log_begins_within_a_batch_where_its_leaders_does() {
     assert!(matches!(refused, Err(FollowError::BeginsWithin(Offset(0)))));
     follower.start_again_at(epoch, Offset(0)).unwrap();
     let (position, _) = follower.append_fetched(sent, None, now).unwrap();
-    assert_eq!((position.log_start, position.offset), (start, Offset(4)));
+    assert_eq!(
+        (follower.offsets().log_start, position.offset),
+        (start, Offset(4))
+    );
     // Records that the follower already has are still rejected.
     let again = follower.append_fetched(sent, None, now);
     assert!(matches!(again, Err(FollowError::Append(_))));

@@ -1,6 +1,7 @@
 //! Drives replica moves step by step on a node with three log directories: serving during a move, cancellation, and a crash at any point.
 
 mod damage;
+mod log_start;
 
 use std::path::{Path, PathBuf};
 
