@@ -42,6 +42,7 @@ pub use partition::read::TimeSearch;
 pub use partition::read::search_batches;
 pub use partition::retention::FilesToDelete;
 pub use partition::schedule::{LogSchedule, LogTask};
+pub use producers::memory_limit::MIN_PRODUCER_EXPIRATION_MS;
 pub use producers::producer_recovery::producer_snapshot_paths;
 pub use producers::producer_snapshot::kafka_snapshot_len;
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};

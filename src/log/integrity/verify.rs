@@ -32,7 +32,7 @@ const JUST_WRITTEN_MS: u64 = 20;
 const REMEMBERED_BLOCKS: usize = if cfg!(test) { 4096 } else { 256 };
 
 /// The wall clock, because it is compared with modification times.
-fn now() -> TimestampMs {
+pub(crate) fn now() -> TimestampMs {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     TimestampMs(since.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)))
 }

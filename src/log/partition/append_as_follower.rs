@@ -133,6 +133,7 @@ impl PartitionLog {
                 },
                 header.leader_epoch,
             )?;
+            self.producers.enforce_limit();
         }
         Ok(())
     }

@@ -200,7 +200,7 @@ impl PartitionLog {
             position,
             size,
         });
-        self.producers.update(batch);
+        self.producers.update_without_eviction(batch);
         self.log_end = batch.last_offset.plus(1);
         self.on_changed();
         Ok(())

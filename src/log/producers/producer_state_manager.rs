@@ -9,6 +9,8 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
+use super::memory_limit::{MIN_PRODUCER_EXPIRATION_MS, MemoryUse};
+use crate::integrity::verify::now;
 use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::types::AppendOrigin;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
@@ -17,6 +19,9 @@ use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 
 /// The number of batches retained per producer, which equals its maximum number of in-flight requests.
 const BATCHES_KEPT: usize = 5;
+
+/// A replay knows no high watermark, so every transaction that it passes counts as unreplicated. Beyond this number, the oldest are merged.
+const MAX_UNREPLICATED: usize = 4096;
 
 /// The grace period before an overdue transaction counts as late.
 const LATE_TRANSACTION_BUFFER_MS: i64 = 5 * 60 * 1000;
@@ -109,21 +114,69 @@ pub struct ProducerStateManager {
     ongoing: BTreeMap<Offset, ProducerId>,
     /// Transactions whose marker may not be below the high watermark yet. Maps the first offset to the marker's offset.
     unreplicated: BTreeMap<Offset, Offset>,
+    memory: MemoryUse,
 }
 
 impl ProducerStateManager {
     pub(crate) fn from_entries(
         entries: impl IntoIterator<Item = (ProducerId, ProducerEntry)>,
     ) -> Self {
-        let producers: HashMap<_, _> = entries.into_iter().collect();
-        Self {
-            ongoing: producers
-                .iter()
-                .filter_map(|(id, entry)| Some((entry.current_txn_first_offset?, *id)))
-                .collect(),
-            producers,
-            unreplicated: BTreeMap::new(),
+        let mut state = Self::default();
+        for (id, entry) in entries {
+            state
+                .ongoing
+                .extend(entry.current_txn_first_offset.map(|first| (first, id)));
+            state.producers.insert(id, entry);
+            state.enforce_limit();
         }
+        state
+    }
+
+    /// Evicts producers while memory is short. A producer with an open transaction always stays.
+    pub(crate) fn enforce_limit(&mut self) {
+        // Two merged transactions become stable together, when both markers are below the high watermark.
+        if self.unreplicated.len() > MAX_UNREPLICATED
+            && let Some((first, marker)) = self.unreplicated.pop_first()
+            && let Some((_, next_marker)) = self.unreplicated.pop_first()
+        {
+            self.unreplicated.insert(first, marker.max(next_marker));
+        }
+        self.memory.set(self.heap_bytes());
+        let len = self.len();
+        let Some(eviction) = self
+            .memory
+            .check(len)
+            .filter(|eviction| eviction.kept < len)
+        else {
+            return;
+        };
+        // A producer has no batches after a marker that bumps its epoch, so it has nothing to retry.
+        let recency = |id: &ProducerId, entry: &ProducerEntry| {
+            (entry.batches.back().map(|batch| batch.last_offset), *id)
+        };
+        let mut order: Vec<_> = self
+            .producers
+            .iter()
+            .map(|(id, entry)| recency(id, entry))
+            .collect();
+        let first_kept = *order.select_nth_unstable(len - eviction.kept).1;
+        let first_unforced = *order
+            .select_nth_unstable(if eviction.is_forced { len / 4 } else { 0 })
+            .1;
+        let silent_since = TimestampMs(now().0 - MIN_PRODUCER_EXPIRATION_MS);
+        self.retain(|id, entry| {
+            let is_idle = entry.last_timestamp <= silent_since;
+            recency(id, entry) >= first_kept || !is_idle && recency(id, entry) >= first_unforced
+        });
+    }
+
+    /// Also keeps the producers with an open transaction.
+    fn retain(&mut self, is_kept: impl Fn(&ProducerId, &ProducerEntry) -> bool) {
+        self.producers
+            .retain(|id, entry| entry.current_txn_first_offset.is_some() || is_kept(id, entry));
+        self.producers.shrink_to(self.len() + self.len() / 4);
+        self.memory.set(self.heap_bytes());
+        self.memory.checked_len = self.len();
     }
 
     /// The producer state that a log starting at `offset` cannot rebuild from its own batches. The result has no open transactions: those that began
@@ -141,6 +194,7 @@ impl ProducerStateManager {
     pub(crate) fn add_missing(&mut self, earlier: Self) {
         for (id, entry) in earlier.producers {
             self.producers.entry(id).or_insert(entry);
+            self.enforce_limit();
         }
     }
 
@@ -273,8 +327,19 @@ impl ProducerStateManager {
         })
     }
 
-    /// Records a batch that is in the log.
+    /// Records a batch that is in the log. If memory is short, other producers may be evicted.
     pub fn update(&mut self, batch: &ProducerBatch<'_>) {
+        self.apply(batch);
+        self.enforce_limit();
+    }
+
+    /// Like `update`, for a leader, which rejects new producers instead of evicting known ones.
+    pub(crate) fn update_without_eviction(&mut self, batch: &ProducerBatch<'_>) {
+        self.apply(batch);
+        self.memory.set(self.heap_bytes());
+    }
+
+    fn apply(&mut self, batch: &ProducerBatch<'_>) {
         let header = batch.header;
         // An empty control batch has no effect.
         if !header.has_producer_id() || (header.is_control() && batch.marker.is_none()) {
@@ -364,13 +429,11 @@ impl ProducerStateManager {
 
     /// Like `expire`, but keeps every producer that has a batch at or beyond `offset`.
     pub(crate) fn expire_below(&mut self, offset: Offset, silent_since: TimestampMs) {
-        self.producers.retain(|_, entry| {
+        self.retain(|_, entry| {
             let last_batch = entry.batches.back();
-            entry.current_txn_first_offset.is_some()
-                || entry.last_timestamp > silent_since
+            entry.last_timestamp > silent_since
                 || last_batch.is_some_and(|batch| batch.last_offset >= offset)
         });
-        self.producers.shrink_to(2 * self.producers.len());
     }
 
     pub(crate) fn oldest_timestamp(&self) -> Option<TimestampMs> {

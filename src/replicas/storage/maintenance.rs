@@ -15,16 +15,13 @@ use dohle_base::memory::Purpose;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
 use dohle_host::wall_clock;
-use dohle_log::{CheckpointKind, LogTask};
+use dohle_log::{CheckpointKind, LogTask, MIN_PRODUCER_EXPIRATION_MS};
 
 /// How often to check for files whose deletion delay has expired.
 const REMOVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Each task first runs within this time, so that it also runs on a node that restarts often.
 const FIRST_WITHIN: Duration = Duration::from_secs(30);
-
-/// While memory is short, producers expire after this time. It exceeds the default delivery timeouts of the Java client and librdkafka.
-const MIN_PRODUCER_EXPIRATION_MS: i64 = 10 * 60_000;
 
 /// Stops the thread.
 #[derive(Debug, Default)]
