@@ -1,4 +1,4 @@
-//! Reads the producer state at the end of a tier, for a leader that restarts its log there.
+//! Reads the producer state at the end of a tier, for a leader or a restore that starts a log there.
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -17,7 +17,16 @@ pub async fn load_snapshot(store: &impl Objects, head: &TierHead) -> Result<Byte
     let Some(last) = segments.first().filter(|last| last.end == summary.end) else {
         return Ok(Bytes::new());
     };
-    let [_, indexes_key, manifest_key] = layout::segment_keys(directory, last.start, last.id);
+    load_segment_snapshot(store, directory, last).await
+}
+
+/// The producer state at the end of a segment.
+pub async fn load_segment_snapshot(
+    store: &impl Objects,
+    directory: &str,
+    segment: &list::Segment,
+) -> Result<Bytes, TierError> {
+    let [_, indexes_key, manifest_key] = layout::segment_keys(directory, segment.start, segment.id);
     let manifest = store.get(&manifest_key).await?;
     let indexes = store.get(&indexes_key).await?;
     snapshot_in(&manifest, &indexes)

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 
 use super::planning::MAX_SCANS;
@@ -22,6 +22,7 @@ use dohle_tiering::backup::recovery::PartitionPlan;
 use dohle_tiering::builder::{SegmentBuilder, SegmentFacts};
 use dohle_tiering::list::Segment;
 use dohle_tiering::objects::Objects;
+use dohle_tiering::producers::load_segment_snapshot;
 use dohle_tiering::table::SegmentTable;
 use dohle_tiering::{ErrorKind, TierError, TierHead, TierKey, layout};
 
@@ -262,6 +263,19 @@ impl Archive {
             .copy_segment(original.topic, original.index, directories, segment)
             .await?;
         copies.add(copy).map(|()| copy)
+    }
+
+    /// The producer state at the start of the local log. It is empty if the tier has none, as for an adopted segment.
+    pub async fn producers(&self, plan: &PartitionPlan) -> Result<Bytes, TierError> {
+        let Some((directory, last)) = plan.tier.as_ref().zip(plan.remote.last()) else {
+            return Ok(Bytes::new());
+        };
+        match load_segment_snapshot(&self.store, directory, last).await {
+            Err(error) if matches!(error.kind, ErrorKind::Missing | ErrorKind::Damaged) => {
+                Ok(Bytes::new())
+            }
+            loaded => loaded,
+        }
     }
 
     /// Builds the table anew, so that the copy of an adopted segment does not depend on Kafka's objects.

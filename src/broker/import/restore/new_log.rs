@@ -18,6 +18,8 @@ pub(super) struct NewLog {
     start: Offset,
     /// `None` until the first batch is known.
     log: Option<PartitionLog>,
+    /// The producer state at `start`, from the remote tier. May be empty.
+    pub(super) producers: Vec<u8>,
 }
 
 pub(super) struct WrittenLog {
@@ -58,6 +60,7 @@ impl NewLog {
             },
             start,
             log: None,
+            producers: Vec::new(),
         }
     }
 
@@ -79,7 +82,13 @@ impl NewLog {
             recovery_point: base,
             ..self.options.clone()
         };
-        dohle_log::open(Arc::new(RealStorage), dir, options, &|_| {}).map_err(at(dir))
+        let mut log =
+            dohle_log::open(Arc::new(RealStorage), dir, options, &|_| {}).map_err(at(dir))?;
+        if !self.producers.is_empty() {
+            log.restart_with_producers(base, &self.producers)
+                .map_err(at(dir))?;
+        }
+        Ok(log)
     }
 
     pub(super) fn append(&mut self, batches: &[u8]) -> Result<()> {

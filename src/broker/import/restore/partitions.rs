@@ -187,6 +187,8 @@ impl Workers<'_> {
             LogConfig::from(config),
             plan.local_start(),
         );
+        let producers = self.runtime.block_on(self.archive.producers(plan));
+        log.producers = producers.map_err(|error| error.to_string())?.into();
         // In a partial restore, drop the original records of `__consumer_offsets`. Only the offsets for the selected topics are written back.
         let restores_records = !partition.has_commits() || original.backup.is_full_restore;
         let (mut tail, mut commits) = (LogTail::new(plan.local_start()), Commits::default());
