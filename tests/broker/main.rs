@@ -14,6 +14,7 @@ mod commands;
 mod console_actions;
 mod console_records;
 mod console_tasks;
+mod deleted_records;
 mod deployment;
 mod embedded;
 mod group_acls;

@@ -14,7 +14,7 @@ use crate::http_rights::ask;
 const FETCH_WAIT: Duration = Duration::from_secs(28);
 
 /// Creates a topic with one partition per broker, and commits a record that needs a leased receive buffer to each.
-async fn create_and_write(brokers: [&Broker; 3], name: &str) {
+pub(crate) async fn create_and_write(brokers: [&Broker; 3], name: &str) {
     let topics = vec![CreatableTopic::with_defaults(name)];
     let create = Command::CreateTopics(CreateTopics {
         topics,

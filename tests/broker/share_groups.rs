@@ -47,7 +47,7 @@ struct Queue {
     key: ShareKey,
 }
 
-fn connect(broker: &Broker) -> Client {
+pub(crate) fn connect(broker: &Broker) -> Client {
     let options = ClientOptions {
         bootstrap: vec![("127.0.0.1".into(), broker.listeners[0].address.port())],
         ..ClientOptions::default()
