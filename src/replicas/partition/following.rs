@@ -61,10 +61,14 @@ impl State {
     }
 
     pub(super) fn position(&self) -> Position {
-        let alert = self.health.alert().filter(|_| self.leading.is_none());
+        let log_start = match (self.leading, self.health.alert()) {
+            // The leader of a mirror partition confirms nothing to the source cluster.
+            (Some(_), _) => self.log.log_start_offset(),
+            (None, alert) => alert.map_or(self.stored_start.offset, FollowerAlert::as_log_start),
+        };
         Position {
             offset: self.log.log_end_offset(),
-            log_start: alert.map_or(self.stored_start.offset, FollowerAlert::as_log_start),
+            log_start,
             last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
             leader_epoch: self.leader_epoch,
         }
