@@ -185,8 +185,7 @@ fn readable(log: &PartitionLog) -> BTreeMap<i64, Vec<u8>> {
             Ok(bytes) if bytes.is_empty() => break,
             Ok(bytes) => {
                 for (header, batch) in Batches::new(&bytes).map_while(Result::ok) {
-                    let is_skipped =
-                        header.base_offset.0 > next && !log.config().cleanup_policy.compact;
+                    let is_skipped = header.base_offset.0 > next && !log.may_be_compacted();
                     assert!(!is_skipped, "offset {next} is skipped without an error");
                     found.insert(header.base_offset.0, batch.to_vec());
                     next = header.next_offset().0;

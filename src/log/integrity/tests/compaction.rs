@@ -208,7 +208,7 @@ impl ReplicaSource for Counted<'_> {
 fn unexpected_gaps_cost_no_fetches() {
     const BATCHES: usize = 48;
     let with_gaps = |missing: usize| {
-        let mut log = crate::test_log::log(&storage_with(&Files::new()), crate::test_log::config());
+        let mut log = crate::test_log::log(&storage_with(&Files::new()), config());
         for at in (0..BATCHES).filter(|at| *at != missing) {
             let mut batch = BatchBuilder::new(Offset(2 * at as i64), Compression::None);
             batch.append(TimestampMs(1), None, None, &[]);
@@ -228,7 +228,7 @@ fn unexpected_gaps_cost_no_fetches() {
         let mut log = reopened(storage_with(
             &Harm::Remove.apply(&files, &segments(&files)[0]),
         ));
-        log.set_config(crate::test_log::config());
+        log.set_config(config());
         let others = Counted(Others(vec![Some(&source)]), 0.into());
         assert_eq!(repair_or_skip(&mut log, &others, None), None);
         assert_eq!(log.size_bytes(), source.size_bytes());

@@ -290,6 +290,7 @@ fn a_roll_leaves_kafkas_files() {
             "00000000000000000003.snapshot",
             "00000000000000000003.timeindex",
             "00000000000000000006.snapshot",
+            "00000000000000000006.snapshot.tmp",
             "leader-epoch-checkpoint",
             "segments.manifest.next.tmp",
             "segments.manifest.tmp",

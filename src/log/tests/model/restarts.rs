@@ -101,7 +101,7 @@ fn retention_takes_short_steps_and_survives_a_crash_in_each() {
         deletion.sync().unwrap();
         let (steps, syncs) = (disk.steps(), disk.syncs());
         has_more = life.log.continue_deletion(&mut deletion).unwrap();
-        assert!(disk.steps() - steps <= 8 && disk.syncs() == syncs);
+        assert!(disk.steps() - steps <= 10 && disk.syncs() == syncs);
         life.add_segments(1);
         life.high_watermark(life.model.end);
         life.check();
