@@ -89,6 +89,22 @@ impl State {
         }
     }
 
+    /// Whether a follower's log ends at the local log start offset, in an epoch that neither tier can confirm. Its records may have diverged in an
+    /// unclean election, and a crash could move its local log start offset back to them.
+    fn has_unconfirmed_records(&self, request: &ReadRequest) -> bool {
+        let Some(list) = self.tier_head().and_then(|head| head.live_list()) else {
+            return false;
+        };
+        let (offset, epoch) = (request.offset, request.last_fetched_epoch);
+        let first = self.log.leader_epochs().entries().first();
+        request.isolation == Isolation::LogEnd
+            && offset == self.log.log_start_offset()
+            && offset > self.log_start()
+            && epoch != LeaderEpoch::UNKNOWN
+            && first.is_some_and(|(first, _)| epoch < *first)
+            && (list.end, list.last_epoch) != (offset, epoch)
+    }
+
     /// Handles an offset that is below the log start offset of either tier.
     pub(super) fn read_tier(
         &self,
@@ -96,6 +112,10 @@ impl State {
         request: &ReadRequest,
         outcome: &mut ReadOutcome,
     ) -> Result<TierRead, ErrorCode> {
+        if self.has_unconfirmed_records(request) {
+            // The follower restarts its log, with this leader's producer state.
+            return Err(ErrorCode::OffsetMovedToTieredStorage);
+        }
         let local_start = self.log.log_start_offset();
         // A follower may not have applied the head yet.
         let may_lag = self.leading.is_none() && self.config.remote_storage_enable;

@@ -197,3 +197,30 @@ fn a_leader_serves_nothing_while_it_adopts_a_longer_tier() {
     partition.resume_after_tier();
     assert!(epoch().is_ok());
 }
+
+#[test]
+fn a_follower_restarts_if_neither_tier_confirms_its_last_epoch() {
+    let partition = leader(2);
+    for epoch in [1, 2] {
+        partition.become_led(ME, LeaderEpoch(epoch), ME);
+        plain(&partition, 1);
+    }
+    set_head(&partition, 0, 3, 1);
+    partition.release_tiered(LeaderEpoch(2), Offset(3)).unwrap();
+    let errors = [0, 1, -1].map(|epoch| {
+        let request = ReadRequest {
+            offset: Offset(3),
+            max_bytes: 1000,
+            min_one_batch: true,
+            isolation: Isolation::LogEnd,
+            current_leader_epoch: LeaderEpoch::UNKNOWN,
+            last_fetched_epoch: LeaderEpoch(epoch),
+            any_replica: false,
+        };
+        partition.read(request).err()
+    });
+    assert_eq!(
+        errors,
+        [Some(ErrorCode::OffsetMovedToTieredStorage), None, None]
+    );
+}
