@@ -65,8 +65,7 @@ impl PartitionLog {
             let aborted = self.active()?.aborted_file(&*storage)?;
             self.unsynced.extend(aborted);
             if creates_files {
-                let snapshot = self.write_producer_snapshot()?;
-                self.unsynced.extend(snapshot);
+                self.write_producer_snapshot()?;
             }
             self.write_closing_manifest()?;
             self.write_closing_resume_point();
