@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use crate::epochs::LogEpochs;
 use crate::error::Result;
 use crate::job::{Job, JobOutput};
 use crate::progress::Position;
@@ -125,6 +126,7 @@ pub enum Read {
 pub trait Source: Send + Sync {
     /// The last stable offset.
     fn end_offset(&self, partition: i32) -> BoxFuture<'_, Result<i64>>;
+    fn epochs(&self, partition: i32) -> BoxFuture<'_, Result<LogEpochs>>;
     /// Reads about a megabyte from either tier.
     fn read(&self, partition: i32, from: Position) -> BoxFuture<'_, Result<Read>>;
     /// Fails if the registry is unavailable. `SchemaLookup::Unknown` is never the result of a stale replica.

@@ -38,6 +38,7 @@ pub(crate) async fn run_jobs(
         value_format: settings.value_format,
         partitions: Vec::new(),
         takeovers: Vec::new(),
+        epochs: BTreeMap::new(),
         target_file_bytes: settings.target_file_bytes,
         duration_ms: settings
             .commit_interval_ms
@@ -62,6 +63,12 @@ pub(crate) async fn run_jobs(
                     .iter()
                     .filter_map(|(index, _)| {
                         Some((*index, table.progress.takeovers.get(index)?.clone()))
+                    })
+                    .collect(),
+                epochs: partitions
+                    .iter()
+                    .filter_map(|(index, _)| {
+                        Some((*index, table.progress.epochs.get(index)?.clone()))
                     })
                     .collect(),
                 ..template.clone()
@@ -90,6 +97,11 @@ fn advance(table: &Table<'_>, outputs: &[JobOutput]) -> Progress {
     let mut files = Vec::new();
     for output in outputs {
         progress.positions.extend(output.positions.iter().copied());
+        // The jobs of earlier releases return no epochs, and the stored ones would be stale.
+        for (partition, _) in &output.positions {
+            progress.epochs.remove(partition);
+        }
+        progress.epochs.extend(output.epochs.clone());
         output.gaps.iter().for_each(|gap| progress.add_gap(*gap));
         for file in &output.dead_letters {
             progress.dead_letters += file.metrics.record_count.unsigned_abs();

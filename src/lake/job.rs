@@ -3,12 +3,13 @@
 //! A job keeps no state and commits nothing, so it can fail or run twice at any time. Its files contain exactly the records between the
 //! positions that it receives and those that it returns.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 use serde::{Deserialize, Serialize};
 
 use crate::environment::{Batches, Host, Read, Source, Store};
+use crate::epochs::{LogEpochs, Relocation, TableEpochs};
 use crate::error::{ErrorKind, Result, TableError};
 use crate::files::{Destination, FileWriter};
 use crate::key_changes::{self, KeyChange, key_hash, max_changes};
@@ -40,6 +41,8 @@ pub struct Job {
     /// See `Progress::takeovers`.
     #[serde(default)]
     pub(crate) takeovers: Vec<(i32, Vec<Position>)>,
+    #[serde(default)]
+    pub(crate) epochs: BTreeMap<i32, TableEpochs>,
     pub(crate) target_file_bytes: usize,
     /// The job starts no read after this time.
     pub(crate) duration_ms: i64,
@@ -50,6 +53,8 @@ pub struct Job {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct JobOutput {
     pub positions: Vec<(i32, Position)>,
+    #[serde(default)]
+    pub(crate) epochs: BTreeMap<i32, TableEpochs>,
     pub files: Vec<DataFile>,
     /// The path of the key changes. Their file numbers are indexes of `files`.
     pub(crate) key_changes: Option<String>,
@@ -73,6 +78,8 @@ struct Cursor {
     /// The table has never read the partition, and the log start is not known yet.
     is_new: bool,
     end_offset: i64,
+    log: LogEpochs,
+    known: TableEpochs,
 }
 
 /// The reason why a record must wait.
@@ -167,17 +174,8 @@ impl Work<'_> {
     async fn read_partitions(&mut self) -> Result<()> {
         let mut cursors = VecDeque::new();
         for &(partition, position) in &self.job.partitions {
-            match self.source.end_offset(partition).await {
-                Ok(end) => cursors.push_back(Cursor {
-                    partition,
-                    position: position.unwrap_or(Position {
-                        offset: 0,
-                        epoch: None,
-                        end,
-                    }),
-                    is_new: position.is_none(),
-                    end_offset: end,
-                }),
+            match self.open(partition, position).await {
+                Ok(cursor) => cursors.push_back(cursor),
                 Err(error) => self.output.error = Some(error),
             }
         }
@@ -189,6 +187,8 @@ impl Work<'_> {
             {
                 cursors.push_back(cursor);
             } else if !cursor.is_new {
+                cursor.known.advance(&cursor.log, cursor.position);
+                self.output.epochs.insert(cursor.partition, cursor.known);
                 self.output
                     .positions
                     .push((cursor.partition, cursor.position));
@@ -197,6 +197,74 @@ impl Work<'_> {
             self.output.has_backlog |= is_late && !cursors.is_empty();
         }
         Ok(())
+    }
+
+    /// Moves a position from another replica's log to the first record that the table lacks.
+    async fn open(&mut self, partition: i32, position: Option<Position>) -> Result<Cursor> {
+        let end = self.source.end_offset(partition).await?;
+        let mut cursor = Cursor {
+            partition,
+            position: position.unwrap_or(Position {
+                offset: 0,
+                epoch: None,
+                end,
+            }),
+            is_new: position.is_none(),
+            end_offset: end,
+            log: self.source.epochs(partition).await?,
+            known: self.job.epochs.get(&partition).cloned().unwrap_or_default(),
+        };
+        let relocation = match cursor.known.relocate(&cursor.log, cursor.position) {
+            Some(_) if cursor.log.is_in_doubt => {
+                let message =
+                    format!("cannot read partition {partition}: its leader is not confirmed yet");
+                return Err(TableError::unavailable(message));
+            }
+            Some(found) if Some(found.position.offset) > cursor.log.start() => Some(found),
+            found => self.relocate_in_tier(&cursor).await?.or(found),
+        };
+        if let Some(Relocation { position, lost }) = relocation {
+            cursor.position = position;
+            if !lost.is_empty() {
+                self.add_gap(&cursor, lost, GapCause::Truncated);
+            }
+        }
+        Ok(cursor)
+    }
+
+    /// Finds a truncation whose replacing records have already left the local log. Only their batches still show their epochs.
+    async fn relocate_in_tier(&mut self, cursor: &Cursor) -> Result<Option<Relocation>> {
+        let from = cursor.position;
+        let first_local = cursor.log.offsets.first_key_value();
+        let Some((_, local)) =
+            first_local.filter(|(epoch, _)| Some(**epoch) > from.epoch && from.epoch >= Some(0))
+        else {
+            return Ok(None);
+        };
+        let end = local.start.min(from.offset);
+        // A binary search for the first record of a later epoch. Without a truncation, the first read ends it.
+        let (mut low, mut high, mut offset) = (0, end, end - 1);
+        while low < high {
+            let probe = Position {
+                offset,
+                epoch: None,
+                ..from
+            };
+            match self.source.read(cursor.partition, probe).await? {
+                Read::Batches(batches) if batches.epoch_before(offset + 1) > from.epoch => {
+                    high = offset
+                }
+                _ => low = offset + 1,
+            }
+            offset = low + (high - low) / 2;
+        }
+        Ok((high < end).then_some(Relocation {
+            position: Position {
+                offset: high,
+                ..from
+            },
+            lost: high..from.offset,
+        }))
     }
 
     /// Reads at the cursor, after replacing a position from another cluster's log.
@@ -242,8 +310,8 @@ impl Work<'_> {
             }
             Read::TruncatedTo(end) => {
                 self.add_gap(cursor, end..from, GapCause::Truncated);
-                // No batch below `end` has a later epoch, so the old epoch still reveals the next truncation.
-                (end, cursor.position.epoch)
+                // No batch below `end` has a later epoch, so even the old epoch reveals the next truncation.
+                (end, cursor.log.epoch_before(end).or(cursor.position.epoch))
             }
         };
         cursor.position = Position {

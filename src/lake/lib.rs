@@ -6,6 +6,7 @@
 mod committer;
 mod dead_letters;
 mod environment;
+mod epochs;
 mod error;
 mod expiry;
 mod files;
@@ -30,6 +31,7 @@ mod upserts;
 pub use committer::{Committer, Report, take_over};
 pub use dead_letters::DEAD_LETTER_SUFFIX;
 pub use environment::*;
+pub use epochs::LogEpochs;
 pub use error::*;
 pub use names::metadata_path;
 pub use progress::{Gap, GapCause, Identity, OWNER, Position, Progress, TOPIC_ID};

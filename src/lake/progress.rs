@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::epochs::TableEpochs;
 use crate::error::{Result, TableError};
 use dohle_iceberg::TableMetadata;
 use dohle_rows::Mode;
@@ -83,6 +84,8 @@ pub struct Progress {
     pub round: u64,
     pub mode: Option<Mode>,
     pub positions: BTreeMap<i32, Position>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) epochs: BTreeMap<i32, TableEpochs>,
     /// Each partition's positions at the most recent takeovers, from the oldest.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) takeovers: BTreeMap<i32, Vec<Position>>,
@@ -146,6 +149,8 @@ impl Progress {
             self.initial_partitions = None;
         }
         self.identity = identity;
+        // Another cluster may use the same epochs for other records.
+        self.epochs.clear();
         for (partition, position) in &self.positions {
             let saved = self.takeovers.entry(*partition).or_default();
             saved.push(*position);
@@ -204,6 +209,7 @@ mod tests {
                 owner: "o".to_owned(),
             },
             round: 5,
+            epochs: BTreeMap::new(),
             takeovers: BTreeMap::new(),
             initial_partitions: None,
             mode: Some(Mode::Upsert),

@@ -25,7 +25,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::table_offsets::TableOffsets;
-use dohle_lake::{Position, Read, Result, Source, TableError};
+use dohle_lake::{LogEpochs, Position, Read, Result, Source, TableError};
 use dohle_rows::{SchemaId, SchemaLookup};
 use dohle_runtime::Node;
 use dohle_runtime::replicas::fetch_waiter::FetchWaiter;
@@ -96,6 +96,22 @@ impl Source for TopicSource {
             });
             let view = task.await.map_err(interrupted)?;
             Ok(view.map_err(|code| failed(partition, code))?.readable.end.0)
+        })
+    }
+
+    fn epochs(&self, partition: i32) -> BoxFuture<'_, Result<LogEpochs>> {
+        Box::pin(async move {
+            let (node, topic) = (Arc::clone(&self.node), self.topic);
+            let task = self.main_runtime.spawn(async move {
+                node.partition_by_id(topic, PartitionId(partition))?
+                    .table_epochs()
+            });
+            let epochs = task.await.map_err(interrupted)?;
+            let (offsets, is_certain) = epochs.map_err(|code| failed(partition, code))?;
+            Ok(LogEpochs {
+                offsets,
+                is_in_doubt: !is_certain,
+            })
         })
     }
 

@@ -1,5 +1,6 @@
 //! A partition's side of its topic's Iceberg table: cleanup waits for the table, and the leader checks the table's position before each read.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use super::{Partition, State};
@@ -38,7 +39,7 @@ impl State {
         offset: Offset,
         epoch: LeaderEpoch,
     ) -> Result<Option<Offset>, ErrorCode> {
-        // Only the local log has epochs, and the remote tier is never truncated.
+        // Only the local log has epochs. The table's job checks a position in the remote tier.
         if offset <= self.log.log_start_offset() {
             return Ok(None);
         }
@@ -69,6 +70,22 @@ impl Partition {
             state.log.abort_cleaning();
         }
         state.table_wait = wait.map(Box::new);
+    }
+
+    /// The offsets of each leader epoch in the local log, and whether the log is certainly the leader's complete one. A mirror returns no epochs,
+    /// because it may copy missing records again.
+    pub fn table_epochs(&self) -> Result<(BTreeMap<i32, Range<i64>>, bool), ErrorCode> {
+        let state = self.state.lock();
+        let (current, mut end) = (state.leading_epoch()?, state.log.log_end_offset().0);
+        if state.mirrors {
+            return Ok((BTreeMap::new(), false));
+        }
+        let mut epochs = BTreeMap::from([(current.0, end..end)]);
+        for (epoch, start) in state.log.leader_epochs().entries().iter().rev() {
+            epochs.insert(epoch.0, start.0..std::mem::replace(&mut end, start.0));
+        }
+        let is_settled = state.check_settled().and(state.is_sole_leader()).is_ok();
+        Ok((epochs, is_settled && !state.is_log_end_unconfirmed()))
     }
 
     /// The table continues at `offset`. `epoch` is that of the record just before it, or unknown. Fails unless this broker is the leader.

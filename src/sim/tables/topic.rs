@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use super::mutation::Mutation;
 use super::scan::Row;
 use super::world::{START_MS, State, World};
-use dohle_lake::{Batches, Position, Read, Result, Source};
+use dohle_lake::{Batches, LogEpochs, Position, Read, Result, Source};
 use dohle_rows::{Record, SchemaId, SchemaLookup};
 use dohle_schema::{Format, Schema, Strictness, wire};
 
@@ -83,6 +83,13 @@ impl Log {
             .min(self.entries.partition_point(|entry| entry.epoch <= epoch) as i64)
     }
 
+    /// The leader knows no epochs below this offset, as if those records were only in the remote tier.
+    fn local_start(&self) -> i64 {
+        let is_tiered = self.start == 0 && self.transaction.is_none() && self.epoch % 2 == 0;
+        self.entries
+            .partition_point(|entry| is_tiered && entry.epoch < self.epoch) as i64
+    }
+
     pub(super) fn truncate(&mut self, count: i64) {
         self.entries
             .truncate((self.stable() - count).max(self.start) as usize);
@@ -145,6 +152,18 @@ impl Source for View {
         })
     }
 
+    fn epochs(&self, partition: i32) -> BoxFuture<'_, Result<LogEpochs>> {
+        let (log, mut epochs) = (&self.logs[partition as usize], LogEpochs::default());
+        if !self.world.has(Mutation::IgnoreLeaderEpoch) {
+            let end = |epoch: i32| log.entries.partition_point(|entry| entry.epoch <= epoch) as i64;
+            let all = (0..=log.epoch).map(|epoch| (epoch, end(epoch - 1)..end(epoch)));
+            epochs.offsets.extend(all.filter(|(epoch, offsets)| {
+                offsets.end > offsets.start.max(log.local_start()) || *epoch == log.epoch
+            }));
+        }
+        Box::pin(std::future::ready(Ok(epochs)))
+    }
+
     fn read(&self, partition: i32, mut from: Position) -> BoxFuture<'_, Result<Read>> {
         Box::pin(async move {
             let (log, end) = (
@@ -153,23 +172,25 @@ impl Source for View {
             );
             from.epoch
                 .take_if(|_| self.world.has(Mutation::IgnoreLeaderEpoch));
-            Ok(match log.shared_end(from) {
-                offset if offset < from.offset => Read::TruncatedTo(offset),
-                offset if offset < log.start => Read::StartsAt(log.start),
-                offset if offset >= end => Read::End,
-                offset => {
-                    // The first batch can start below the requested offset.
-                    let first = (offset - self.world.below(3)).max(log.start);
-                    let end = end.min(offset + 1 + self.world.below(16));
-                    let mut entries = log.entries[first as usize..end as usize].to_vec();
-                    if self.world.has(Mutation::ReadAborted) {
-                        entries
-                            .iter_mut()
-                            .for_each(|entry| entry.is_aborted = false);
+            Ok(
+                match log.shared_end(from).max(log.local_start().min(from.offset)) {
+                    offset if offset < from.offset => Read::TruncatedTo(offset),
+                    offset if offset < log.start => Read::StartsAt(log.start),
+                    offset if offset >= end => Read::End,
+                    offset => {
+                        // The first batch can start below the requested offset.
+                        let first = (offset - self.world.below(3)).max(log.start);
+                        let end = end.min(offset + 1 + self.world.below(16));
+                        let mut entries = log.entries[first as usize..end as usize].to_vec();
+                        if self.world.has(Mutation::ReadAborted) {
+                            entries
+                                .iter_mut()
+                                .for_each(|entry| entry.is_aborted = false);
+                        }
+                        Read::Batches(Box::new(Fetched(entries)))
                     }
-                    Read::Batches(Box::new(Fetched(entries)))
-                }
-            })
+                },
+            )
         })
     }
 
