@@ -3,11 +3,12 @@
 use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::TopicId;
-use dohle_runtime::ensemble::standalone::{RecoveredNode, Selection};
+use dohle_broker::bucket_ownership::offline::describe_stray_tiers;
+use dohle_runtime::ensemble::standalone::{Adoption, RecoveredNode, Selection};
 
 use crate::NodeArgs;
 use crate::recovery::standalone;
-use crate::terminal::{is_confirmed, plain, println_line};
+use crate::terminal::{eprint_text, is_confirmed, plain, println_line};
 
 #[derive(Debug, Args)]
 pub struct Adopt {
@@ -31,6 +32,33 @@ fn topic_id(text: &str) -> Result<TopicId, &'static str> {
     text.parse().map_err(|_| "not a topic id")
 }
 
+/// An adopted topic has no remote tier, and a directory does not show whether it had one.
+fn print_hidden_records(config: &BrokerConfig, adoption: &Adoption) -> Result<(), String> {
+    let folders: Vec<_> = adoption.folders().collect();
+    let runtime = dohle_runtime::build(1).map_err(|error| error.to_string())?;
+    let found = runtime.block_on(describe_stray_tiers(config, &folders));
+    runtime.shutdown_background();
+    match found {
+        Ok(lines) => lines.iter().for_each(|line| println_line(&plain(line))),
+        Err(error) => {
+            let partial: Vec<_> = folders
+                .iter()
+                .filter(|folder| folder.first_offset.0 > 0)
+                .collect();
+            for folder in &partial {
+                let (name, start) = (&folder.name, folder.first_offset);
+                eprint_text(&format!(
+                    "warning: {name} starts at offset {start}. If the topic was tiered, the earlier records stay in the bucket, unreadable in this cluster\n"
+                ));
+            }
+            if !partial.is_empty() {
+                eprint_text(&format!("warning: the bucket was not checked: {error}\n"));
+            }
+        }
+    }
+    Ok(())
+}
+
 pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
     if let Some(outcome) = standalone::rerun_as_owner(config) {
         return outcome;
@@ -50,6 +78,7 @@ pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
     if adoption.is_empty() {
         return Err("found no stray directories that can be adopted".to_owned());
     }
+    print_hidden_records(config, &adoption)?;
     println_line(
         "An empty partition leaves no stray, so a topic may get too few partitions. Add them with `dohle topics alter`.",
     );
@@ -57,7 +86,10 @@ pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
     let (rejected, source) = (adoption.rejected, adoption.report.join("; "));
-    node.adopt(adoption).map_err(|error| error.to_string())?;
+    let adopted = node.adopt(adoption, dohle_runtime::wall_clock());
+    for line in adopted.map_err(|error| error.to_string())? {
+        println_line(&plain(&line));
+    }
     dohle_broker::offline_audit::leave_note(&config.log_dirs, "log-adopt", &source)?;
     println_line(&match rejected {
         0 => format!("done; you can now start node {}", config.node_id),

@@ -1,9 +1,11 @@
 //! Adds unknown partition directories to the metadata. `dohle standalone` adopts regular logs, and `dohle log adopt` adopts strays.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId, TopicPartition, random_uuid};
+use dohle_base::types::{
+    LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId, TopicPartition, random_uuid,
+};
 use dohle_controller::command::ConfigEntry;
 use dohle_controller::records::{ConfigResourceType, RemoveTopicRecord};
 use dohle_controller::salvage::{Draft, TopicOnDisk};
@@ -13,7 +15,7 @@ use dohle_log::{LogConfig, LogFolder, OpenError};
 use super::history::Condition;
 use super::partition_count::{self, Placements};
 use super::{RecoveredNode, StandaloneError};
-use dohle_controller::topics::creatable_internal;
+use dohle_controller::topics::{TRANSACTION_STATE, creatable_internal};
 
 const MIN_LAG: &str = "min.compaction.lag.ms";
 const MAX_LAG: &str = "max.compaction.lag.ms";
@@ -65,6 +67,23 @@ pub struct Adoption {
 impl Adoption {
     pub fn is_empty(&self) -> bool {
         self.renames.is_empty()
+    }
+
+    /// The directories that are adopted, under their original names.
+    pub fn folders(&self) -> impl Iterator<Item = &LogFolder> {
+        self.renames.iter().map(|(folder, ..)| folder)
+    }
+
+    /// The lost metadata may have had later epochs than the logs. Backups, tables and clients would confuse new records with those of such an epoch.
+    fn skip_leader_epochs(&mut self) {
+        let adopted: BTreeSet<_> = self
+            .renames
+            .iter()
+            .map(|(_, name, id)| (*id, name.partition))
+            .collect();
+        let mut records = restore::skip_leader_epochs(&self.draft.image, rand::random());
+        records.retain(|record| matches!(record, Record::PartitionChange(change) if adopted.contains(&(change.topic_id, change.partition))));
+        self.draft.add(records);
     }
 }
 
@@ -365,20 +384,44 @@ impl RecoveredNode {
     }
 
     /// Renames the directories before it changes the metadata. After a crash in between, they can be adopted again.
-    pub fn adopt(self, mut adoption: Adoption) -> Result<(), StandaloneError> {
+    ///
+    /// Aborts the transactions that no coordinator will end, and returns a line for each.
+    pub fn adopt(
+        self,
+        mut adoption: Adoption,
+        now: TimestampMs,
+    ) -> Result<Vec<String>, StandaloneError> {
+        adoption.skip_leader_epochs();
+        let has_coordinator = adoption
+            .renames
+            .iter()
+            .any(|(_, name, _)| &*name.topic == TRANSACTION_STATE);
+        let mut report = Vec::new();
         for (folder, name, id) in &adoption.renames {
-            let store = self.logs.store_of(&folder.path);
+            let store = self
+                .logs
+                .store_of(&folder.path)
+                .map_err(OpenError::at(&folder.path))?;
             let options = adoption
                 .draft
                 .image
                 .configs(ConfigResourceType::Topic, &name.topic);
             let config =
                 LogConfig::from(&dohle_base::config::topic::resolve(&self.config, options));
-            let renamed = store.and_then(|store| store.reinstate(folder, name, *id, config));
+            let renamed = store.reinstate(folder, name, *id, config.clone());
             renamed.map_err(OpenError::at(&folder.path))?;
+            // The adopted coordinator may have decided to commit, but it knows only the original name.
+            let state = adoption.draft.image.partition(&name.topic, name.partition);
+            let Some(state) = state.filter(|_| !has_coordinator || folder.name != *name) else {
+                continue;
+            };
+            match store.abort_transactions(name, config, state.leader_epoch, now) {
+                Ok(aborted) => report.extend(aborted.iter().map(|first| format!("{name}: aborted the open transaction at offset {first}, because its coordinator's state is lost"))),
+                Err(error) => report.push(format!("{name}: cannot check for open transactions: {error}. After the start, run `kafka-transactions.sh find-hanging`")),
+            }
         }
         adoption.draft.add([restore::hold_retention()]);
-        self.commit(adoption.draft, Vec::new())
+        self.commit(adoption.draft, Vec::new()).map(|()| report)
     }
 }
 

@@ -80,7 +80,10 @@ pub(super) fn offsets(range: &Range<Offset>) -> String {
 }
 
 /// The topics in the backup of `cluster`; `None` without an intact backup.
-async fn saved_topics(store: &Store, cluster: &str) -> Result<Option<Vec<SavedTopic>>, TierError> {
+pub(super) async fn saved_topics(
+    store: &Store,
+    cluster: &str,
+) -> Result<Option<Vec<SavedTopic>>, TierError> {
     match metadata::load(store, cluster).await {
         Ok(loaded) => Ok(Some(loaded.saved.topics)),
         Err(error) if error.is_loss() => Ok(None),
@@ -89,7 +92,7 @@ async fn saved_topics(store: &Store, cluster: &str) -> Result<Option<Vec<SavedTo
 }
 
 /// The name and id of the topic whose tiers are in `directory`.
-fn topic_of<'a>(cluster: &str, directory: &'a str) -> Option<(&'a str, TopicId)> {
+pub(super) fn topic_of<'a>(cluster: &str, directory: &'a str) -> Option<(&'a str, TopicId)> {
     let name = directory.strip_prefix(cluster)?.strip_suffix('/')?;
     let (name, id) = name.split_at_checked(name.len().checked_sub(TOPIC_ID_BYTES)?)?;
     Some((name.strip_suffix('-')?, id.parse().ok()?))

@@ -1,8 +1,9 @@
 //! Finds the backup and the tiers of a cluster that has lost its metadata, and with it the name of its directory in the bucket.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-use super::losses::offsets;
+use super::losses::{offsets, saved_topics, topic_of};
 use super::offline::logs_of;
 use crate::restore::age;
 use crate::store::Store;
@@ -18,12 +19,59 @@ use dohle_tiering::backup::metadata::{self, SavedTopic};
 use dohle_tiering::backup::recovery::{PartitionPlan, PlanOptions};
 use dohle_tiering::{TierError, TierKey};
 
-/// The base offset of the first segment. Blocks on the disk.
-fn local_start(folder: &LogFolder) -> Option<Offset> {
-    let entries = std::fs::read_dir(&folder.path).ok()?.flatten();
-    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-    let starts = names.filter_map(|name| name.strip_suffix(".log")?.parse().ok());
-    starts.min().map(Offset)
+/// The offsets in the directory `tier` that precede the local log.
+async fn hidden_offsets(
+    store: &Store,
+    tier: Option<String>,
+    log: Option<&LogFolder>,
+) -> Result<Range<Offset>, TierError> {
+    let options = PlanOptions {
+        skips_missing: true,
+        ..PlanOptions::default()
+    };
+    let plan = PartitionPlan::load(store, PartitionBackup::default(), tier, options).await?;
+    Ok(plan.log_start..log.map_or(plan.end(), |log| log.first_offset.min(plan.end())))
+}
+
+/// Describes the tiered records in the directory `cluster` that belong to the topics of `strays`, and that these lack.
+pub(super) async fn describe_strays(
+    store: &Store,
+    cluster: &str,
+    strays: &[&LogFolder],
+) -> Result<Vec<String>, TierError> {
+    let names: BTreeMap<_, _> = strays
+        .iter()
+        .map(|stray| (stray.topic_id, &stray.name.topic))
+        .collect();
+    let logs: BTreeMap<_, _> = strays
+        .iter()
+        .map(|stray| ((stray.topic_id, stray.name.partition.to_string()), *stray))
+        .collect();
+    let mut lines = Vec::new();
+    for directory in store.directories(cluster).await? {
+        let Some((id, topic)) =
+            topic_of(cluster, &directory).and_then(|(_, id)| names.get_key_value(&id))
+        else {
+            continue;
+        };
+        let saved = saved_topics(store, cluster).await?.unwrap_or_default();
+        let advice = match saved.iter().any(|saved| saved.id == *id) {
+            true => format!(
+                "`dohle restore --cluster {} --topic {topic}` recovers them on another node; run it before you start this one",
+                cluster.trim_end_matches('/')
+            ),
+            false => format!("They are in {directory}, but no backup has the topic"),
+        };
+        for tier in store.directories(&directory).await? {
+            let index = tier.trim_start_matches(&directory).trim_end_matches('/');
+            let log = logs.get(&(*id, index.to_owned())).copied();
+            let hidden = hidden_offsets(store, Some(tier.clone()), log).await?;
+            if !hidden.is_empty() {
+                lines.push(format!("{topic}-{index}: the tiered records at {} stay in the bucket, and will be unreadable in this cluster. {advice}", offsets(&hidden)));
+            }
+        }
+    }
+    Ok(lines)
 }
 
 /// One line for each partition whose tier has records that its local log lacks.
@@ -33,18 +81,10 @@ async fn hidden_records(
     logs: &BTreeMap<TierKey, &LogFolder>,
 ) -> Result<String, TierError> {
     let mut lines = String::new();
-    let options = PlanOptions {
-        skips_missing: true,
-        ..PlanOptions::default()
-    };
     for topic in topics {
         for (partition, index) in topic.partitions.iter().zip(0..) {
-            let tier = partition.tier.clone();
-            let plan =
-                PartitionPlan::load(store, PartitionBackup::default(), tier, options).await?;
-            let log = logs.get(&(topic.id, PartitionId(index)));
-            let local = log.and_then(|folder| local_start(folder));
-            let hidden = plan.log_start..local.map_or(plan.end(), |start| start.min(plan.end()));
+            let log = logs.get(&(topic.id, PartitionId(index))).copied();
+            let hidden = hidden_offsets(store, partition.tier.clone(), log).await?;
             if !hidden.is_empty() {
                 lines += &format!("  * {}-{index}: {}\n", topic.name, offsets(&hidden));
             }

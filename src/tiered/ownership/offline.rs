@@ -53,6 +53,25 @@ pub async fn check_location(config: &BrokerConfig, image: &MetadataImage) -> Res
     checked.map_err(|error| error.to_string())
 }
 
+/// One line for each partition whose tiered records are unreadable after `dohle log adopt` has adopted `strays`. Writes nothing.
+pub async fn describe_stray_tiers(
+    config: &BrokerConfig,
+    strays: &[&LogFolder],
+) -> Result<Vec<String>, String> {
+    let store = open(config)?;
+    if let Some(root) = location::missing_directory(&store.bucket) {
+        return Err(format!("the directory {root} does not exist"));
+    }
+    let clusters = tokio::time::timeout(FIRST_RESPONSE_TIMEOUT, store.directories("")).await;
+    let clusters = clusters.map_err(|_| "the object store did not respond in time")?;
+    let mut lines = Vec::new();
+    for cluster in clusters.map_err(|error| error.to_string())? {
+        let found = lost_directory::describe_strays(&store, &cluster, strays).await;
+        lines.extend(found.map_err(|error| error.to_string())?);
+    }
+    Ok(lines)
+}
+
 /// Stops the writes and deletes of every cluster that uses the tiers of `plan`, so that the restored cluster in the directory `successor` can take
 /// those tiers over. Returns the era of this takeover.
 pub async fn supersede(

@@ -1,5 +1,6 @@
 //! Lists the partition directories of a stopped broker without opening their logs, and turns a stray back into a log.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use crate::directory::journal_replay::{self, JournalContents};
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
 use crate::partition::log_config::LogConfig;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at, write_atomically};
-use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
+use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES, ensure_crc};
 
@@ -37,7 +39,7 @@ pub struct LogFolder {
     pub starts_at_zero: bool,
     segments: Vec<PathBuf>,
     /// The base offset of the first segment, even if that segment is empty.
-    first_offset: Offset,
+    pub first_offset: Offset,
     /// The log directory's journal, if it has unreplayed entries of this log.
     journal: Option<Arc<JournalContents>>,
 }
@@ -219,6 +221,43 @@ impl ReplicaStore {
             }
         }
         Ok(())
+    }
+
+    /// Aborts the open transactions of a log after `reinstate`, and returns their first offsets.
+    pub fn abort_transactions(
+        &self,
+        name: &TopicPartition,
+        config: LogConfig,
+        epoch: LeaderEpoch,
+        now: TimestampMs,
+    ) -> io::Result<Vec<Offset>> {
+        let path = self
+            .path()
+            .join(format!("{}-{}", name.topic, name.partition));
+        let mut log = self.open_stopped(&path, name, &JournalContents::default(), config)?;
+        if log.are_producers_unknown() {
+            return Err(io::Error::other("the log is damaged"));
+        }
+        let mut markers = BTreeMap::new();
+        for (id, producer) in log.producers().entries() {
+            if let Some(first) = producer.current_txn_first_offset {
+                let marker = EndTxnMarker {
+                    committed: false,
+                    coordinator_epoch: producer.coordinator_epoch.max(0),
+                };
+                markers.insert(first, marker.to_batch(id, producer.epoch, now));
+            }
+        }
+        for marker in markers.values() {
+            let origin = AppendOrigin::Marker {
+                transaction_version: 0,
+            };
+            log.assign_epoch_start(epoch, log.log_end_offset());
+            log.append_as_leader(marker, epoch, origin, now)
+                .map_err(io::Error::other)?;
+        }
+        log.flush_now()?;
+        Ok(markers.into_keys().collect())
     }
 
     /// Makes the directory the log of `name`, in the topic `topic_id`. The next start recovers it, as after a crash.

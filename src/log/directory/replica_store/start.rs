@@ -428,6 +428,16 @@ impl ReplicaStore {
         journal: &JournalContents,
         config: LogConfig,
     ) -> io::Result<()> {
+        self.open_stopped(path, name, journal, config)?.flush_now()
+    }
+
+    pub(super) fn open_stopped(
+        &self,
+        path: &Path,
+        name: &TopicPartition,
+        journal: &JournalContents,
+        config: LogConfig,
+    ) -> io::Result<PartitionLog> {
         let found = self.read_checkpoints()?;
         let owner = self
             .folder_owner(path, name)?
@@ -448,8 +458,9 @@ impl ReplicaStore {
             remembered,
             after_checkpoint: owner.after_checkpoint,
         };
-        let mut opened = self.open(waiting, journal, &RecoveryProgress::default())?;
-        opened.log.flush_now()
+        Ok(self
+            .open(waiting, journal, &RecoveryProgress::default())?
+            .log)
     }
 
     /// After a process crash, data in the page cache may not be durable. Flush it now, so that readers need not wait once the broker leads the
