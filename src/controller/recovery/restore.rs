@@ -3,8 +3,13 @@
 //! Clients remember the highest leader epoch that they have seen and ignore metadata with a lower one. Consumers also need a new epoch
 //! to detect that a log was truncated. Every partition therefore continues with an epoch far above the one in the backup.
 
+use crate::balance::manual::ManualPlacement;
+use crate::cluster::controller_key::ControllerKey;
 use crate::image::MetadataImage;
+use crate::records::services::ServiceRecord;
 use crate::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
+use crate::table_owner::TableOwner;
+use crate::tiers::ownership::ClaimedWarehouse;
 use crate::tiers::{TierHead, TierKey};
 use dohle_base::config::retention_hold;
 use dohle_base::types::LeaderEpoch;
@@ -47,6 +52,18 @@ pub fn hold_retention() -> Record {
         key: retention_hold::OPTION.into(),
         value: Some("true".into()),
     })
+}
+
+/// Whether a record describes the current processes, disks, placement or retention hold. A cluster that is restored from the bucket has its own.
+pub fn is_transient(record: &Record) -> bool {
+    const KEYS: [&str; 5] = [
+        ClaimedWarehouse::NAME,
+        ControllerKey::NAME,
+        ManualPlacement::NAME,
+        TableOwner::NAME,
+        retention_hold::OPTION,
+    ];
+    matches!(record, Record::Config(config) if KEYS.contains(&config.key.as_str()))
 }
 
 impl MetadataImage {

@@ -14,7 +14,7 @@ use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::security_image::SecurityRecord;
 use dohle_controller::topics::{TRANSACTION_STATE, is_internal};
-use dohle_controller::{MetadataImage, Record, TopicImage};
+use dohle_controller::{MetadataImage, Record, TopicImage, restore};
 
 const SUFFIX: &str = ".metadata";
 /// The start of an entry in `SavedMetadata::omitted`. It is part of the stored format.
@@ -93,7 +93,8 @@ fn defaults_of(config: &BrokerConfig) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn save_topic(image: &MetadataImage, topic: &TopicImage) -> SavedTopic {
+/// `wanted` is the replication factor that a restored or imported topic has yet to regain.
+fn save_topic(image: &MetadataImage, topic: &TopicImage, wanted: Option<i16>) -> SavedTopic {
     let partitions = topic.partitions().map(|(index, state)| {
         let head = image
             .tier((topic.id, index))
@@ -113,7 +114,9 @@ fn save_topic(image: &MetadataImage, topic: &TopicImage) -> SavedTopic {
     SavedTopic {
         name: topic.name.to_string(),
         id: topic.id,
-        replicas: i16::try_from(replicas.max().unwrap_or(1)).unwrap_or(i16::MAX),
+        replicas: i16::try_from(replicas.max().unwrap_or(1))
+            .unwrap_or(i16::MAX)
+            .max(wanted.unwrap_or(1)),
         partitions: partitions.collect(),
     }
 }
@@ -123,9 +126,12 @@ impl SavedMetadata {
         let topics = image
             .topics()
             .filter(|topic| &*topic.name != TRANSACTION_STATE);
+        let wanted: BTreeMap<&str, i16> = image.links().wanted_copies().collect();
         let mut saved = Self {
             cluster_id: image.cluster_id().to_owned(),
-            topics: topics.map(|topic| save_topic(image, topic)).collect(),
+            topics: topics
+                .map(|topic| save_topic(image, topic, wanted.get(&*topic.name).copied()))
+                .collect(),
             records: Vec::new(),
             next_producer_id: image.next_producer_id(),
             omitted: Vec::new(),
@@ -138,6 +144,9 @@ impl SavedMetadata {
             .filter(|record| matches!(record, SecurityRecord::Acl(_) | SecurityRecord::Quota(_)));
         saved.records.extend(public.map(Record::Security));
         saved.records.extend(image.stored_service_records());
+        saved
+            .records
+            .retain(|record| !restore::is_transient(record));
         for (user, ..) in security.scram_users() {
             saved.omitted.push(format!("{OMITTED_USER}{user}"));
         }
@@ -372,6 +381,32 @@ mod tests {
             notes[0].contains("offsets.retention.minutes=99"),
             "{notes:?}"
         );
+    }
+
+    #[test]
+    fn a_cluster_that_is_being_restored_saves_its_intended_state() {
+        use dohle_controller::links::{Copies, LinkRecord};
+        use dohle_controller::table_owner::TableOwner;
+        let (mut image, name) = (MetadataImage::default(), "t".to_owned());
+        let owner = TableOwner::new(&image, dohle_base::types::NodeId(1), 2, 3);
+        let records = [
+            Record::Topic(TopicRecord {
+                name: name.clone(),
+                id: TopicId(uuid::Uuid::from_u128(1)),
+            }),
+            Record::Link(LinkRecord::Copies(Copies {
+                topic: name,
+                wanted: Some(3),
+            })),
+            option("t", "leader.replication.throttled.replicas", "*"),
+            restore::hold_retention(),
+            TableOwner::to_record(&(), Some(&owner)),
+        ];
+        image
+            .replay_all(Zxid(9), &records, &mut MetadataDelta::default())
+            .unwrap();
+        let saved = SavedMetadata::of(&image);
+        assert_eq!((saved.topics[0].replicas, saved.records), (3, Vec::new()));
     }
 
     #[derive(Debug, PartialEq, Encode, Decode)]

@@ -14,7 +14,7 @@ use crate::records::services::{OpaqueRecord, ServiceRecord};
 use dohle_base::types::{PartitionId, TopicId};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
-pub(super) struct ManualPlacement {
+pub(crate) struct ManualPlacement {
     #[n(0)]
     pub partitions: BTreeSet<PartitionId>,
 }
