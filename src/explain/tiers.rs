@@ -1,4 +1,4 @@
-//! The sizes and problems of tiered partitions. A broker returns them as JSON in a tagged field of DescribeCluster.
+//! The sizes and problems of tiered partitions and of the backup. A broker returns them as JSON in a tagged field of DescribeCluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,6 +22,8 @@ pub enum Subject {
     Leader,
     /// A list of `Problem`.
     Problems,
+    /// The backup's list of `Problem`, which may be empty. It is separate because earlier releases cannot decode these kinds.
+    Backup,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,6 +85,10 @@ pub enum ProblemKind {
     LocalLog,
     OpenTransaction,
     Lagging,
+    BackupFailing,
+    BackupBehind,
+    BackupHasLostRecords,
+    BackupWithoutLeader,
 }
 
 /// How the free space of a log directory has changed since a problem began.
@@ -121,7 +127,7 @@ impl DiskTrend {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     pub broker: i32,
-    /// Empty if the problem concerns the whole bucket.
+    /// Empty if the problem concerns the whole bucket, or the backup of the metadata.
     pub topic: String,
     pub partition: i32,
     pub kind: ProblemKind,
@@ -135,7 +141,8 @@ pub struct Problem {
 impl Problem {
     fn name(&self) -> String {
         match self.topic.is_empty() {
-            true => "the backup".to_owned(),
+            true if self.kind == ProblemKind::ReadOnly => "the backup".to_owned(),
+            true => "the metadata".to_owned(),
             false => format!("{}-{}", self.topic, self.partition),
         }
     }
@@ -180,6 +187,22 @@ impl Problem {
             ProblemKind::Lagging => (
                 format!("the uploads of {partitions} are lagging on broker {broker}"),
                 "check the bandwidth to the object store, and raise remote.log.manager.copy.max.bytes.per.second or remote.log.manager.copier.thread.pool.size".to_owned(),
+            ),
+            ProblemKind::BackupFailing => (
+                format!("the backup of {partitions} is failing on broker {broker}"),
+                format!("correct the error above; `dohle check` with the configuration of broker {broker} tests the store. The backup resumes automatically"),
+            ),
+            ProblemKind::BackupBehind => (
+                format!("the backup of {partitions} is behind on broker {broker}"),
+                "check that the object store responds, and the bandwidth to it; raise remote.log.manager.copy.max.bytes.per.second if it is set".to_owned(),
+            ),
+            ProblemKind::BackupHasLostRecords => (
+                format!("the backup has records that were lost from {partitions}, as in an unclean election"),
+                "if you need these records, run the command above with the configuration of a separate, empty node".to_owned(),
+            ),
+            ProblemKind::BackupWithoutLeader => (
+                format!("the backup of {partitions} is waiting for a leader"),
+                "the backup in the bucket may have records that the remaining replicas lack; after an unclean election, run `dohle explain` again for the command that restores them".to_owned(),
             ),
         }
     }

@@ -4,7 +4,7 @@
 //! decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
 
 mod admission;
-mod backup;
+pub mod backup;
 pub(crate) mod damage;
 mod flush;
 mod flushed_bytes;
@@ -92,6 +92,8 @@ struct State {
     tier: Option<Box<Tier>>,
     /// Set if the topic has an Iceberg table.
     table_wait: Option<Box<TableWait>>,
+    /// The offset up to which the next cleaning may run, while the backup copies the log.
+    cleaner_limit: Option<Offset>,
     /// The remote tier is ahead of this leader's log. The leader serves no requests until `restart_after_tier` has run.
     is_behind_tier: bool,
     /// This leader serves no requests while it commits a tier head that is ahead of its log.
@@ -181,6 +183,7 @@ impl Partition {
                 health: Health::default(),
                 tier: None,
                 table_wait: None,
+                cleaner_limit: None,
                 is_behind_tier: false,
                 awaits_tier: false,
                 leading: None,

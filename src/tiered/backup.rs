@@ -1,29 +1,28 @@
 //! The task that keeps the backup in the bucket current. Each broker backs up the partitions that it leads, and one broker backs up the metadata.
 
 mod partitions;
+mod status;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
 use self::partitions::is_writing;
+pub(crate) use self::status::BackupStatus;
 use crate::store::Store;
 use dohle_base::config::topic::resolve;
-use dohle_base::metrics::{Samples, table};
-use dohle_base::types::{NodeId, TimestampMs};
+use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::{MetadataImage, TopicImage};
 use dohle_replication::link_lifecycle::is_coordinator;
 use dohle_runtime::Node;
-use dohle_runtime::monitoring::log_limit::Repeated;
+use dohle_tiering::backup::health::Health;
 use dohle_tiering::backup::heartbeat::Heartbeat;
 use dohle_tiering::backup::metadata::{self, SavedMetadata};
 use dohle_tiering::backup::writer::Writer;
 use dohle_tiering::backup::{BackupStore as _, index};
-use dohle_tiering::{ErrorKind, TierError, backup};
+use dohle_tiering::{TierError, backup};
 
 const MIN_INTERVAL_MS: u64 = 100;
 /// After this fraction of the backup interval, a new leader starts its backup, and a failed backup is retried.
@@ -32,41 +31,13 @@ const MAX_TICK: Duration = Duration::from_secs(30);
 /// How many rounds repeat the cleanup for a deleted topic or an inactive broker. One is not enough, because an upload can complete after the deletion.
 const PURGE_ROUNDS: u32 = 3;
 
-/// For each part of the backup that this broker writes, the time up to which it is current.
-#[derive(Debug, Default)]
-pub(crate) struct BackupStatus {
-    metadata: Mutex<Option<TimestampMs>>,
-    partitions: Mutex<Option<TimestampMs>>,
-    logged: Repeated,
-}
-
-impl BackupStatus {
-    pub(crate) fn collect(&self, now: TimestampMs, samples: &mut Samples) {
-        for (data, time) in [
-            ("metadata", &self.metadata),
-            ("partitions", &self.partitions),
-        ] {
-            let time = *time.lock();
-            if let Some(time) = time {
-                samples.push(
-                    table::REMOTE_BACKUP_AGE,
-                    &[data],
-                    (now.0 - time.0).max(0) as f64 / 1000.0,
-                );
-            }
-        }
-    }
-
-    fn log_failure(&self, directory: &str, error: &TierError) {
-        if error.kind == ErrorKind::NotCommitted {
-            dohle_base::debug!(directory, %error, "backup postponed");
-        } else if let Some(suppressed) = self
-            .logged
-            .admit(&format!("{:?}", error.kind), Instant::now())
-        {
-            dohle_base::warn!(directory, %error, suppressed, "backup to the object store failed; retrying");
-        }
-    }
+fn covered_topics(node: &Node, image: &MetadataImage) -> Vec<Arc<TopicImage>> {
+    let config = node.config();
+    let covered = image.topics().filter(|topic| {
+        let overrides = image.configs(ConfigResourceType::Topic, &topic.name);
+        backup::covers(&topic.name, &resolve(&config, overrides))
+    });
+    covered.cloned().collect()
 }
 
 #[derive(Default)]
@@ -131,21 +102,12 @@ impl Backup {
         }
     }
 
-    fn covered_topics(&self, image: &MetadataImage) -> Vec<Arc<TopicImage>> {
-        let config = self.node.config();
-        let covered = image.topics().filter(|topic| {
-            let overrides = image.configs(ConfigResourceType::Topic, &topic.name);
-            backup::covers(&topic.name, &resolve(&config, overrides))
-        });
-        covered.cloned().collect()
-    }
-
     /// The topics whose backups are kept. During the retention hold, that is all topics, because a topic may appear uncovered only because its
     /// configs were lost.
     fn kept_topics(&self, image: &MetadataImage) -> Vec<Arc<TopicImage>> {
         match image.is_retention_held() {
             true => image.topics().cloned().collect(),
-            false => self.covered_topics(image),
+            false => covered_topics(&self.node, image),
         }
     }
 
@@ -161,14 +123,22 @@ impl Backup {
                 };
                 *self.status.metadata.lock() = None;
             } else if self.is_due(state.saved_at) {
-                let started = Instant::now();
+                let (started, now) = (Instant::now(), self.node.now());
+                self.status.metadata.lock().get_or_insert(Health::new(now));
                 // If one of the two uploads fails, the other still runs.
                 let heartbeat = self.save_heartbeat(&image).await;
                 match self.save_metadata(&mut state, &image).await.and(heartbeat) {
-                    Ok(()) => state.saved_at = Some(started),
-                    Err(error) => self
-                        .status
-                        .log_failure(&backup::directory(&cluster_directory(&image)), &error),
+                    Ok(()) => {
+                        state.saved_at = Some(started);
+                        *self.status.metadata.lock() = Some(Health::new(now));
+                    }
+                    Err(error) => {
+                        if let Some(health) = &mut *self.status.metadata.lock() {
+                            health.on_failure(&error);
+                        }
+                        self.status
+                            .log_failure(&backup::directory(&cluster_directory(&image)), &error);
+                    }
                 }
             }
         }
@@ -193,14 +163,12 @@ impl Backup {
             image.backup_term(),
             self.node.now(),
         );
-        self.status.metadata.lock().get_or_insert(now);
         let saved = SavedMetadata::of(image).with_defaults(&self.node.config());
         if state.saved.as_ref() != Some(&saved) {
             state.saved = None;
             metadata::store(&*self.store, &cluster, &saved, applied, now).await?;
             state.saved = Some(saved);
         }
-        *self.status.metadata.lock() = Some(now);
         self.clean_up(state, image).await
     }
 

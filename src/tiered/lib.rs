@@ -96,6 +96,7 @@ impl Service for TieredStorage {
         if !is_import(config) {
             hooks.on_tier_query(Box::new(Monitor {
                 statuses: Arc::clone(&self.statuses),
+                backup: Arc::clone(&self.backup),
                 reader: Arc::clone(&self.reader),
             }));
         }

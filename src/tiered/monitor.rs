@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::backup::BackupStatus;
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
 use dohle_base::types::{Offset, PartitionId, TopicId};
@@ -67,6 +68,7 @@ impl ReadErrors {
 #[derive(Debug)]
 pub(crate) struct Monitor {
     pub(crate) statuses: Arc<Statuses>,
+    pub(crate) backup: Arc<BackupStatus>,
     /// `None` on a broker without an object store.
     pub(crate) reader: Arc<OnceLock<Arc<Reader>>>,
 }
@@ -81,7 +83,13 @@ fn kind_of(error: &TierError) -> Option<ProblemKind> {
     }
 }
 
-fn problem(node: &Node, topic: &str, key: TierKey, kind: ProblemKind, detail: String) -> Problem {
+pub(crate) fn problem(
+    node: &Node,
+    topic: &str,
+    key: TierKey,
+    kind: ProblemKind,
+    detail: String,
+) -> Problem {
     Problem {
         broker: node.id.0,
         topic: topic.to_owned(),
@@ -178,6 +186,16 @@ impl TierMonitor for Monitor {
                 .insert(status.partition.partition.0, usage);
         }
         usages
+    }
+
+    fn backup_problems(&self, node: &Node, query: &Query) -> Option<Vec<Problem>> {
+        let is_enabled = node.config().remote_log_backup_interval_ms >= 0;
+        let reader = self.reader.get().filter(|_| is_enabled)?;
+        // `problems` reports a read-only bucket.
+        Some(match reader.store.read_only_reason() {
+            Some(_) => Vec::new(),
+            None => self.backup.problems(node, query),
+        })
     }
 
     fn problems(&self, node: &Node, query: &Query) -> Vec<Problem> {

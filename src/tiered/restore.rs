@@ -22,6 +22,7 @@ use dohle_base::types::{PartitionId, TimestampMs};
 use dohle_bucket::Bucket;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_tiering::ErrorKind;
+use dohle_tiering::backup::catalog::Catalog;
 use dohle_tiering::backup::heartbeat::Heartbeat;
 use dohle_tiering::backup::metadata::{self, LoadedMetadata, SavedMetadata, SavedTopic};
 use dohle_tiering::backup::progress::Progress;
@@ -33,6 +34,17 @@ use dohle_tiering::ownership::claims::Owner;
 const CONCURRENT_PLANS: usize = 64;
 /// An error message lists at most this many topics of a cluster.
 const MAX_LISTED_TOPICS: usize = 50;
+
+/// The records that a restore includes.
+#[derive(Debug, Clone, Copy)]
+pub struct Scope<'a> {
+    /// Empty for the whole cluster.
+    pub topics: &'a [String],
+    /// Omit the records of missing objects instead of failing.
+    pub skips_missing: bool,
+    /// Partitions that have lost records since this time are restored as they were before the loss.
+    pub before_truncation: Option<TimestampMs>,
+}
 
 #[derive(Debug)]
 pub struct TopicPlan {
@@ -51,7 +63,7 @@ pub struct RestorePlan {
     pub last_heartbeat: Option<TimestampMs>,
     /// The topic of the group offsets is the last one.
     pub topics: Vec<TopicPlan>,
-    /// The damage among the brokers' indexes.
+    /// The damage among the brokers' indexes, and the truncations.
     warnings: Vec<String>,
     planner: Planner,
 }
@@ -137,6 +149,41 @@ impl RestorePlan {
         let omitted = self.metadata.saved.omitted.iter();
         notes.extend(omitted.map(|what| format!("not in the backup: {what}")));
         notes
+    }
+}
+
+/// One note for each truncation whose records are in the backup. Fails if `since` selects none.
+fn truncation_notes(
+    catalog: &Catalog,
+    topics: &[SavedTopic],
+    since: Option<TimestampMs>,
+) -> Result<Vec<String>, String> {
+    let (mut notes, mut has_selected) = (Vec::new(), false);
+    for topic in topics {
+        for index in (0..).take(topic.partitions.len()) {
+            let mut since = since;
+            for truncation in catalog.truncations((topic.id, PartitionId(index))) {
+                let is_selected = since.take_if(|since| truncation.time >= *since).is_some();
+                has_selected |= is_selected;
+                let outcome = match is_selected {
+                    true => "it is restored as it was before that".to_owned(),
+                    false => format!(
+                        "to restore it as it was before that, use --before-truncation {}",
+                        truncation.time.0
+                    ),
+                };
+                let (name, first, last) = (
+                    &topic.name,
+                    truncation.offsets.start.0,
+                    truncation.offsets.end.0 - 1,
+                );
+                notes.push(format!("{name}-{index}: the log lost offsets {first} to {last} in a truncation; {outcome}"));
+            }
+        }
+    }
+    match since.is_some() && !has_selected {
+        true => Err("--before-truncation: the backup has no records that these topics have lost since that time; use --dry-run instead of this flag to list the truncations".to_owned()),
+        false => Ok(notes),
     }
 }
 
@@ -324,15 +371,15 @@ impl Archive {
         String::new()
     }
 
-    /// Checks that all of dohle's objects exist, but downloads no records. `cluster` is the cluster's directory. An empty `topics` means the whole
-    /// cluster. The plan is consistent with the steps that `progress` records as complete.
+    /// Checks that all of dohle's objects exist, but downloads no records. `cluster` is the cluster's directory. The plan is consistent with
+    /// the steps that `progress` records as complete.
     pub async fn plan(
         &self,
         cluster: String,
-        topics: &[String],
+        scope: Scope<'_>,
         progress: &Progress,
-        skips_missing: bool,
     ) -> Result<RestorePlan, String> {
+        let topics = scope.topics;
         let metadata = match progress.start.as_ref().map(|start| start.metadata.clone()) {
             Some((time, saved)) => LoadedMetadata {
                 time,
@@ -359,9 +406,15 @@ impl Archive {
         let owner = Owner::load(&self.store, &cluster, BTreeSet::new()).await;
         let claim = owner.map_err(|error| error.to_string())?.claim;
         let stop = claim.filter(|claim| claim.sequence == 0);
-        let planner = Planner::new(&cluster, skips_missing, stop.map(|claim| claim.era));
+        let planner = Planner::new(&cluster, scope, stop.map(|claim| claim.era));
         let catalog = planner.catalog(&self.store, None).await;
-        let warnings = catalog.map_err(|error| error.to_string())?.warnings.clone();
+        let catalog = catalog.map_err(|error| error.to_string())?;
+        let mut warnings = catalog.warnings.clone();
+        warnings.extend(truncation_notes(
+            &catalog,
+            &selected,
+            scope.before_truncation,
+        )?);
         let plans = self.plan_topics(&planner, selected, progress).await?;
         let last_heartbeat = self.heartbeat(&cluster).await?.map(|last| last.time);
         Ok(RestorePlan {

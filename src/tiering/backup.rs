@@ -12,7 +12,9 @@
 //! A broker that writes format 1 deletes the objects in unknown directories whose names start with a generation. Names of format 2 never do.
 
 pub mod catalog;
+pub mod health;
 pub mod heartbeat;
+pub mod history;
 pub mod index;
 pub mod manifest;
 mod merging;

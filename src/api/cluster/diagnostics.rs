@@ -112,9 +112,13 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
     let mut usages = match query.subject {
         Subject::Metadata => remote_usages(&ctx.node.metadata(), &query),
         Subject::Leader => ctx.node.hooks.tier_monitor()?.usages(&query),
-        Subject::Problems => {
-            let mut problems = ctx.node.hooks.tier_monitor()?.problems(&ctx.node, &query);
-            if problems.is_empty() || !is_allowed(ResourceType::Cluster, CLUSTER) {
+        Subject::Problems | Subject::Backup => {
+            let monitor = ctx.node.hooks.tier_monitor()?;
+            let mut problems = match query.subject {
+                Subject::Backup => monitor.backup_problems(&ctx.node, &query)?,
+                _ => Some(monitor.problems(&ctx.node, &query)).filter(|found| !found.is_empty())?,
+            };
+            if !is_allowed(ResourceType::Cluster, CLUSTER) {
                 return None;
             }
             problems.retain(|entry| {

@@ -40,7 +40,7 @@ use dohle_controller::records::{ConfigRecord, ConfigResourceType, ProducerIdsRec
 use dohle_controller::{MetadataImage, Record, tiers};
 use dohle_runtime::ensemble::standalone::RecoveredNode;
 use dohle_tiered::ownership::offline::supersede;
-pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Status};
+pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Scope, Status};
 use dohle_tiered::restore::{Original, TopicPlan};
 use dohle_tiering::backup::progress::{Progress, Start, Step};
 use dohle_tiering::backup::saved;
@@ -68,12 +68,9 @@ pub struct Restored {
 pub struct Request<'a> {
     /// A cluster id, or the name of a cluster's directory.
     pub cluster: Option<&'a str>,
-    /// Empty for the whole cluster.
-    pub topics: &'a [String],
+    pub scope: Scope<'a>,
     /// The new cluster owns the original remote tiers instead of copies.
     pub take_over: bool,
-    /// Omit the records of missing objects instead of failing.
-    pub skips_missing: bool,
     /// Only plan the restore, without touching the log directories. The resulting plan cannot be run.
     pub is_dry_run: bool,
 }
@@ -112,13 +109,19 @@ async fn command_digest(
         true => Some(archive.heartbeat(cluster).await?.map(|last| last.time.0)),
         false => None,
     };
-    let mut topics = request.topics.to_vec();
+    let mut topics = request.scope.topics.to_vec();
     topics.sort();
     let users = config.scram_first_users.as_ref().map(|users| users.text());
     let url = &config.remote_log_storage_url;
     let node = (config.node_id, &config.cluster_id, &config.log_dirs, users);
     let mut command = format!("{:?}", (url, cluster, topics, heartbeat, node));
-    command.extend(request.skips_missing.then_some("skip-missing"));
+    command.extend(request.scope.skips_missing.then_some("skip-missing"));
+    command.extend(
+        request
+            .scope
+            .before_truncation
+            .map(|time| time.0.to_string()),
+    );
     Ok(
         ring::digest::digest(&ring::digest::SHA256, command.as_bytes())
             .as_ref()
@@ -157,9 +160,7 @@ impl<'a> Restore<'a> {
             .map(|start| start.directory.clone());
         let (resumed, nothing) = (earlier.filter(|_| resumes), Progress::default());
         let progress = resumed.as_ref().map_or(&nothing, |file| &file.progress);
-        let plan = archive
-            .plan(cluster, request.topics, progress, request.skips_missing)
-            .await?;
+        let plan = archive.plan(cluster, request.scope, progress).await?;
         Ok(Self {
             config,
             archive,
@@ -466,7 +467,8 @@ fn remaining_records(
         Record::Config(record) if record.resource_type == ConfigResourceType::Topic => {
             image.topic(&record.resource_name).is_some()
         }
-        _ => true,
+        // The backups of earlier releases include such records.
+        _ => !dohle_controller::restore::is_transient(record),
     });
     for TopicPlan { topic, .. } in &plan.topics {
         let keys = (topic.id, PartitionId(0))..=(topic.id, PartitionId(i32::MAX));

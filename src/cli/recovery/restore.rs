@@ -5,7 +5,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::types::TimestampMs;
 use dohle_broker::import::check_target;
 use dohle_broker::import::restore::{
-    Archive, Request, Restore, RestorePlan, Restored, complete_staged,
+    Archive, Request, Restore, RestorePlan, Restored, Scope, complete_staged,
 };
 use serde_json::{Value, json};
 
@@ -33,6 +33,9 @@ pub struct RestoreArgs {
     /// Omit the records of objects that are permanently missing, and report their offsets
     #[arg(long)]
     skip_missing: bool,
+    /// Restore the partitions that have lost records since this time, as in an unclean election, to their state before the loss. `dohle explain` and --dry-run print the value
+    #[arg(long, value_name = "UNIX_MS", conflicts_with = "take_over")]
+    before_truncation: Option<i64>,
     /// Only report what would be restored, and how recent it is
     #[arg(long)]
     dry_run: bool,
@@ -139,9 +142,12 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     let runtime = dohle_runtime::build(1).map_err(|error| error.to_string())?;
     let request = Request {
         cluster: args.cluster.as_deref(),
-        topics: &args.topic,
+        scope: Scope {
+            topics: &args.topic,
+            skips_missing: args.skip_missing,
+            before_truncation: args.before_truncation.map(TimestampMs),
+        },
         take_over: args.take_over,
-        skips_missing: args.skip_missing,
         is_dry_run: args.dry_run,
     };
     let planned = || runtime.block_on(Restore::plan(config, &archive, request));

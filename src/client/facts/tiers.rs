@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use serde::de::DeserializeOwned;
 
 use super::{soon, topic_configs};
@@ -36,17 +36,31 @@ async fn query_brokers<T: DeserializeOwned>(
     };
     let usages: Usages = query_broker(client, To::Any, &query).await?;
     query.subject = subject;
+    Some((usages, query_all(client, &query).await))
+}
+
+async fn query_all<T: DeserializeOwned>(client: &Client, query: &Query) -> Vec<T> {
     let brokers = soon(client.live_brokers()).await.unwrap_or_default();
     let mut requests = Vec::new();
     for broker in brokers {
         requests.push(query_broker::<T>(
             client,
             To::Broker(broker.node_id.0),
-            &query,
+            query,
         ));
     }
     let responses = join_all(requests).await;
-    Some((usages, responses.into_iter().flatten().collect()))
+    responses.into_iter().flatten().collect()
+}
+
+/// Sends only one request to a cluster without a backup.
+async fn backup_problems(client: &Client, topics: Topics) -> Vec<Vec<Problem>> {
+    let subject = Subject::Backup;
+    let query = Query { subject, topics };
+    match query_broker::<Vec<Problem>>(client, To::Any, &query).await {
+        Some(_) => query_all(client, &query).await,
+        None => Vec::new(),
+    }
 }
 
 /// Has an entry for every partition of a tiered topic that the user may see.
@@ -65,9 +79,10 @@ pub fn tier_usages(client: &Client, topics: Topics) -> BoxFuture<'_, Usages> {
 
 pub fn tier_problems(client: &Client, topics: Topics) -> BoxFuture<'_, Vec<Problem>> {
     Box::pin(async move {
-        let responses = query_brokers::<Vec<Problem>>(client, topics, Subject::Problems).await;
+        let tiers = query_brokers::<Vec<Problem>>(client, topics.clone(), Subject::Problems);
+        let (responses, backup) = join(tiers, backup_problems(client, topics)).await;
         let (_, problems) = responses.unwrap_or_default();
-        problems.into_iter().flatten().collect()
+        problems.into_iter().chain(backup).flatten().collect()
     })
 }
 

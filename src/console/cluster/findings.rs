@@ -130,10 +130,10 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
         subject: Subject::Problems,
         topics: None,
     };
-    let own = node
-        .hooks
-        .tier_monitor()
-        .map(|tier_monitor| tier_monitor.problems(node, &query));
+    let own = node.hooks.tier_monitor().map(|monitor| {
+        let backup = monitor.backup_problems(node, &query).unwrap_or_default();
+        [monitor.problems(node, &query), backup].concat()
+    });
     let known = with_tiers(viewer, own.unwrap_or_default(), known);
     part(&[], "Check the cluster for problems", &known)
 }
@@ -318,7 +318,10 @@ fn with_damage(
 }
 
 fn with_tiers(viewer: &Viewer, mut problems: Vec<Problem>, findings: Vec<Finding>) -> Vec<Finding> {
-    problems.retain(|problem| viewer.may_describe_cluster() && viewer.may_describe(&problem.topic));
+    problems.retain(|problem| {
+        viewer.may_describe_cluster()
+            && (problem.topic.is_empty() || viewer.may_describe(&problem.topic))
+    });
     tiers::explain(problems, findings)
 }
 

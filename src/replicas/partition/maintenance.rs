@@ -42,10 +42,10 @@ impl Partition {
     /// See `PartitionLog::review_compaction`.
     pub(crate) fn review_compaction(&self, now: TimestampMs) -> io::Result<Option<Cleanable>> {
         self.with_open_log(|state| {
-            let bound = state.cleanup_bound(now);
+            let bound = state.compaction_bound(now);
             let found = state.log.review_compaction(bound, now);
             if bound < state.high_watermark {
-                // The wait for the table can end without a change to the log.
+                // The wait for the table or the backup can end without a change to the log.
                 state.log.reschedule(LogTask::Compaction);
             }
             found
@@ -55,8 +55,10 @@ impl Partition {
     /// See `PartitionLog::begin_cleaning`.
     pub(crate) fn begin_cleaning(&self, now: TimestampMs) -> io::Result<Option<CleaningPlan>> {
         self.with_open_log(|state| {
-            let bound = state.cleanup_bound(now);
-            state.log.begin_cleaning(bound, now)
+            let bound = state.compaction_bound(now);
+            let plan = state.log.begin_cleaning(bound, now)?;
+            state.forbid_second_cleaning();
+            Ok(plan)
         })
     }
 

@@ -16,6 +16,9 @@ pub trait TierMonitor: Debug + Send + Sync {
     fn usages(&self, query: &Query) -> Usages;
 
     fn problems(&self, node: &Node, query: &Query) -> Vec<Problem>;
+
+    /// `None` if this broker writes no backup.
+    fn backup_problems(&self, node: &Node, query: &Query) -> Option<Vec<Problem>>;
 }
 
 pub fn is_tiered(image: &MetadataImage, topic: &str) -> bool {

@@ -7,14 +7,17 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
-use super::Backup;
+use super::status::{PartitionStatus, describe_loss};
+use super::{Backup, covered_topics};
 use crate::memory;
 use crate::store::{Store, blocking};
 use crate::uploader::Uploader;
 use dohle_base::disk::storage::read_exact_at;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::MetadataImage;
 use dohle_controller::tiers::cluster_directory;
+use dohle_runtime::replicas::partition::backup::BackupPin;
+use dohle_tiering::backup::health::Health;
 use dohle_tiering::backup::writer::{Leadership, Outcome, Round, Source, Writer};
 use dohle_tiering::backup::{self, BackupStore};
 use dohle_tiering::objects::Objects;
@@ -29,8 +32,21 @@ const HANDOVER_INTERVALS: i64 = 3;
 pub(super) struct RoundSource {
     store: Arc<Store>,
     logs: HashMap<TierKey, Uploader>,
+    pins: HashMap<TierKey, BackupPin>,
     started: Instant,
     limit: Duration,
+}
+
+impl RoundSource {
+    /// Takes the round's views. Their records stay readable until this source is dropped.
+    fn pin_logs(&mut self, round: &mut Round) {
+        for (key, log) in &self.logs {
+            let (view, pin) = log.partition.pin_for_backup(round.now).unzip();
+            self.pins.extend(pin.map(|pin| (*key, pin)));
+            let reign = log.leader_epoch;
+            round.led.insert(*key, Leadership { reign, view });
+        }
+    }
 }
 
 impl Objects for RoundSource {
@@ -70,10 +86,9 @@ impl BackupStore for RoundSource {
 
 impl Source for RoundSource {
     async fn read(&self, key: TierKey, offset: Offset) -> Result<Vec<u8>, TierError> {
-        let uploader = self.logs.get(&key).cloned();
-        let uploader = uploader
-            .ok_or_else(|| TierError::new(ErrorKind::NotCommitted, "the leader has changed"))?;
-        blocking(move || {
+        let replaced = || TierError::new(ErrorKind::NotCommitted, "the leader has changed");
+        let uploader = self.logs.get(&key).cloned().ok_or_else(replaced)?;
+        let data = blocking(move || {
             let Some(slice) = uploader.read_local(offset)? else {
                 return Ok(Vec::new());
             };
@@ -86,7 +101,9 @@ impl Source for RoundSource {
                 )),
             }
         })
-        .await
+        .await?;
+        let is_valid = self.pins.get(&key).is_some_and(BackupPin::is_valid);
+        is_valid.then_some(data).ok_or_else(replaced)
     }
 
     fn max_buffered_bytes(&self) -> usize {
@@ -103,7 +120,7 @@ struct Term {
     reign: LeaderEpoch,
     /// The last round has saved the partition.
     is_saved: bool,
-    current_until: TimestampMs,
+    status: PartitionStatus,
 }
 
 /// Whether the broker writes its own part of the backup. Otherwise, the broker that saves the metadata cleans that part up.
@@ -130,6 +147,7 @@ impl Backup {
         let source = RoundSource {
             store: Arc::clone(&self.store),
             logs: HashMap::new(),
+            pins: HashMap::new(),
             started: Instant::now(),
             limit: self.period.max(MIN_ROUND_TIME),
         };
@@ -161,7 +179,10 @@ impl Backup {
                 terms.entry(*key).or_insert(Term {
                     reign: log.leader_epoch,
                     is_saved: false,
-                    current_until: round.now,
+                    status: PartitionStatus {
+                        health: Health::new(round.now),
+                        losses: Vec::new(),
+                    },
                 });
             }
             self.publish(&terms);
@@ -173,7 +194,7 @@ impl Backup {
                 source
                     .logs
                     .get(key)
-                    .is_some_and(|log| log.partition.backup_view(round.now).is_some())
+                    .is_some_and(|log| log.partition.can_back_up(round.now))
             };
             if !self.is_due(saved_at)
                 && !terms
@@ -183,16 +204,7 @@ impl Backup {
                 surveyed = terms.values().all(|term| term.is_saved).then_some(image);
                 continue;
             }
-            for (key, log) in &source.logs {
-                let view = log.partition.backup_view(round.now);
-                round.led.insert(
-                    *key,
-                    Leadership {
-                        reign: log.leader_epoch,
-                        view,
-                    },
-                );
-            }
+            source.pin_logs(&mut round);
             let cluster = cluster_directory(&image);
             let current = writer.get_or_insert_with(|| Writer::new(&cluster, self.node.id));
             saved_at = match current.run(&source, &round).await {
@@ -203,6 +215,9 @@ impl Backup {
                 Err(error) => {
                     self.status
                         .log_failure(&backup::directory(&cluster), &error);
+                    terms
+                        .values_mut()
+                        .for_each(|term| term.status.health.on_failure(&error));
                     None
                 }
             };
@@ -211,8 +226,7 @@ impl Backup {
     }
 
     fn led_partitions(&self, image: &MetadataImage) -> HashMap<TierKey, Uploader> {
-        let covered: HashSet<_> = self
-            .covered_topics(image)
+        let covered: HashSet<_> = covered_topics(&self.node, image)
             .iter()
             .map(|topic| topic.id)
             .collect();
@@ -247,8 +261,21 @@ impl Backup {
             let has_view = round.led.get(key).is_some_and(|led| led.view.is_some());
             term.is_saved = has_view && !outcome.failures.contains_key(key);
             if term.is_saved {
-                term.current_until = round.now;
+                term.status.health = Health::new(round.now);
+            } else if let Some(error) = outcome.failures.get(key) {
+                term.status.health.on_failure(error);
             }
+            let mut losses = outcome.losses.get(key).cloned().unwrap_or_default();
+            losses.retain(|loss| round.now < loss.truncation.expiry());
+            for loss in losses
+                .iter()
+                .filter(|loss| !term.status.losses.contains(loss))
+            {
+                let topic = image.topic_by_id(key.0).map_or("", |topic| &*topic.name);
+                let advice = describe_loss(topic, loss, round.now);
+                dohle_base::warn!(topic, partition = key.1.0, %advice, "the log has lost records that are in the backup");
+            }
+            term.status.losses = losses;
         }
         let directory = backup::directory(&cluster_directory(image));
         for ((topic, index), error) in &outcome.failures {
@@ -262,6 +289,7 @@ impl Backup {
     }
 
     fn publish(&self, terms: &HashMap<TierKey, Term>) {
-        *self.status.partitions.lock() = terms.values().map(|term| term.current_until).min();
+        let statuses = terms.iter().map(|(key, term)| (*key, term.status.clone()));
+        *self.status.partitions.lock() = statuses.collect();
     }
 }

@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use tokio::sync::Mutex;
 
+use super::Scope;
 use crate::store::Store;
+use dohle_base::types::TimestampMs;
 use dohle_tiering::backup::catalog::Catalog;
 use dohle_tiering::backup::recovery::{PartitionPlan, PlanOptions};
 use dohle_tiering::backup::saved;
@@ -21,6 +23,7 @@ pub(super) const MAX_SCANS: usize = 20;
 pub(super) struct Planner {
     cluster: String,
     options: PlanOptions,
+    before_truncation: Option<TimestampMs>,
     /// The era in which a cluster in another directory took the tiers over.
     superseded_in: Option<u32>,
     /// The newest catalog, and when its loading began.
@@ -28,13 +31,14 @@ pub(super) struct Planner {
 }
 
 impl Planner {
-    pub(super) fn new(cluster: &str, skips_missing: bool, superseded_in: Option<u32>) -> Self {
+    pub(super) fn new(cluster: &str, scope: Scope<'_>, superseded_in: Option<u32>) -> Self {
         Self {
             cluster: cluster.to_owned(),
             options: PlanOptions {
                 before_era: saved::era_of(cluster),
-                skips_missing,
+                skips_missing: scope.skips_missing,
             },
+            before_truncation: scope.before_truncation,
             superseded_in,
             catalog: Mutex::new(None),
         }
@@ -109,6 +113,19 @@ impl Planner {
         let mut found = catalog.find(store, key).await?;
         if options.skips_missing && found.manifest.is_none() {
             found = catalog.find_incomplete(key).unwrap_or(found);
+        }
+        if let Some(truncated) = self
+            .before_truncation
+            .and_then(|time| catalog.find_truncated(key, time))
+        {
+            if let Some(missing) = truncated
+                .warnings
+                .first()
+                .filter(|_| !options.skips_missing)
+            {
+                return Err(TierError::new(ErrorKind::Missing, missing.clone()));
+            }
+            found = truncated;
         }
         let tier = tier.cloned();
         let mut plan = match self.superseded_in {

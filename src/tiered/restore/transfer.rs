@@ -1,7 +1,7 @@
 //! Downloads a partition's local log, and copies its remote tier.
 //!
 //! If an object is gone, the original cluster may have replaced or expired it. The transfer then continues from a new plan, but its end offset stays
-//! fixed, so it finishes however fast the original cluster advances.
+//! fixed, so it finishes however fast the original cluster advances. Only compaction beyond that offset moves it.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -31,6 +31,9 @@ const MAX_REQUESTS: usize = 16;
 const BUFFER_BYTES: u64 = 32 << 20;
 /// The memory of all copies.
 const COPY_BYTES: u64 = 512 << 20;
+
+/// How often compaction in the original cluster may move the end of one download.
+const MAX_EXTENSIONS: usize = 100;
 
 /// A partition of the original cluster.
 #[derive(Debug, Clone, Copy)]
@@ -90,10 +93,12 @@ impl Archive {
         append: &mut dyn FnMut(&[u8]) -> Result<(), TierError>,
     ) -> Result<Option<PartitionPlan>, TierError> {
         let (mut offset, mut newer, mut looks) = (plan.local_start(), None, 0);
+        let (mut extended, mut extensions) = (None, 0);
         loop {
             let (current, start) = (newer.as_ref().unwrap_or(plan), offset);
+            let target: &PartitionPlan = extended.as_ref().unwrap_or(plan);
             let error = match self
-                .download_from(current, &mut offset, plan.end(), append)
+                .download_from(current, &mut offset, target.end(), append)
                 .await
             {
                 Err(error) if error.kind == ErrorKind::Missing => error,
@@ -106,6 +111,13 @@ impl Archive {
             }
             if !plan.can_continue(&next, offset, delete_retention_ms) {
                 return Ok(Some(next));
+            }
+            if target.needs_end_of(&next) {
+                (extended, extensions) = (Some(next.clone()), extensions + 1);
+            }
+            if extensions > MAX_EXTENSIONS {
+                let message = "the original cluster compacts its records faster than they can be downloaded; raise its remote.log.backup.interval.ms";
+                return Err(TierError::new(ErrorKind::NewerObjects, message));
             }
             newer = Some(next);
         }

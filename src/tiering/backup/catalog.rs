@@ -3,16 +3,18 @@
 //! In both formats, a manifest's generation starts with a zxid at which its writer led the partition. A stale leader's manifest therefore never
 //! counts as the newest.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
 
+use super::history::Truncation;
 use super::index::{self, index_directory, pack_directory};
 use super::manifest::{self, Manifest};
 use super::{BackupStore, list_all, partition_directory};
 use crate::objects::Objects;
 use crate::{TierError, TierKey};
-use dohle_base::types::NodeId;
+use dohle_base::types::{NodeId, TimestampMs};
 
 #[derive(Debug)]
 pub struct Catalog {
@@ -21,6 +23,8 @@ pub struct Catalog {
     directories: BTreeSet<String>,
     /// Newest first.
     manifests: BTreeMap<TierKey, Vec<(NodeId, Manifest)>>,
+    /// The manifests with records that the log has lost, from the earliest truncation.
+    truncated: BTreeMap<TierKey, Vec<(Truncation, NodeId, Manifest)>>,
     /// The sorted keys of all packs.
     packs: Vec<String>,
     /// The error for a broker that has no intact index. Any partition may have been in the lost index.
@@ -39,6 +43,8 @@ pub struct PartitionBackup {
     /// The errors of newer generations.
     pub skipped: Vec<TierError>,
     pub warnings: Vec<String>,
+    /// The log has lost records of this manifest, so the remote tier may have other records at its offsets.
+    pub precedes_truncation: bool,
 }
 
 impl Catalog {
@@ -63,6 +69,7 @@ impl Catalog {
             cluster: cluster.to_owned(),
             directories: directories.into_iter().collect(),
             manifests: BTreeMap::new(),
+            truncated: BTreeMap::new(),
             packs: list_all(store, &packs).await?,
             lost_index: None,
             warnings: Vec::new(),
@@ -84,22 +91,73 @@ impl Catalog {
                 .iter()
                 .map(|error| format!("{error}; using an earlier generation"));
             catalog.warnings.extend(warnings);
-            for (key, manifest) in intact.into_iter().flat_map(|(_, index)| index.manifests) {
-                catalog
-                    .manifests
-                    .entry(key)
-                    .or_default()
-                    .push((broker, manifest));
+            for (_, index) in intact {
+                catalog.add_index(broker, index);
             }
         }
-        for manifests in catalog.manifests.values_mut() {
-            manifests.sort_by_key(|(_, manifest)| std::cmp::Reverse(manifest.generation));
-            manifests.dedup();
-        }
+        catalog.sort();
         catalog.warnings.extend(without_index.into_iter().map(|broker| {
             format!("{packs} has records of broker {broker} but no index, so they are not restored; either the indexes were deleted, or the first backup was interrupted")
         }));
         Ok(catalog)
+    }
+
+    fn add_index(&mut self, broker: NodeId, index: index::Index) {
+        for (key, manifest) in index.manifests {
+            self.manifests
+                .entry(key)
+                .or_default()
+                .push((broker, manifest));
+        }
+        for (key, kept) in index.truncated {
+            let kept = kept
+                .into_iter()
+                .map(|(truncation, manifest)| (truncation, broker, manifest));
+            self.truncated.entry(key).or_default().extend(kept);
+        }
+    }
+
+    /// Also finds the replaced manifests whose brokers have not noticed the truncation yet.
+    fn sort(&mut self) {
+        for (key, manifests) in &mut self.manifests {
+            manifests.sort_by_key(|(_, manifest)| Reverse(manifest.generation));
+            manifests.dedup();
+            for truncation in manifests
+                .iter()
+                .take(1)
+                .flat_map(|(_, newest)| &newest.truncations)
+            {
+                if let Some((broker, manifest)) = manifests
+                    .iter()
+                    .find(|(_, manifest)| truncation.replaces(manifest))
+                {
+                    let kept = self.truncated.entry(*key).or_default();
+                    kept.push((truncation.clone(), *broker, manifest.clone()));
+                }
+            }
+        }
+        for kept in self.truncated.values_mut() {
+            kept.sort_by_key(|(truncation, _, manifest)| {
+                (truncation.time, Reverse(manifest.generation))
+            });
+            kept.dedup_by_key(|(truncation, ..)| truncation.time);
+        }
+    }
+
+    /// The partition's truncations whose records the backup still has, from the earliest.
+    pub fn truncations(&self, key: TierKey) -> impl Iterator<Item = &Truncation> {
+        let kept = self.truncated.get(&key).into_iter().flatten();
+        kept.map(|(truncation, ..)| truncation)
+    }
+
+    /// The backup that the partition's first truncation at or after `since` has replaced, without the pieces of missing packs.
+    pub fn find_truncated(&self, key: TierKey, since: TimestampMs) -> Option<PartitionBackup> {
+        let mut kept = self.truncated.get(&key)?.iter();
+        let (_, broker, manifest) = kept.find(|(truncation, ..)| truncation.time >= since)?;
+        Some(PartitionBackup {
+            precedes_truncation: true,
+            ..self.without_missing(*broker, manifest.clone())
+        })
     }
 
     pub(super) fn has_format_1(&self, key: TierKey) -> bool {
@@ -109,14 +167,18 @@ impl Catalog {
 
     /// The newest manifest of format 2, without the pieces of missing packs.
     pub fn find_incomplete(&self, key: TierKey) -> Option<PartitionBackup> {
-        let (broker, mut manifest) = self.manifests.get(&key)?.first()?.clone();
+        let (broker, manifest) = self.manifests.get(&key)?.first()?.clone();
+        Some(self.without_missing(broker, manifest))
+    }
+
+    fn without_missing(&self, broker: NodeId, mut manifest: Manifest) -> PartitionBackup {
         let prefix = index::prefix(&pack_directory(&self.cluster), broker);
-        Some(PartitionBackup {
+        PartitionBackup {
             warnings: manifest.skip_missing(&prefix, &self.packs),
             prefix,
             manifest: Some(manifest),
-            skipped: Vec::new(),
-        })
+            ..PartitionBackup::default()
+        }
     }
 
     /// Sends requests only if the partition has objects of format 1.

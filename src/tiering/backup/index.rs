@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use minicbor::{Decode, Encode};
 
+use super::history::{MAX_TRUNCATIONS, Truncation};
 use super::manifest::{Manifest, Piece};
 use super::{Generation, KEPT_GENERATIONS, list_all};
 use crate::objects::Objects;
@@ -71,12 +72,35 @@ pub(super) struct Index {
     pub(super) drafts: BTreeMap<TierKey, Manifest>,
     #[n(2)]
     pub(super) packs: BTreeMap<PackId, Pack>,
+    /// The manifests with records that the log has lost, from the oldest. Earlier releases drop them.
+    #[cbor(n(3), default)]
+    pub(super) truncated: BTreeMap<TierKey, Vec<(Truncation, Manifest)>>,
 }
 
 impl Index {
+    /// Removes a partition's manifest. Its records stay if one of `truncations` has replaced it.
+    pub(super) fn remove_manifest(&mut self, key: TierKey, truncations: &[Truncation]) {
+        if let Some(manifest) = self.manifests.remove(&key)
+            && let Some(truncation) = truncations
+                .iter()
+                .find(|truncation| truncation.replaces(&manifest))
+        {
+            let kept = self.truncated.entry(key).or_default();
+            kept.push((truncation.clone(), manifest));
+            kept.drain(..kept.len().saturating_sub(MAX_TRUNCATIONS));
+        }
+    }
+
+    pub(super) fn truncated_pieces(&self) -> impl Iterator<Item = &Piece> {
+        let kept = self.truncated.values().flatten();
+        kept.flat_map(|(_, manifest)| manifest.pieces())
+    }
+
     pub(super) fn pieces(&self) -> impl Iterator<Item = &Piece> {
         let manifests = self.manifests.values().chain(self.drafts.values());
-        manifests.flat_map(Manifest::pieces)
+        manifests
+            .flat_map(Manifest::pieces)
+            .chain(self.truncated_pieces())
     }
 
     pub(super) fn drop_unused_packs(&mut self) {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use minicbor::{Decode, Encode};
 
+use super::history::Truncation;
 use super::index::PackId;
 use super::recovery::skipped_note;
 use super::{BackupStore, Generation, missing};
@@ -117,6 +118,15 @@ pub struct Manifest {
     pub bounds: Bounds,
     #[n(4)]
     pub segments: Vec<SegmentCopy>,
+    /// The most recent leader epochs of the records, each with its first offset. Earlier releases write neither this field nor the following ones.
+    #[cbor(n(5), default)]
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
+    /// See `BackupView::cleaner_limit`.
+    #[n(6)]
+    pub cleaner_limit: Option<Offset>,
+    /// From the oldest. Each leader copies them from the previous manifest.
+    #[cbor(n(7), default)]
+    pub truncations: Vec<Truncation>,
 }
 
 impl Manifest {
@@ -176,6 +186,8 @@ pub struct BackupView {
     pub now: TimestampMs,
     pub leader_epoch: LeaderEpoch,
     pub is_compacted: bool,
+    /// The end of the log may be missing only until a follower supplies it.
+    pub may_regain_records: bool,
     pub bounds: Bounds,
     /// The last segment is the active one.
     pub segments: Vec<SegmentShape>,
@@ -188,6 +200,15 @@ impl BackupView {
         self.segments
             .last()
             .map_or(self.bounds.end, |active| active.end)
+    }
+
+    /// The cleaner must not pass this offset until the records of this view are copied. It would remove values in favor of later ones that the
+    /// copy lacks, or whose transactions a restore aborts.
+    pub fn cleaner_limit(&self) -> Offset {
+        let active = self.segments.last();
+        active.map_or(self.bounds.stable, |active| {
+            active.start.min(self.bounds.stable)
+        })
     }
 
     pub(super) fn epoch_before(&self, end: Offset) -> Option<LeaderEpoch> {

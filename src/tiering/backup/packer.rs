@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::Generation;
+use super::history::Truncation;
 use super::index::{Pack, PackId};
 use super::manifest::{BackupView, Piece, SegmentCopy};
 use super::merging::kept_pieces;
@@ -30,6 +31,7 @@ pub(super) struct Update<'a> {
     pub(super) key: TierKey,
     pub(super) view: &'a BackupView,
     pub(super) segments: Vec<SegmentCopy>,
+    pub(super) truncations: Vec<Truncation>,
     /// The partition needs a new manifest even if no pack is rewritten.
     pub(super) has_changed: bool,
 }

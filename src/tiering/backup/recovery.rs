@@ -9,6 +9,7 @@ use std::ops::Range;
 use minicbor::{Decode, Encode};
 
 use super::catalog::PartitionBackup;
+use super::history::Conflict;
 use super::manifest::Manifest;
 use super::{list_all, missing};
 use crate::list::{ListEdit, Root, Segment};
@@ -81,11 +82,50 @@ impl PartitionPlan {
         tier: Option<String>,
         options: PlanOptions,
     ) -> Result<Self, TierError> {
+        let mut plan = Self::load_unreconciled(store, found, tier, options).await?;
+        plan.reconcile();
+        Ok(plan)
+    }
+
+    /// Chooses one log if the tier and the manifest are from different sides of a truncation.
+    pub(super) fn reconcile(&mut self) {
+        let mut segments: Vec<Segment> = self.segments().copied().collect();
+        let Some(manifest) = &mut self.manifest else {
+            return;
+        };
+        match manifest.conflict_with(&segments) {
+            None => {}
+            Some(Conflict::StaleSegments(first)) => {
+                let stale = segments.split_off(first);
+                self.retain_segments(|segment| !stale.contains(segment));
+            }
+            Some(Conflict::StaleManifest) => {
+                let bounds = &mut manifest.bounds;
+                (bounds.stable, bounds.end) = (bounds.stable.min(bounds.start), bounds.start);
+                manifest.segments.clear();
+                let split = segments.partition_point(|segment| segment.end <= bounds.stable);
+                self.downloaded = segments.split_off(split);
+                self.remote = segments;
+                self.warnings.push(format!(
+                    "the log was truncated after its last backup, so only its tiered records are restored; it ends at offset {}",
+                    self.end()
+                ));
+            }
+        }
+    }
+
+    async fn load_unreconciled(
+        store: &impl Objects,
+        found: PartitionBackup,
+        tier: Option<String>,
+        options: PlanOptions,
+    ) -> Result<Self, TierError> {
         let PartitionBackup {
             prefix,
             manifest,
             skipped,
             warnings,
+            precedes_truncation,
         } = found;
         if let (None, Some(error)) = (&manifest, skipped.first()) {
             return Err(error.clone());
@@ -105,7 +145,7 @@ impl PartitionPlan {
             ..Self::default()
         };
         plan.warn_of(&skipped);
-        let lost = plan.load_tier(store, options).await?;
+        let lost = plan.load_tier(store, options, precedes_truncation).await?;
         if let Some(start) = bounds.as_ref().map(|bounds| bounds.start) {
             match plan.check_gap(start) {
                 Err(gap) if options.skips_missing => {
@@ -148,7 +188,7 @@ impl PartitionPlan {
             Err(error) if !error.is_loss() => return Err(error),
             own => own,
         };
-        let mut plan = Self::load(store, found, tier, options).await?;
+        let mut plan = Self::load_unreconciled(store, found, tier, options).await?;
         plan.retain_segments(|segment| segment.id.era() < era || segment.start < saved_start);
         if plan.segments().next().is_none() {
             return own.or(Ok(plan));
@@ -201,6 +241,7 @@ impl PartitionPlan {
         &mut self,
         store: &impl Objects,
         options: PlanOptions,
+        precedes_truncation: bool,
     ) -> Result<Vec<(Segment, String)>, TierError> {
         let Some(directory) = self.tier.clone() else {
             return Ok(Vec::new());
@@ -232,7 +273,7 @@ impl PartitionPlan {
             // the offsets that the backup covers.
             let is_inherited = |era: u32| list.era().saturating_add(1) < era;
             if let Some(manifest) = &self.manifest
-                && options.before_era.is_some_and(is_inherited)
+                && (precedes_truncation || options.before_era.is_some_and(is_inherited))
             {
                 let start = manifest.bounds.start;
                 list.root.start = list.root.start.min(start);
@@ -326,9 +367,20 @@ impl PartitionPlan {
             return false;
         };
         old.leader_epoch == new.leader_epoch
+            && newer.last_epoch() == self.last_epoch()
             && newer.log_start <= offset
             && newer.end() >= self.end()
             && new.time.0.saturating_sub(old.time.0) < delete_retention_ms
+    }
+
+    /// Whether a download of this plan that continues from `newer` must also reach the end of `newer`. The cleaner may have removed a key's value
+    /// in favor of one that this plan lacks. Tiered topics are not compacted.
+    pub fn needs_end_of(&self, newer: &Self) -> bool {
+        let Some((old, new)) = self.manifest.as_ref().zip(newer.manifest.as_ref()) else {
+            return false;
+        };
+        let is_tiered = old.bounds.tier.is_some() && new.bounds.tier.is_some();
+        !is_tiered && new.cleaner_limit.unwrap_or(new.bounds.stable) > old.bounds.stable
     }
 
     /// The segments of the tier that end at or before `end`, if the last one ends exactly there.

@@ -68,6 +68,7 @@ pub struct Broker {
     pub applied: u64,
     pub first_term: u64,
     pub reign: i32,
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
     pub now: i64,
 }
 
@@ -88,6 +89,7 @@ impl Default for Broker {
             applied: 1,
             first_term: 0,
             reign: 0,
+            epochs: vec![(LeaderEpoch(0), Offset(0))],
             now: 0,
         }
     }
@@ -122,7 +124,8 @@ impl Broker {
         });
         BackupView {
             now: TimestampMs(self.now),
-            leader_epoch: LeaderEpoch(0),
+            leader_epoch: self.epochs.last().unwrap().0,
+            may_regain_records: false,
             is_compacted: true,
             bounds: Bounds {
                 log_start: Offset(0),
@@ -132,7 +135,7 @@ impl Broker {
                 tier: None,
             },
             segments: segments.collect(),
-            epochs: vec![(LeaderEpoch(0), Offset(0))],
+            epochs: self.epochs.clone(),
         }
     }
 
@@ -230,6 +233,12 @@ impl Broker {
 
     pub fn batch(&self, key: TierKey, offset: i64) -> Vec<u8> {
         let mut value = key.0.to_string().into_bytes();
+        let (epoch, _) = self
+            .epochs
+            .iter()
+            .rfind(|(_, start)| start.0 <= offset)
+            .unwrap();
+        value.push(epoch.0 as u8);
         value.extend(vec![0; self.padding_bytes]);
         batch(offset, None, &value)
     }

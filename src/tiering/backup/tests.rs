@@ -25,7 +25,7 @@ fn offsets(end: i64) -> Result<Vec<i64>, TierError> {
     Ok((0..end).collect())
 }
 
-fn segment(start: i64) -> Segment {
+pub(super) fn segment(start: i64) -> Segment {
     Segment {
         id: ObjectId {
             revision: 7,
@@ -77,6 +77,9 @@ fn store_format_1(broker: &Broker, term: u64, end: i64) {
             last_epoch: None,
             pieces: vec![piece],
         }],
+        epochs: Vec::new(),
+        cleaner_limit: None,
+        truncations: Vec::new(),
     };
     ready(broker.put(&generation.key(&directory, ".1.piece"), data.into())).unwrap();
     ready(broker.put(
@@ -513,6 +516,42 @@ fn a_download_continues_only_from_a_plan_with_the_same_history() {
         !old.can_continue(&new, Offset(2), 101),
         "records are missing in the middle"
     );
+}
+
+#[test]
+fn a_download_continues_to_the_point_that_the_cleaner_may_have_reached() {
+    let (mut broker, mut writer) = (Broker::default(), writer(1));
+    let [old, mut grown, rolled] = [15, 19, 21].map(|end| {
+        broker.grow(end, &mut writer).unwrap();
+        broker.plan(key(0), None).unwrap()
+    });
+    assert!(old.needs_end_of(&rolled) && !old.needs_end_of(&grown));
+    grown.manifest.as_mut().unwrap().cleaner_limit = None;
+    assert!(old.needs_end_of(&grown), "an earlier release wrote it");
+}
+
+#[test]
+fn an_index_without_the_optional_fields_is_read() {
+    use std::collections::BTreeMap;
+    let mut broker = Broker::default();
+    broker.grow(15, &mut writer(1)).unwrap();
+    let name = &broker.keys(".index")[0];
+    let index: index::Index = sealed::open(name, &ready(broker.get(name)).unwrap()).unwrap();
+    let saved = &index.manifests[&key(0)];
+    let fields = (
+        saved.generation,
+        saved.time,
+        saved.leader_epoch,
+        &saved.bounds,
+        &saved.segments,
+    );
+    let earlier = (
+        BTreeMap::from([(key(0), fields)]),
+        &index.drafts,
+        &index.packs,
+    );
+    ready(broker.put(name, sealed::seal(&earlier))).unwrap();
+    assert_eq!(broker.restored(0), offsets(15));
 }
 
 #[test]

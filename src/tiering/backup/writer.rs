@@ -13,8 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 
 use super::catalog::Catalog;
+use super::history::{MAX_TRUNCATIONS, Truncation};
 use super::index::{self, Index, Pack, PackId, index_directory, pack_directory};
-use super::manifest::{BackupView, Manifest};
+use super::manifest::{BackupView, Manifest, SegmentCopy};
 use super::merging::{Usage, rewritten_packs};
 use super::packer::{Packer, Update};
 use super::{
@@ -30,6 +31,8 @@ const CONCURRENT_PARTITIONS: usize = 16;
 
 pub trait Source: BackupStore {
     /// Reads local batches from `offset` on. The last batch may be incomplete. Empty if the log has no further records.
+    ///
+    /// The log must still be that of the round's view, apart from appends and one cleaning up to `BackupView::cleaner_limit`.
     fn read(
         &self,
         key: TierKey,
@@ -72,10 +75,30 @@ impl Round {
     fn inherits(&self, manifest: &Manifest) -> bool {
         manifest.generation.term < self.first_term
     }
+
+    fn supersedes(&self, newest: &Manifest, own: &Manifest) -> bool {
+        let follows_own = |truncation: &Truncation| {
+            truncation.replaced > own.generation || truncation.replaces(own)
+        };
+        let is_complete = newest.bounds.end >= own.bounds.end
+            || self.inherits(own) && !self.inherits(newest)
+            || newest.truncations.iter().any(follows_own);
+        newest.generation > own.generation && is_complete
+    }
+}
+
+/// Records that only the backup still has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Loss {
+    pub truncation: Truncation,
+    /// False while the log is empty, because an empty log does not replace a backup.
+    pub is_replaced: bool,
 }
 
 #[derive(Debug, Default)]
 pub struct Outcome {
+    /// Includes the losses that earlier rounds and leaders have found.
+    pub losses: BTreeMap<TierKey, Vec<Loss>>,
     /// The partitions with a view whose backup is not current.
     pub failures: BTreeMap<TierKey, TierError>,
     /// An error from deleting obsolete objects. The backup continues despite it.
@@ -86,8 +109,9 @@ pub struct Outcome {
 #[derive(Debug)]
 struct Term {
     reign: LeaderEpoch,
-    /// The end offset of the previous leader's backup.
-    floor: Offset,
+    started: TimestampMs,
+    /// The previous leader's manifest, without its pieces.
+    previous: Option<Manifest>,
     has_inherited: bool,
     /// The number of stored indexes with a manifest of this term.
     indexes: usize,
@@ -156,11 +180,12 @@ impl Writer {
             None => self.open(source, round.applied).await?,
         };
         let (mut index, mut outcome) = (stored.index.clone(), Outcome::default());
-        let drops_topic = drop_uncovered(&mut index, round);
+        let has_dropped = drop_obsolete(&mut index, round);
         self.hand_over(source, round, &mut index, &mut outcome)
             .await?;
         let saved = self.upload(source, round, &mut index, &mut outcome).await?;
         index.drop_unused_packs();
+        report_truncations(&index, &mut outcome);
         let needs_fallback = |term: &Term| term.has_format_1 && term.indexes == 1;
         if index != stored.index
             || stored.has_overdue_fallback
@@ -181,7 +206,7 @@ impl Writer {
             let is_overdue = |(id, pack): (&PackId, &Pack)| {
                 round.now >= pack.deadline && !index.packs.contains_key(id)
             };
-            stored.has_overdue_fallback = drops_topic || stored.index.packs.iter().any(is_overdue);
+            stored.has_overdue_fallback = has_dropped || stored.index.packs.iter().any(is_overdue);
             stored.index = index;
             for (key, term) in &mut self.terms {
                 term.indexes += usize::from(term.indexes > 0 || saved.contains(key));
@@ -198,10 +223,9 @@ impl Writer {
     pub async fn retire(&mut self, source: &impl Source, round: &Round) -> Result<bool, TierError> {
         let outcome = self.run(source, round).await?;
         outcome.cleanup.map_or(Ok(()), Err)?;
-        let Some(mut stored) = self
-            .stored
-            .take_if(|stored| stored.index.manifests.is_empty())
-        else {
+        let Some(mut stored) = self.stored.take_if(|stored| {
+            stored.index.manifests.is_empty() && stored.index.truncated.is_empty()
+        }) else {
             return Ok(false);
         };
         // Delete the empty index last, so that the broker reuses no deleted pack if it returns meanwhile.
@@ -344,13 +368,10 @@ impl Writer {
                 let newest = found?.manifest;
                 let current = newest.as_ref().filter(|newest| !round.inherits(newest));
                 let Some(led) = led.get(key) else {
-                    let own = index.manifests.get(key).zip(newest.as_ref());
-                    if own.is_some_and(|(own, newest)| {
-                        let is_complete = newest.bounds.end >= own.bounds.end
-                            || round.inherits(own) && current.is_some();
-                        newest.generation > own.generation && is_complete
-                    }) {
-                        index.manifests.remove(key);
+                    if let Some((own, newest)) = index.manifests.get(key).zip(newest.as_ref())
+                        && round.supersedes(newest, own)
+                    {
+                        index.remove_manifest(*key, &newest.truncations);
                     }
                     continue;
                 };
@@ -360,7 +381,8 @@ impl Writer {
                 }
                 let term = Term {
                     reign: led.reign,
-                    floor: current.map_or(Offset::ZERO, |current| current.bounds.end),
+                    started: round.now,
+                    previous: current.cloned().map(without_pieces),
                     has_inherited: newest.is_some() && current.is_none(),
                     indexes: 0,
                     has_format_1: catalog.has_format_1(*key),
@@ -383,37 +405,47 @@ impl Writer {
             let Some(term) = self.terms.get(&key) else {
                 continue;
             };
-            if view.log_end() == Offset::ZERO && !term.has_inherited {
-                continue;
-            }
             let last = index
                 .manifests
                 .get(&key)
                 .filter(|last| !round.inherits(last));
-            let end = last.map_or(term.floor, |last| last.bounds.end.max(term.floor));
-            if let Err(error) = check_progress(end, view) {
-                outcome.failures.insert(key, error);
+            let newest = term
+                .previous
+                .iter()
+                .chain(last)
+                .max_by_key(|manifest| manifest.generation);
+            let checked = newest.map_or(Ok(None), |newest| newest.check_successor(view));
+            if view.log_end() == Offset::ZERO && !term.has_inherited {
+                if let Ok(Some(mut truncation)) = checked {
+                    truncation.time = term.started;
+                    outcome.losses.insert(
+                        key,
+                        vec![Loss {
+                            truncation,
+                            is_replaced: false,
+                        }],
+                    );
+                }
                 continue;
             }
-            // The backup's start offset moves back if the tier was discarded. The previous generation then lacks the first records, and cannot be
-            // reused.
-            let previous = index.drafts.get(&key).or(last);
-            let previous = previous.filter(|previous| previous.bounds.start <= view.bounds.start);
-            let mut previous = previous
-                .map(|previous| previous.segments.clone())
-                .unwrap_or_default();
-            previous.retain(|copy| {
-                copy.pieces
-                    .iter()
-                    .all(|piece| index.packs.contains_key(&piece.pack()))
-            });
-            let segments = view.reusable(&previous);
+            let mut truncations = newest.map_or_else(Vec::new, |newest| newest.truncations.clone());
+            match checked {
+                Ok(truncation) => truncations.extend(truncation),
+                Err(error) => {
+                    outcome.failures.insert(key, error);
+                    continue;
+                }
+            }
+            truncations.retain(|truncation| round.now < truncation.expiry());
+            truncations.drain(..truncations.len().saturating_sub(MAX_TRUNCATIONS));
+            let segments = reused_segments(index, index.drafts.get(&key).or(last), view);
             let is_current =
                 last.is_some_and(|last| last.bounds == view.bounds && last.segments == segments);
             updates.push(Update {
                 key,
                 view,
                 segments,
+                truncations,
                 has_changed: !is_current || term.indexes == 0,
             });
         }
@@ -453,6 +485,7 @@ impl Writer {
                 key,
                 view,
                 segments,
+                truncations,
                 has_changed,
             } = update;
             let last = index.manifests.get(&key);
@@ -469,10 +502,14 @@ impl Writer {
                 leader_epoch: view.leader_epoch,
                 bounds: view.bounds.clone(),
                 segments,
+                epochs: view.recent_epochs(),
+                cleaner_limit: Some(view.cleaner_limit()),
+                truncations,
             };
             match added {
                 Ok(()) => {
                     index.drafts.remove(&key);
+                    index.remove_manifest(key, &manifest.truncations);
                     index.manifests.insert(key, manifest);
                     saved.insert(key);
                 }
@@ -524,34 +561,77 @@ impl Writer {
     }
 }
 
-/// The partitions that are ready, and have ever had a record or may have an inherited manifest.
+/// The partitions that are ready, and have records or may have a manifest.
 fn views(round: &Round) -> impl Iterator<Item = (TierKey, &BackupView)> {
     let ready = round
         .led
         .iter()
         .filter_map(|(key, led)| Some((*key, led.view.as_ref()?)));
-    ready.filter(|(_, view)| view.log_end() > Offset::ZERO || round.first_term > 0)
+    ready.filter(|(_, view)| {
+        view.log_end() > Offset::ZERO || view.leader_epoch.0 > 0 || round.first_term > 0
+    })
 }
 
-/// Drops the manifests of deleted topics, unless their writer had newer metadata. Their packs become due for rewriting. Returns whether any manifest
-/// was dropped.
-fn drop_uncovered(index: &mut Index, round: &Round) -> bool {
-    let mut has_dropped = false;
-    for manifests in [&mut index.manifests, &mut index.drafts] {
-        manifests.retain(|(topic, _), manifest| {
-            if round.covered.contains(topic) || manifest.generation.term > round.applied {
-                return true;
-            }
-            for piece in manifest.pieces() {
-                index
-                    .packs
-                    .entry(piece.pack())
-                    .and_modify(|pack| pack.deadline = round.now);
-            }
-            has_dropped = true;
-            false
-        });
+fn without_pieces(mut manifest: Manifest) -> Manifest {
+    for copy in &mut manifest.segments {
+        copy.pieces = Vec::new();
     }
+    manifest
+}
+
+fn reused_segments(
+    index: &Index,
+    previous: Option<&Manifest>,
+    view: &BackupView,
+) -> Vec<SegmentCopy> {
+    // The backup's start offset moves back if the tier was discarded. The previous generation then lacks the first records.
+    let previous = previous.filter(|previous| previous.bounds.start <= view.bounds.start);
+    let mut copies = previous.map_or_else(Vec::new, |previous| previous.segments.clone());
+    copies.retain(|copy| {
+        let mut pieces = copy.pieces.iter();
+        pieces.all(|piece| index.packs.contains_key(&piece.pack()))
+    });
+    view.reusable(&copies)
+}
+
+fn report_truncations(index: &Index, outcome: &mut Outcome) {
+    for (key, manifest) in &index.manifests {
+        for truncation in &manifest.truncations {
+            let loss = Loss {
+                truncation: truncation.clone(),
+                is_replaced: true,
+            };
+            outcome.losses.entry(*key).or_default().push(loss);
+        }
+    }
+}
+
+/// Drops the manifests of expired truncations, and those of deleted topics unless their writer had newer metadata. Their packs become due for
+/// rewriting. Returns whether any manifest was dropped.
+fn drop_obsolete(index: &mut Index, round: &Round) -> bool {
+    let mut has_dropped = false;
+    let mut keeps = |key: &TierKey, manifest: &Manifest, is_expired: bool| {
+        if !is_expired
+            && (round.covered.contains(&key.0) || manifest.generation.term > round.applied)
+        {
+            return true;
+        }
+        for piece in manifest.pieces() {
+            let pack = index.packs.entry(piece.pack());
+            pack.and_modify(|pack| pack.deadline = round.now);
+        }
+        has_dropped = true;
+        false
+    };
+    for manifests in [&mut index.manifests, &mut index.drafts] {
+        manifests.retain(|key, manifest| keeps(key, manifest, false));
+    }
+    index.truncated.retain(|key, kept| {
+        kept.retain(|(truncation, manifest)| {
+            keeps(key, manifest, round.now >= truncation.expiry())
+        });
+        !kept.is_empty()
+    });
     has_dropped
 }
 
@@ -565,29 +645,13 @@ fn usage(index: &Index, updates: &[Update<'_>]) -> BTreeMap<PackId, Usage> {
         .manifests
         .iter()
         .filter(|(key, _)| !updated.contains(key));
-    for piece in others.flat_map(|(_, manifest)| manifest.pieces()) {
+    for piece in others
+        .flat_map(|(_, manifest)| manifest.pieces())
+        .chain(index.truncated_pieces())
+    {
         usage.entry(piece.pack()).or_default().pinned += piece.bytes;
     }
     usage
-}
-
-/// Checks that a generation does not end before the previous generation, which ends at `end`.
-fn check_progress(end: Offset, view: &BackupView) -> Result<(), TierError> {
-    let log_end = view.log_end();
-    if log_end < end {
-        let message = format!(
-            "the backup ends at offset {end}, but the log ends at {log_end}; the backup is kept until the log reaches that offset, \
-             so restore the lost records now if you need them"
-        );
-        return Err(TierError::new(ErrorKind::NewerObjects, message));
-    }
-    match view.bounds.end < end {
-        true => Err(TierError::new(
-            ErrorKind::NotCommitted,
-            "the high watermark has not caught up yet",
-        )),
-        false => Ok(()),
-    }
 }
 
 fn newer_writer(backup: &str) -> TierError {
