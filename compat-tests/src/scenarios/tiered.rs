@@ -84,6 +84,8 @@ const ON_A_FOLDER: &[Named] = &[
     ("a_missing_store_is_not_created", losses::missing_store),
     ("a_restore_skips_missing_objects", losses::missing_objects),
     ("lost_metadata_names_the_backup", losses::lost_metadata),
+    ("adoption_names_the_tier_and_aborts", losses::adopted_strays),
+    ("explain_reports_the_backup", losses::lost_log),
     ("a_wrong_store_gets_no_segments", ownership::wrong_store),
 ];
 const JAVA: Named = ("java_consumers_read_from_minio", stores::java_consumers);

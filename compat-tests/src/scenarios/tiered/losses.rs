@@ -11,11 +11,13 @@ use serde_json::json;
 use super::copies::{
     copy_files, expect_failure, original_and_copy, unstarted, wait_until_read_only,
 };
-use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Topic, wait_for};
+use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Single, Topic, wait_for};
 use crate::broker::Broker;
 use crate::object_stores::Store;
+use crate::scenarios::metadata_recovery::{expect, run};
 use crate::scenarios::restore::wait_for_backup;
-use crate::spoken::number;
+use crate::spoken::{self, number};
+use crate::wire::Outgoing;
 
 fn expect_text(report: &str, texts: &[&str]) -> Result<()> {
     for text in texts {
@@ -429,4 +431,80 @@ pub fn lost_metadata() -> Result<()> {
     let topic = topic.via(node.address.clone());
     topic.wait_for_offset(LATEST, 6)?;
     topic.read(0..6)
+}
+
+/// A new cluster adopts a tiered log with an open transaction.
+pub fn adopted_strays() -> Result<()> {
+    let mut single = Single::on_folder()?;
+    let (topic, mut driver) = (single.topic("t", &[])?, single.driver("rdkafka")?);
+    topic.write_and_offload(0..6)?;
+    wait_for("the local copies are deleted", 1, || {
+        Ok(topic.local_segments(&single.broker.data_dir())?.len())
+    })?;
+    let record = Outgoing {
+        partition: Some(0),
+        key: None,
+        value: None,
+        headers: Vec::new(),
+        timestamp: None,
+    };
+    driver.call("txn_open", json!({"producer": "p", "id": "p"}))?;
+    driver.call("txn_begin", json!({"producer": "p"}))?;
+    driver.call(
+        "txn_send",
+        json!({"producer": "p", "topic": "t", "records": [record]}),
+    )?;
+    single.broker.end(Signal::TERM)?;
+
+    let mut node = unstarted(&single.store)?;
+    node.launch()?;
+    node.end(Signal::TERM)?;
+    copy_files(&single.broker.data_dir().join("t-0"), &node.data_dir())?;
+    let report = node.command(&["log", "adopt", "--yes"])?;
+    expect_text(
+        &report,
+        &[
+            "t-0: the tiered records at offsets 0 to 3 ",
+            "t-0: aborted the open transaction at offset 6",
+        ],
+    )?;
+    node.launch()?;
+    wait_for("the last stable offset", 8, || {
+        spoken::stable(&node.address, "t")
+    })
+}
+
+/// A cluster without tiered topics loses its store for a while, and then the only replica of a partition.
+pub fn lost_log() -> Result<()> {
+    let mut store = Store::folder()?;
+    let mut node = unstarted(&store)?;
+    let finding = |node: &Broker, text: &str| {
+        crate::wait::until(text, crate::wait::SOON, || {
+            let findings = run(node, "explain").unwrap_or_else(|error| error.to_string());
+            Ok(findings.contains(text).then_some(findings))
+        })
+    };
+    node.launch()?;
+    run(
+        &node,
+        "topics create t --partitions 1 --config cleanup.policy=compact",
+    )?;
+    wait_for_backup(&node)?;
+    store.stop()?;
+    run(&node, "produce t --key a earlier")?;
+    finding(&node, "t-0 is failing")?;
+    store.start()?;
+    wait_for_backup(&node)?;
+    node.end(Signal::TERM)?;
+
+    fs::remove_dir_all(node.data_dir().join("t-0"))?;
+    node.launch()?;
+    run(&node, "produce t --key b later")?;
+    let report = finding(&node, "--before-truncation")?;
+    let words = report.split([' ', '`']);
+    let flags: Vec<&str> = words
+        .skip_while(|word| *word != "--topic")
+        .take(4)
+        .collect();
+    expect(&restored(&store, &flags)?.0, "consume t --raw", "earlier")
 }
