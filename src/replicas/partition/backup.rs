@@ -110,7 +110,10 @@ mod tests {
         let (view, pin) = partition.pin_for_backup(now).unwrap();
         add_segment();
         partition.with_log(|log| {
-            log.flush_now().unwrap();
+            let work = log.begin_flush_of_all().unwrap();
+            let point = work.up_to;
+            work.run().unwrap();
+            log.finish_flush(point);
             let mut config = log.config().clone();
             config.cleanup_policy.compact = true;
             log.set_config(config);

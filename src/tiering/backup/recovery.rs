@@ -22,6 +22,8 @@ use dohle_protocol::record_batch::{Batches, stored_prefix};
 
 /// A restore advances the revision by this much. A former owner that is still running can then never reach the restored revision, and so notices the takeover.
 const SKIPPED_REVISIONS: u64 = 1 << 32;
+/// A manifest has the time at which its round began, but a cleaning during that round can also have removed tombstones.
+const ROUND_MARGIN_MS: i64 = 600_000;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PartitionPlan {
@@ -366,11 +368,16 @@ impl PartitionPlan {
         let Some((old, new)) = self.manifest.as_ref().zip(newer.manifest.as_ref()) else {
             return false;
         };
+        let margin_ms = if self.needs_end_of(newer) {
+            ROUND_MARGIN_MS
+        } else {
+            0
+        };
         old.leader_epoch == new.leader_epoch
             && newer.last_epoch() == self.last_epoch()
             && newer.log_start <= offset
             && newer.end() >= self.end()
-            && new.time.0.saturating_sub(old.time.0) < delete_retention_ms
+            && new.time.0.saturating_sub(old.time.0) < delete_retention_ms.saturating_sub(margin_ms)
     }
 
     /// Whether a download of this plan that continues from `newer` must also reach the end of `newer`. The cleaner may have removed a key's value

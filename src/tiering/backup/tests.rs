@@ -526,6 +526,7 @@ fn a_download_continues_to_the_point_that_the_cleaner_may_have_reached() {
         broker.plan(key(0), None).unwrap()
     });
     assert!(old.needs_end_of(&rolled) && !old.needs_end_of(&grown));
+    assert!(!old.can_continue(&rolled, Offset(2), 1_000));
     grown.manifest.as_mut().unwrap().cleaner_limit = None;
     assert!(old.needs_end_of(&grown), "an earlier release wrote it");
 }
