@@ -273,7 +273,7 @@ impl Backup {
             {
                 let topic = image.topic_by_id(key.0).map_or("", |topic| &*topic.name);
                 let advice = describe_loss(topic, loss, round.now);
-                dohle_base::warn!(topic, partition = key.1.0, %advice, "the log has lost records that are in the backup");
+                dohle_base::warn!(partition = %format!("{topic}-{}", key.1), %advice, "the log has lost records that are in the backup");
             }
             term.status.losses = losses;
         }
