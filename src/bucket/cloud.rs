@@ -1,7 +1,7 @@
 //! Operations on S3, Azure and Google Cloud Storage, with short retries.
 //!
-//! S3-compatible stores differ in their features, and no request reveals which they have. A `Cloud` adapts when a store first demands checksums or
-//! rejects a bulk deletion.
+//! S3-compatible stores differ in their features, and no request reveals which they have. A `Cloud` adapts when a store first demands checksums, or
+//! rejects a bulk deletion or the start key of a listing.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -44,6 +44,8 @@ pub(crate) struct Clients {
     pub(crate) without_bulk_deletion: Option<Arc<dyn Store>>,
     needs_checksums: AtomicBool,
     lacks_bulk_deletion: AtomicBool,
+    /// Listings are unsorted and have no start key, as in a directory bucket of S3 Express.
+    pub(crate) is_unsorted: AtomicBool,
 }
 
 impl Clients {
@@ -54,6 +56,7 @@ impl Clients {
             without_bulk_deletion: None,
             needs_checksums: AtomicBool::new(false),
             lacks_bulk_deletion: AtomicBool::new(false),
+            is_unsorted: AtomicBool::new(false),
         }
     }
 
@@ -108,7 +111,7 @@ impl Cloud {
         let started = Instant::now();
         let mut retries = 0;
         loop {
-            let store = self.clients.current();
+            let (store, was_unsorted) = (self.clients.current(), self.is_unsorted());
             let (future, runtime) = (attempt(Arc::clone(&store)), Handle::current());
             let outcome = blocking(move || {
                 take_failure();
@@ -126,6 +129,17 @@ impl Cloud {
             {
                 continue;
             }
+            if operation == Operation::List
+                && !was_unsorted
+                && matches!(&failure, Some(Failure::Rejected(it)) if it.rejects_start_key())
+            {
+                self.clients.is_unsorted.store(true, Ordering::Relaxed);
+                dohle_base::info!(
+                    url = &*self.url,
+                    "the store rejects start-after; listing whole directories"
+                );
+                continue;
+            }
             let error = explain(&error, failure, operation, self.url_option);
             let Some(delay) = self.retry_delay(&error, retries, started.elapsed()) else {
                 let message = format!("cannot {} {}/{key}: {error}", operation.verb(), self.url);
@@ -134,6 +148,10 @@ impl Cloud {
             retries += 1;
             tokio::time::sleep(delay).await;
         }
+    }
+
+    fn is_unsorted(&self) -> bool {
+        self.clients.is_unsorted.load(Ordering::Relaxed)
     }
 
     /// Switches to the client that adds checksums. `rejected` is the client whose request failed. Returns whether the current client is a different one, so
@@ -201,7 +219,7 @@ impl Cloud {
         .await
     }
 
-    /// A store that ignores the start key is paged from the beginning.
+    /// A store that ignores the start key is paged from the beginning. An unsorted listing is paged to its end, because any page can have the first keys.
     pub(crate) async fn list_after(
         &self,
         directory: &str,
@@ -213,12 +231,14 @@ impl Cloud {
             format!("{}{after}", self.prefix),
         );
         let (mut keys, mut page_token) = (Vec::new(), None::<String>);
+        let mut is_sorted = true;
         for _ in 0..MAX_LISTED {
             let (sought, offset, token) = (prefix.clone(), start.clone(), page_token.take());
             let page = self.run(Operation::List, directory, move |store| {
                 let options = PaginatedListOptions {
-                    offset: Some(offset.clone())
-                        .filter(|offset| token.is_none() && *offset != sought),
+                    offset: Some(offset.clone()).filter(|offset| {
+                        token.is_none() && *offset != sought && !self.is_unsorted()
+                    }),
                     page_token: token.clone(),
                     ..PaginatedListOptions::default()
                 };
@@ -231,17 +251,19 @@ impl Cloud {
                 .objects
                 .iter()
                 .map(|object| -> &str { object.location.as_ref() });
+            is_sorted &= !self.is_unsorted() && paths.clone().is_sorted();
             let names = paths
                 .filter(|path| *path > start.as_str())
                 .filter_map(|path| path.strip_prefix(&*self.prefix));
             keys.extend(names.map(str::to_owned));
+            is_sorted &= keys.is_sorted();
+            keys.sort();
+            keys.truncate(limit);
             page_token = page.page_token.filter(|token| !token.is_empty());
-            if page_token.is_none() || keys.len() >= limit {
+            if page_token.is_none() || (is_sorted && keys.len() >= limit) {
                 break;
             }
         }
-        keys.sort();
-        keys.truncate(limit);
         Ok(keys)
     }
 

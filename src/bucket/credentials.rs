@@ -58,6 +58,11 @@ pub(crate) fn client_pool(
     Ok(Arc::new(ClientPool::new(tls, timeout)))
 }
 
+/// AWS reserves these suffixes for the buckets of S3 Express and their access points.
+fn is_directory_bucket(bucket: &str) -> bool {
+    bucket.ends_with("--x-s3") || bucket.ends_with("--xa-s3")
+}
+
 /// The clients share one cache of temporary credentials.
 fn s3_clients(builder: AmazonS3Builder, has_checksums: bool) -> Result<Clients, BucketError> {
     let standard = builder.clone().build().map_err(invalid)?;
@@ -172,10 +177,12 @@ impl<'a> Inputs<'a> {
 
     pub(crate) fn connect(&self, provider: Provider, bucket: &str) -> Result<Clients, BucketError> {
         match provider {
-            Provider::S3 => s3_clients(
-                self.s3(bucket)?,
-                self.options.remote_log_storage_checksum_enable,
-            ),
+            Provider::S3 => {
+                let has_checksums = self.options.remote_log_storage_checksum_enable;
+                let mut clients = s3_clients(self.s3(bucket)?, has_checksums)?;
+                clients.is_unsorted = is_directory_bucket(bucket).into();
+                Ok(clients)
+            }
             Provider::Azure => self.azure(bucket).map(Clients::from_store),
             Provider::Google => Ok(Clients::from_store(Arc::new(self.google(bucket)?))),
         }
@@ -314,6 +321,8 @@ impl<'a> Inputs<'a> {
             .is_none_or(|url| url.starts_with("https://"));
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
+            // The library requests its sessions from AWS, even if another endpoint is set.
+            .with_s3_express(endpoint.is_none() && is_directory_bucket(bucket))
             .with_virtual_hosted_style_request(!is_path_style)
             .with_unsigned_payload(has_tls || options.remote_log_storage_checksum_enable)
             .with_allow_http(true)

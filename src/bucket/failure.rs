@@ -57,6 +57,18 @@ impl Rejection {
         words.iter().any(|word| text.contains(word))
     }
 
+    /// Whether a listing may succeed without `start-after`.
+    pub(crate) fn rejects_start_key(&self) -> bool {
+        self.status == 501
+            || (self.status == 400
+                && self.mentions(&[
+                    "start-after",
+                    "startafter",
+                    "not supported",
+                    "notimplemented",
+                ]))
+    }
+
     /// A bucket with Object Lock rejects uploads that have no checksum.
     pub(crate) fn demands_checksum(&self) -> bool {
         self.status == 400

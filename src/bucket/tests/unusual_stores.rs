@@ -110,7 +110,14 @@ const OBJECT_LOCK: Fault = |head| {
 
 #[tokio::test]
 async fn the_check_passes_with_object_lock_and_without_bulk_deletion() {
-    let faults: [(Fault, usize); 4] = [
+    let faults: [(Fault, usize); 5] = [
+        (
+            |head| {
+                head.contains("start-after")
+                    .then_some((501, "NotImplemented", ""))
+            },
+            1,
+        ),
         (|_| None, 0),
         (OBJECT_LOCK, 1),
         (
@@ -207,5 +214,46 @@ async fn the_check_names_the_cause_and_quotes_the_store() {
             .unwrap_err()
             .to_string();
         assert!(expected.iter().all(|text| error.contains(text)), "{error}");
+    }
+}
+
+/// Lists one page per string, with one key per letter.
+fn serve_pages(pages: [&'static str; 2], rejects_start_key: bool) -> Mock {
+    Mock::serving(move |head, _| {
+        if rejects_start_key && head.contains("start-after") {
+            return error((501, "NotImplemented", ""));
+        }
+        let (page, token) = match head.contains("continuation-token") {
+            false => (pages[0], "<NextContinuationToken>2</NextContinuationToken>"),
+            true => (pages[1], ""),
+        };
+        let entries = page.chars().map(|name| format!("<Contents><Key>d/{name}</Key><Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>"));
+        let entries = entries.collect::<Vec<_>>().concat();
+        ok(&format!(
+            "<ListBucketResult>{entries}{token}</ListBucketResult>"
+        ))
+    })
+}
+
+#[tokio::test]
+async fn only_an_unsorted_listing_is_paged_to_its_end() {
+    for (url, pages, rejects_start_key, requests) in [
+        ("s3://bucket", ["abc", "def"], false, 1),
+        ("s3://bucket", ["fbd", "eac"], false, 2),
+        ("s3://bucket", ["def", "abc"], true, 3),
+        ("s3://bucket--usw2-az1--x-s3", ["def", "abc"], true, 2),
+    ] {
+        let mock = serve_pages(pages, rejects_start_key);
+        let options = [
+            ("endpoint", mock.url.as_str()),
+            ("access.key.id", "dummy"),
+            ("secret.access.key", "dummy-secret"),
+        ];
+        let keys = open(url, &options)
+            .unwrap()
+            .list_after("d/", "d/a", 2)
+            .await;
+        assert_eq!(keys.unwrap(), ["d/b", "d/c"], "{url} {pages:?}");
+        assert_eq!(mock.requests.lock().len(), requests, "{url} {pages:?}");
     }
 }
