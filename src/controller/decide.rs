@@ -10,7 +10,7 @@ use crate::command::{ApiError, Command, PaidReply, Reply};
 use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
 use crate::partitions::balance::manual;
-use crate::partitions::{alter_partition, elect_leaders, elections, reassignment};
+use crate::partitions::{alter_partition, elect_leaders, elections, proxies, reassignment};
 use crate::records::services::ServiceCommand;
 use crate::records::{ConfigResourceType, Record};
 use crate::security::security_changes;
@@ -159,6 +159,7 @@ pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_
     let mut decision = dispatch(image, command, env);
     let marks = manual::records(image, command, &decision);
     decision.records.extend(marks);
+    proxies::raise_epochs(image, &mut decision.records);
     decision
 }
 

@@ -1,4 +1,4 @@
-//! The interface through which request handlers use the zone service (`zones/README.md`). A broker without a rack has no such service.
+//! The interface through which request handlers use the zone service (`zones/README.md`). A broker with neither a rack nor a store has no such service.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,6 +25,13 @@ pub struct Client<'a> {
     pub address: IpAddr,
     pub id: &'a str,
     pub listener: &'a str,
+}
+
+impl Client<'_> {
+    /// A broker that is cut off from the ensemble does not know which replicas are in sync. It sends clients to the real leaders, if they can follow.
+    pub fn may_be_proxied_by(&self, node: &Node) -> bool {
+        node.metadata.lease().is_in_contact() || self.activity.ignores_leader_without_epoch()
+    }
 }
 
 /// The other end of a transfer of record bytes.
@@ -67,16 +74,18 @@ pub trait ZoneHook: Send + Sync {
 
     fn uses_bucket(&self, topic: TopicId) -> bool;
 
+    /// Also true for a topic that has returned to `direct` since this broker started.
+    fn has_used_bucket(&self, topic: TopicId) -> bool;
+
     /// Such a client can take a follower for the leader, even after the last topic has stopped using the bucket.
-    fn has_zone(&self, client: Client<'_>) -> bool;
+    fn has_zone(&self, node: &Node, client: Client<'_>) -> bool;
 
     /// Whether any partition can have a proxy for this client.
-    fn has_proxies(&self, client: Client<'_>) -> bool;
+    fn has_proxies(&self, node: &Node, client: Client<'_>) -> bool;
 
-    /// The follower that serves this client as the partition's leader. Exemptions have no effect here, because brokers can disagree about them.
+    /// The follower that serves this client as the partition's leader. The result depends only on the arguments, so all brokers agree within a leader epoch.
     fn proxy(
         &self,
-        node: &Node,
         image: &MetadataImage,
         client: Client<'_>,
         partition: (TopicId, &PartitionState),

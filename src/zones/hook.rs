@@ -14,6 +14,7 @@ use crate::shared::Shared;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::partitions::proxies;
 use dohle_controller::{MetadataImage, PartitionState};
 use dohle_explain::zones::Report;
 use dohle_log::FetchedSlice;
@@ -51,8 +52,10 @@ impl Shared {
 
 impl ZoneHook for Shared {
     fn count(&self, node: &Node, flow: Flow<'_>, partition: &Partition, bytes: usize) {
-        self.traffic
-            .record(node, &self.options.load(), flow, (partition, bytes));
+        if self.has_rack {
+            self.traffic
+                .record(node, &self.options.load(), flow, (partition, bytes));
+        }
     }
 
     fn report(&self, node: &Node) -> Report {
@@ -64,41 +67,32 @@ impl ZoneHook for Shared {
         self.topics.load().contains(&topic)
     }
 
-    fn has_zone(&self, client: Client<'_>) -> bool {
-        self.options
-            .load()
-            .client_zone(client.id, client.address)
-            .is_some()
+    fn has_used_bucket(&self, topic: TopicId) -> bool {
+        self.proxied_topics.load().contains(&topic)
     }
 
-    fn has_proxies(&self, client: Client<'_>) -> bool {
-        !self.topics.load().is_empty() && self.has_zone(client)
+    fn has_zone(&self, node: &Node, client: Client<'_>) -> bool {
+        self.client_zones(&node.metadata()).has_zone(client)
+    }
+
+    fn has_proxies(&self, node: &Node, client: Client<'_>) -> bool {
+        !self.proxied_topics.load().is_empty() && self.has_zone(node, client)
     }
 
     fn proxy(
         &self,
-        node: &Node,
         image: &MetadataImage,
         client: Client<'_>,
         (topic, state): (TopicId, &PartitionState),
     ) -> Option<NodeId> {
-        // dohle's own tools report on the real leaders. A broker that is cut off from the ensemble does not know which replicas are in sync.
-        if !self.uses_bucket(topic)
-            || client.activity.is_dohle()
-            || !node.metadata.lease().is_in_contact()
-        {
+        // dohle's own tools report on the real leaders.
+        if !proxies::uses_bucket(image, image.topic_by_id(topic)?) || client.activity.is_dohle() {
             return None;
         }
-        let options = self.options.load();
-        let zone = options.client_zone(client.id, client.address)?;
+        let zones = self.client_zones(image);
         proxy::choose(state.leader, &state.replicas, &state.isr, |id| {
-            let broker = image
-                .broker(id)
-                .filter(|broker| broker.rack.as_deref() == Some(zone));
-            broker.is_some_and(|broker| {
-                broker.is_active()
-                    && !node.has_lost(id)
-                    && broker.endpoint(client.listener).is_some()
+            proxies::candidate(image, id).is_some_and(|(broker, zone)| {
+                zones.zone(id, client) == Some(zone) && broker.endpoint(client.listener).is_some()
             })
         })
     }
@@ -148,7 +142,9 @@ impl ZoneHook for Shared {
         }
         let image = node.metadata();
         let state = image.topic_by_id(topic)?.partition(index)?;
-        let proxy = self.proxy(node, &image, client, (topic, state));
+        let proxy = self
+            .proxy(&image, client, (topic, state))
+            .filter(|_| client.may_be_proxied_by(node));
         let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
         let view = View {
             me: node.id,

@@ -1,5 +1,6 @@
 //! The zone service: measures the traffic between zones, and avoids it for topics with `replication.transport=bucket`. `README.md` has the design.
 
+mod client_zones;
 mod failure;
 mod hook;
 mod leased;
@@ -22,13 +23,15 @@ use dohle_runtime::hooks::Hooks;
 use dohle_service::{Context, Service, Stop};
 use shared::Shared;
 
-/// Does nothing on a broker without a rack.
+/// On a broker without a rack, the service only shows clients their proxies.
 #[derive(Default)]
 pub struct Zones(OnceLock<Arc<Shared>>);
 
 impl Service for Zones {
     fn hooks(&self, config: &BrokerConfig, hooks: &mut Hooks) {
-        if config.broker_rack.is_some() {
+        let has_store = config.remote_log_storage_system_enable
+            || options::ZoneOptions::of(config).zone_bucket_url.is_some();
+        if config.broker_rack.is_some() || has_store {
             let shared = self.0.get_or_init(|| Arc::new(Shared::new(config)));
             hooks.set_zones(Arc::<Shared>::clone(shared));
             peers::register(shared, hooks);
@@ -42,7 +45,7 @@ impl Service for Zones {
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
-        let Some(shared) = self.0.get() else {
+        let Some(shared) = self.0.get().filter(|shared| shared.has_rack) else {
             return Ok(Stop::default());
         };
         shared.configure(&context.node.config());
@@ -55,7 +58,7 @@ impl Service for Zones {
     }
 
     fn collect(&self, node: &Node, samples: &mut Samples) {
-        if let Some(shared) = self.0.get() {
+        if let Some(shared) = self.0.get().filter(|shared| shared.has_rack) {
             shared.traffic.collect(node, samples);
         }
     }

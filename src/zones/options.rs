@@ -39,29 +39,28 @@ fn price_is_a_number(config: &BrokerConfig) -> Result<(), Violation> {
 impl ZoneOptions {
     /// The zone in the client id, or else that of the address. The client chooses its id, so the result need not be any broker's rack.
     pub fn client_zone<'a>(&'a self, client_id: &'a str, address: IpAddr) -> Option<&'a str> {
-        let mut pairs = client_id
-            .split([',', '&', ' '])
-            .filter_map(|token| token.split_once('='));
-        let named = pairs.find(|(key, zone)| CLIENT_ID_KEYS.contains(key) && !zone.is_empty());
-        named.map(|(_, zone)| zone).or_else(|| {
-            let matching = self
-                .zone_client_address_ranges
-                .0
-                .iter()
-                .filter(|range| range.contains(address));
-            Some(
-                matching
-                    .max_by_key(|range| range.prefix_bits)?
-                    .zone
-                    .as_str(),
-            )
-        })
+        named_zone(client_id).or_else(|| self.zone_client_address_ranges.zone_of(address))
     }
+}
+
+pub(crate) fn named_zone(client_id: &str) -> Option<&str> {
+    let mut pairs = client_id
+        .split([',', '&', ' '])
+        .filter_map(|token| token.split_once('='));
+    let named = pairs.find(|(key, zone)| CLIENT_ID_KEYS.contains(key) && !zone.is_empty());
+    named.map(|(_, zone)| zone)
 }
 
 /// The value of `zone.client.address.ranges`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressRanges(Vec<AddressRange>);
+
+impl AddressRanges {
+    pub(crate) fn zone_of(&self, address: IpAddr) -> Option<&str> {
+        let matching = self.0.iter().filter(|range| range.contains(address));
+        Some(&matching.max_by_key(|range| range.prefix_bits)?.zone)
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct AddressRange {

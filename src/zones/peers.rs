@@ -52,7 +52,9 @@ impl PeerRequest for Exemption {
 }
 
 pub(crate) fn register(shared: &Arc<Shared>, hooks: &mut Hooks) {
-    hooks.on_peer_request(Arc::new(Downloads(Arc::clone(shared))));
+    if shared.has_rack {
+        hooks.on_peer_request(Arc::new(Downloads(Arc::clone(shared))));
+    }
     hooks.on_peer_request(Arc::new(Exemptions(Arc::clone(shared))));
 }
 

@@ -9,10 +9,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
+use crate::client_zones::ClientZones;
 use crate::options::ZoneOptions;
 use crate::session::Session;
 use crate::store::Store;
@@ -49,6 +50,8 @@ pub(crate) struct Transport {
 
 pub(crate) struct Shared {
     pub(crate) options: ArcSwap<ZoneOptions>,
+    pub(crate) has_rack: bool,
+    client_zones: ArcSwap<ClientZones>,
     pub(crate) traffic: Traffic,
     /// The topics with `replication.transport=bucket`.
     pub(crate) topics: ArcSwap<HashSet<TopicId>>,
@@ -75,6 +78,8 @@ impl Shared {
     pub(crate) fn new(config: &BrokerConfig) -> Self {
         Self {
             options: ArcSwap::from_pointee(ZoneOptions::of(config)),
+            has_rack: config.broker_rack.is_some(),
+            client_zones: ArcSwap::default(),
             traffic: Traffic::default(),
             topics: ArcSwap::default(),
             proxied_topics: ArcSwap::default(),
@@ -92,6 +97,16 @@ impl Shared {
         if let Some(transport) = self.transport.get() {
             transport.uploads.lock().uploader.limits = self.limits();
         }
+    }
+
+    pub(crate) fn client_zones(&self, image: &MetadataImage) -> Guard<Arc<ClientZones>> {
+        let cached = self.client_zones.load();
+        if cached.applied == image.applied() {
+            return cached;
+        }
+        let updated = Arc::new(cached.updated(image));
+        self.client_zones.store(Arc::clone(&updated));
+        Guard::from_inner(updated)
     }
 
     pub(crate) fn limits(&self) -> Limits {

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 
+use crate::client_zones;
 use crate::failure::{Failure, Failures};
 use crate::leased::leased;
 use crate::peers::Announcement;
@@ -46,6 +47,7 @@ struct Driver {
 pub(crate) fn start(shared: &Arc<Shared>, context: &Context) -> io::Result<Stop> {
     let store = Store::open(&context.node).map_err(|error| io::Error::other(error.to_string()))?;
     let mut tasks = JoinSet::new();
+    tasks.spawn(client_zones::publish(Arc::clone(&context.node)));
     let (configured, config, mut changed) = (
         Arc::clone(shared),
         Arc::clone(&context.config),

@@ -137,7 +137,11 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn zone_report(ctx: &RequestContext) -> Option<Vec<u8>> {
-    let service = ctx.node.hooks.zones()?;
+    let service = ctx
+        .node
+        .hooks
+        .zones()
+        .filter(|_| ctx.node.config().broker_rack.is_some())?;
     let is_allowed = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
     let mut report =
         is_allowed(ResourceType::Cluster, CLUSTER).then(|| service.report(&ctx.node))?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::RequestContext;
-use crate::topics::partition_view::serving_leader;
+use crate::topics::partition_view::{serving_leader, shown_leader};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_protocol::current_leader::{CurrentLeader, NodeEndpoint};
@@ -106,11 +106,11 @@ impl RequestContext {
             image.topic_by_id(id)
         };
         let (id, state) = (topic?.id, topic?.partition(index)?);
-        let leader = serving_leader(self, &image, id, index, state, true);
-        // A hint must agree with Metadata responses. One that named this proxy would make the client retry without a pause.
-        let proxy = self.proxy(&image, id, state);
-        let leader = leader.ok().filter(|_| proxy != Some(self.node.id))?;
-        let broker = image.broker(proxy.unwrap_or(leader))?;
+        let serving = serving_leader(self, &image, id, index, state, true).ok();
+        let (leader, epoch) = shown_leader(self, &image, (id, state), serving);
+        // A hint that named this proxy would make the client retry without a pause.
+        let is_proxy = leader != serving && leader == Some(self.node.id);
+        let broker = image.broker(leader.filter(|_| !is_proxy && epoch == state.leader_epoch)?)?;
         let endpoint = broker.endpoint(&self.listener)?;
         Some((
             CurrentLeader {

@@ -30,7 +30,7 @@ use dohle_transport::reading::{Lookup, RangeCheck, needs_leader};
 const LATEST: i64 = -1;
 
 impl RequestContext {
-    /// `None` for a node of this cluster, and on a broker without a rack.
+    /// `None` for a node of this cluster, and on a broker without the zone service.
     pub(crate) fn zones(&self) -> Option<(&Arc<dyn ZoneHook>, Client<'_>)> {
         let zones = self
             .node
@@ -55,13 +55,14 @@ impl RequestContext {
 
     /// dohle's own tools read from the replica that they choose.
     pub(crate) fn may_mistake_leader(&self) -> bool {
-        self.zones()
-            .is_some_and(|(zones, client)| zones.has_zone(client) && !client.activity.is_dohle())
+        self.zones().is_some_and(|(zones, client)| {
+            zones.has_zone(&self.node, client) && !client.activity.is_dohle()
+        })
     }
 
     pub(crate) fn has_proxies(&self) -> bool {
         self.zones()
-            .is_some_and(|(zones, client)| zones.has_proxies(client))
+            .is_some_and(|(zones, client)| zones.has_proxies(&self.node, client))
     }
 
     /// The follower to show as the leader.
@@ -73,7 +74,7 @@ impl RequestContext {
     ) -> Option<NodeId> {
         let (zones, client) = self.zones()?;
         zones
-            .proxy(&self.node, image, client, (topic, state))
+            .proxy(image, client, (topic, state))
             .filter(|_| !zones.is_exempt(client))
     }
 
@@ -83,8 +84,9 @@ impl RequestContext {
         let topic = image.topic(topic)?;
         let state = topic.partition(index)?;
         let (zones, client) = self.zones()?;
-        (zones.proxy(&self.node, &image, client, (topic.id, state))? == self.node.id)
-            .then_some(state.leader)
+        (zones.proxy(&image, client, (topic.id, state))? == self.node.id
+            && client.may_be_proxied_by(&self.node))
+        .then_some(state.leader)
     }
 
     /// For a request that no proxy serves. If the client has a proxy for this partition, it sees the real leaders from now on.
@@ -107,7 +109,7 @@ impl RequestContext {
 
     fn exempt(&self, trigger: &ExemptionTrigger) {
         if let Some((zones, client)) = self.zones()
-            && let Some(period_ms) = trigger.repeat_after_ms(zones.has_proxies(client))
+            && let Some(period_ms) = trigger.repeat_after_ms(zones.has_proxies(&self.node, client))
         {
             zones.exempt(&self.node, client, period_ms);
         }

@@ -1,5 +1,5 @@
 //! Builds the Metadata response for all topics from a pre-encoded topic list (`runtime/topic_lists.rs`) and the per-request fields.
-//! A client that may not describe every topic, or that has proxies, gets its own copy.
+//! A client that may not describe every topic, or that sees other leaders, gets its own copy.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::MetadataResponse;
 use kafka_protocol::protocol::Encodable;
 
-use super::metadata::{KEY, describe, show_proxies};
+use super::metadata::{KEY, adapt_leaders, describe};
 use crate::{RequestContext, RequestError, Response, ResponsePart, encode};
 use dohle_base::error::ErrorCode;
 use dohle_controller::image::MetadataImage;
@@ -26,14 +26,18 @@ pub async fn answer(
         listener: Arc::clone(&ctx.listener),
         version: ctx.version,
     };
-    let maker = ctx.clone();
+    // The address ranges can change while the list is built.
+    let (maker, had_proxies) = (ctx.clone(), ctx.has_proxies());
     let mut list = ctx
         .node
         .topic_list(key, move |image| build_list(&maker, image))
         .await;
-    if ctx.node.authorizer.is_on() || ctx.has_proxies() {
+    let has_errors = || list.topics.iter().any(|topic| !topic.errors.is_empty());
+    let adapts =
+        had_proxies || ctx.has_proxies() || (ctx.activity.keeps_first_leader() && has_errors());
+    if ctx.node.authorizer.is_on() || adapts {
         let (task_ctx, all) = (ctx.clone(), Arc::clone(&list));
-        let seen = long_work::run(async move { seen_by(&task_ctx, &all) }).await;
+        let seen = long_work::run(async move { seen_by(&task_ctx, &all, adapts) }).await;
         // `None` means that the shared list applies.
         list = seen.map_or(list, Arc::new);
     }
@@ -87,27 +91,27 @@ fn build_list(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
     }
 }
 
-/// Encodes a topic with the client's proxies. Returns `None` if the topic does not use the bucket transport.
-fn with_proxies(ctx: &RequestContext, name: &str) -> Option<BytesMut> {
+/// Encodes a topic with the leaders that this client sees. Returns `None` if the shared encoding applies.
+fn adapted(ctx: &RequestContext, listed: &ListedTopic) -> Option<BytesMut> {
     let (image, mut bytes) = (ctx.node.metadata(), BytesMut::new());
-    let mut shown = describe(
-        ctx,
-        &image,
-        image
-            .topic(name)
-            .filter(|topic| ctx.uses_bucket(topic.id))?,
-    );
-    show_proxies(ctx, &image, &mut shown);
+    let topic = image.topic(&listed.name)?;
+    let has_used_bucket = ctx
+        .zones()
+        .is_some_and(|(zones, _)| zones.has_used_bucket(topic.id));
+    if !has_used_bucket && listed.errors.is_empty() {
+        return None;
+    }
+    let mut shown = describe(ctx, &image, topic);
+    adapt_leaders(ctx, &image, &mut shown);
     shown.encode(&mut bytes, ctx.version).ok().map(|()| bytes)
 }
 
 /// The topics as the client sees them, or `None` if they are the same as `all`.
-fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
+fn seen_by(ctx: &RequestContext, all: &TopicList, adapts: bool) -> Option<TopicList> {
     let is_allowed =
         |topic: &ListedTopic| ctx.may(Operation::Describe, ResourceType::Topic, &topic.name);
     let seen: Vec<bool> = all.topics.iter().map(is_allowed).collect();
-    let has_proxies = ctx.has_proxies();
-    if !has_proxies && seen.iter().all(|seen| *seen) {
+    if !adapts && seen.iter().all(|seen| *seen) {
         return None;
     }
     let mut bytes = BytesMut::new();
@@ -115,9 +119,7 @@ fn seen_by(ctx: &RequestContext, all: &TopicList) -> Option<TopicList> {
     let mut begin = 0;
     for (topic, seen) in all.topics.iter().zip(seen) {
         if seen {
-            let own = has_proxies
-                .then(|| with_proxies(ctx, &topic.name))
-                .flatten();
+            let own = adapts.then(|| adapted(ctx, topic)).flatten();
             bytes.extend_from_slice(
                 own.as_deref()
                     .or(all.bytes.get(begin..topic.end))

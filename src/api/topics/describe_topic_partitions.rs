@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::partition_view::{broker_ids, offline_replicas, serving_leader};
+use super::partition_view::{broker_ids, offline_replicas, serving_leader, shown_leader};
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
@@ -179,12 +179,13 @@ fn describe_partition(
     index: PartitionId,
     state: &PartitionState,
 ) -> DescribeTopicPartitionsResponsePartition {
-    let leader = serving_leader(ctx, image, topic, index, state, false);
+    let serving = serving_leader(ctx, image, topic, index, state, false).ok();
+    let (leader, epoch) = shown_leader(ctx, image, (topic, state), serving);
     let leader_id = leader.map_or(-1, |leader| leader.0);
     DescribeTopicPartitionsResponsePartition::default()
         .with_partition_index(index.0)
         .with_leader_id(BrokerId(leader_id))
-        .with_leader_epoch(state.leader_epoch.0)
+        .with_leader_epoch(epoch.0)
         .with_replica_nodes(broker_ids(&state.replicas))
         .with_isr_nodes(broker_ids(&state.isr))
         .with_eligible_leader_replicas(Some(broker_ids(state.elr())))

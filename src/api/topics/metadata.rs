@@ -15,15 +15,18 @@ use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, Topi
 use kafka_protocol::protocol::StrBytes;
 
 use super::all_topics;
-use super::partition_view::{broker_ids, is_reachable, offline_replicas, serving_leader};
+use super::partition_view::{
+    broker_ids, is_reachable, offline_replicas, serving_leader, shown_leader,
+};
 use crate::cluster::describe_quorum::METADATA_TOPIC;
 use crate::cluster::shown_brokers::{controller, shown};
 use crate::submit::{log_topic_change, received, with_quota_charge};
 use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{PartitionId, TopicId};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::command::{Command, CreatableTopic, CreateTopics, Reply};
 use dohle_controller::image::MetadataImage;
+use dohle_controller::partitions::proxies;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topics::{is_internal, validate_name};
 use dohle_runtime::long_work;
@@ -141,34 +144,40 @@ fn describe_wanted(
     if ctx.node.replicas.isolated.any() {
         redirect(ctx, image, &mut response);
     }
-    if ctx.has_proxies() {
-        response
-            .topics
-            .iter_mut()
-            .for_each(|topic| show_proxies(ctx, image, topic));
+    for topic in &mut response.topics {
+        adapt_leaders(ctx, image, topic);
     }
     show_cluster_operations(ctx, request, &mut response);
     response
 }
 
-/// Names a replica in the client's zone as the leader (`zones/README.md`).
-pub(super) fn show_proxies(
+/// Applies `shown_leader` to the result of `describe`, which is the same for all clients of a listener.
+pub(super) fn adapt_leaders(
     ctx: &RequestContext,
     image: &MetadataImage,
     shown: &mut MetadataResponseTopic,
 ) {
-    let Some(topic) = image
-        .topic_by_id(TopicId(shown.topic_id))
-        .filter(|topic| ctx.uses_bucket(topic.id))
-    else {
+    let Some(topic) = image.topic_by_id(TopicId(shown.topic_id)) else {
         return;
     };
-    for (shown, (_, state)) in shown.partitions.iter_mut().zip(topic.partitions()) {
-        if let Some(proxy) = ctx
-            .proxy(image, topic.id, state)
-            .filter(|_| shown.leader_id.0 >= 0)
+    let uses_bucket = proxies::uses_bucket(image, topic);
+    let partitions = shown.partitions.iter_mut().zip(topic.partitions());
+    for (shown, (_, state)) in partitions.filter(|(shown, _)| uses_bucket || shown.leader_id.0 < 0)
+    {
+        let serving = Some(NodeId(shown.leader_id.0)).filter(|id| *id != NodeId::NONE);
+        let (leader, epoch) = shown_leader(ctx, image, (topic.id, state), serving);
+        if serving.is_some() && leader.is_none() {
+            shown.error_code = ErrorCode::LeaderNotAvailable.code();
+        }
+        (shown.leader_id, shown.leader_epoch) =
+            (BrokerId(leader.unwrap_or(NodeId::NONE).0), epoch.0);
+        // Such a client leaves this proxy only when another broker shows it a new epoch.
+        if leader.is_some()
+            && epoch != state.leader_epoch
+            && ctx.activity.ignores_leader_without_epoch()
+            && ctx.proxy(image, topic.id, state) == Some(ctx.node.id)
         {
-            shown.leader_id = BrokerId(proxy.0);
+            ctx.activity.dismiss();
         }
     }
 }
@@ -459,8 +468,7 @@ fn only_reachable(
     partition: &mut MetadataResponsePartition,
 ) {
     let before = partition.replica_nodes.len() + partition.isr_nodes.len();
-    let here =
-        |node: &BrokerId| is_reachable(image, dohle_base::types::NodeId(node.0), &ctx.listener);
+    let here = |node: &BrokerId| is_reachable(image, NodeId(node.0), &ctx.listener);
     partition.replica_nodes.retain(here);
     partition.isr_nodes.retain(here);
     let after = partition.replica_nodes.len() + partition.isr_nodes.len();

@@ -5,7 +5,7 @@ use kafka_protocol::messages::BrokerId;
 
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{NodeId, PartitionId, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::node_list::NodeList;
 use dohle_controller::topic_image::PartitionState;
@@ -75,11 +75,57 @@ pub(crate) fn serving_leader(
     }
 }
 
+/// The leader and the epoch to show to this client, given the result of `serving_leader`. Only the metadata may pair a leader with an epoch, because
+/// a client must see one leader per epoch (`zones/README.md`).
+pub(crate) fn shown_leader(
+    ctx: &RequestContext,
+    image: &MetadataImage,
+    (topic, state): (TopicId, &PartitionState),
+    serving: Option<NodeId>,
+) -> (Option<NodeId>, LeaderEpoch) {
+    let leader = match serving.and_then(|_| ctx.proxy(image, topic, state)) {
+        None => serving,
+        // The proxy may have left the ISR, and this broker would not learn of the new epoch.
+        Some(_) if !ctx.node.metadata.lease().is_in_contact() => {
+            return (serving, LeaderEpoch::UNKNOWN);
+        }
+        Some(proxy) => (!ctx.node.has_lost(proxy)).then_some(proxy),
+    };
+    // A leader that this broker hides can return within the epoch.
+    match leader.is_none() && state.leader != NodeId::NONE && ctx.activity.keeps_first_leader() {
+        true => (None, LeaderEpoch::UNKNOWN),
+        false => (leader, state.leader_epoch),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use dohle_controller::records::DirectoryId;
     use dohle_controller::testing::{cluster_of, fence, lies_in, partition_of};
+
+    #[tokio::test]
+    async fn a_hidden_leader_has_no_epoch_for_clients_that_would_not_accept_its_return() {
+        let node = crate::testing::node(Default::default()).await;
+        let (ctx, state) = (
+            crate::testing::context(&node, 12),
+            PartitionState::alone(NodeId(1), LeaderEpoch(7)),
+        );
+        for (software, epoch) in [
+            ("librdkafka 2.4.0", -1),
+            ("confluent-kafka-python 2.6.1-rdkafka-2.6.1", -1),
+            ("confluent-kafka-javascript 1.0.0-librdkafka-v2.6.1-RC1", -1),
+            ("confluent-kafka-python 2.6.1-rdkafka-2.12.1", 7),
+            ("librdkafka 2.3.0", 7),
+            ("apache-kafka-java 2.5.0", 7),
+        ] {
+            ctx.activity.speaks(software.into());
+            let shown =
+                |serving| shown_leader(&ctx, &node.metadata(), (TopicId::ZERO, &state), serving);
+            assert_eq!(shown(None), (None, LeaderEpoch(epoch)), "{software}");
+            assert_eq!(shown(Some(NodeId(1))), (Some(NodeId(1)), LeaderEpoch(7)));
+        }
+    }
 
     #[test]
     fn a_replica_is_offline_with_its_broker_its_listener_or_its_directory() {

@@ -9,6 +9,8 @@ use super::value::{ReplicationTransport, trim};
 pub const TRANSPORT: &str = "replication.transport";
 /// A broker option of the zone service, for crates that cannot depend on that service.
 pub const BUCKET_URL: &str = "zone.bucket.url";
+/// Like `BUCKET_URL`.
+pub const ADDRESS_RANGES: &str = "zone.client.address.ranges";
 
 option_table! {
     /// A topic's options for traffic between zones.

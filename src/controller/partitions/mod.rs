@@ -8,6 +8,7 @@ pub mod elect_leaders;
 pub(crate) mod elections;
 pub mod handover;
 pub(crate) mod partition_change;
+pub mod proxies;
 pub mod reassignment;
 
 use std::collections::BTreeSet;

@@ -146,6 +146,24 @@ impl Activity {
         software.contains("rdkafka") || software.starts_with("confluent-kafka-")
     }
 
+    /// librdkafka 2.1 to 2.6 ignores a leader without an epoch, once it knows an epoch.
+    pub fn ignores_leader_without_epoch(&self) -> bool {
+        matches!(self.librdkafka_2_minor(), Some(1..=6))
+    }
+
+    /// librdkafka 2.4 to 2.6 keeps the first leader that it sees in an epoch, even if that is "no leader".
+    pub fn keeps_first_leader(&self) -> bool {
+        matches!(self.librdkafka_2_minor(), Some(4..=6))
+    }
+
+    /// A binding's version either ends with librdkafka's version or equals it.
+    fn librdkafka_2_minor(&self) -> Option<u32> {
+        let seen = self.is_librdkafka().then(|| self.seen.lock())?;
+        let mut words = seen.software.rsplit([' ', '-', 'v']);
+        let version = words.find(|word| word.contains('.'))?.strip_prefix("2.")?;
+        version.split('.').next()?.parse().ok()
+    }
+
     pub fn is_dohle(&self) -> bool {
         self.seen.lock().software.starts_with("dohle ")
     }

@@ -114,6 +114,7 @@ impl World {
     }
 
     pub(super) fn update_metadata(&mut self, node: NodeId) {
+        self.commit_metadata();
         let new = self.metadata;
         self.note(|| format!("broker {node} receives {new:?}"));
         let broker = self.broker(node);
@@ -376,6 +377,7 @@ impl World {
     pub(super) fn crash(&mut self, node: NodeId) {
         self.note(|| format!("broker {node} crashes"));
         self.consumers.last_loss = Some(self.now);
+        self.commit_metadata();
         let limits = self.broker(node).uploader.limits;
         self.brokers[node.0 as usize] =
             Broker::new(node, limits, self.metadata, self.chance.next());

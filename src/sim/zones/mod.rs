@@ -11,6 +11,7 @@
 
 mod broker;
 mod consumer;
+mod epochs;
 mod history;
 mod mutation;
 mod partition;

@@ -50,4 +50,6 @@ pub(super) enum Mutation {
     IgnoreHeartbeats,
     /// A broker never repeats an exemption.
     ExemptOnce,
+    /// Only an election starts a leader epoch.
+    KeepEpoch,
 }

@@ -55,6 +55,7 @@ const MUTATIONS: &[(Mutation, Faults, u64, &str)] = &[
         "shows a proxy",
     ),
     (Mutation::ExemptOnce, Faults::All, 18, "cannot find"),
+    (Mutation::KeepEpoch, Faults::All, 1, "two leaders"),
 ];
 
 /// Repeats a failed run to print its trace.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::broker::{Broker, Connection, Metadata, Request, Round};
 use super::consumer::Consumers;
+use super::epochs::Epochs;
 use super::history::History;
 use super::mutation::Mutation;
 use super::partition::{PARTITIONS, Partition};
@@ -61,6 +62,7 @@ pub(super) struct World {
     pub(super) brokers: Vec<Broker>,
     /// The current metadata. Each broker has a copy, which can be stale.
     pub(super) metadata: Metadata,
+    pub(super) epochs: Epochs,
     pub(super) partitions: [Partition; PARTITIONS],
     pub(super) producers: Vec<Producer>,
     pub(super) consumers: Consumers,
@@ -118,6 +120,7 @@ impl World {
             now: 0,
             faults,
             mutation,
+            epochs: Epochs::new(&nodes),
             nodes,
             metadata,
             partitions,
@@ -133,6 +136,7 @@ impl World {
     }
 
     pub(super) fn run(&mut self) -> Result<(), String> {
+        self.commit_metadata();
         for node in self.nodes.clone() {
             let delay_ms = self.chance.below(SWEEP_MS);
             self.schedule(delay_ms, Event::Store(StoreEvent::Sweep(node)));

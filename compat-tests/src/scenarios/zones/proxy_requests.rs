@@ -1,16 +1,19 @@
 //! A proxy responds like a leader, and applies ACLs, quotas, schema validation and the audit log to the real client.
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::fixture::{
-    CLIENT_ID, LEADER, LONG_SESSIONS, LONG_TIMEOUT_MS, PRODUCED, PROXY, PUTS, VALUE_BYTES, Zones,
-    fallbacks, fetch, produce_request, produce_result, value,
+    BROKERS, CLIENT_ID, LEADER, LONG_SESSIONS, LONG_TIMEOUT_MS, PRODUCED, PROXY, PUTS, TRANSPORT,
+    VALUE_BYTES, Zones, fallbacks, fetch, produce_request, produce_result, value,
 };
 use crate::object_stores::Store;
-use crate::scenarios::tiered::fixture::{EARLIEST, LATEST, is_stored_at, new_producer, wait_for};
+use crate::scenarios::tiered::fixture::{
+    EARLIEST, LATEST, Resource, TOPIC, alter, is_stored_at, new_producer, wait_for,
+};
 use crate::spoken::{self, is_fine, number, settled};
 use crate::{requests, wait};
 
@@ -37,6 +40,7 @@ pub fn run() -> Result<()> {
         ("quotas", quotas),
         ("schema validation", schema_validation),
         ("client zones", client_zones),
+        ("one leader per epoch", one_leader_per_epoch),
     ])?;
     zones.wait_for_empty_store()
 }
@@ -274,6 +278,72 @@ fn client_zones(zones: &Zones) -> Result<()> {
     zones.wait_for_leader("zoned", "orders", 3)?;
     for client_id in [CLIENT_ID, "ws_az=b", "orders,diskless_az=b", "automq_az=b"] {
         zones.wait_for_leader("zoned", client_id, PROXY)?;
+    }
+    Ok(())
+}
+
+fn one_leader_per_epoch(zones: &Zones) -> Result<()> {
+    const NAME: &str = "epochs";
+    zones.create(NAME, 1, &[])?;
+    let (named, all) = (json!({"topics": [{"name": NAME}]}), json!({"topics": null}));
+    let mut leaders = BTreeMap::new();
+    let mut wait_for_leader = |expected: usize| -> Result<()> {
+        for (api, version, request) in [
+            ("Metadata", 12, &named),
+            ("Metadata", 12, &all),
+            ("DescribeTopicPartitions", 0, &named),
+        ] {
+            for id in BROKERS {
+                wait_for(
+                    &format!("the leader in {api} of broker {id}"),
+                    expected as i64,
+                    || {
+                        let response = zones.connect(id, "orders")?.ask(api, version, request)?;
+                        let topic =
+                            spoken::each(&response["topics"]).find(|topic| topic["name"] == NAME);
+                        let shown = &topic.unwrap_or(&Value::Null)["partitions"][0];
+                        let leader = number(&shown["leader_id"]);
+                        // An omitted epoch is unknown.
+                        if let Some(epoch) = shown["leader_epoch"].as_i64().filter(|_| leader >= 0)
+                        {
+                            let first = *leaders.entry(epoch).or_insert(leader);
+                            ensure!(
+                                first == leader,
+                                "epoch {epoch} has the leaders {first} and {leader}"
+                            );
+                        }
+                        Ok(leader)
+                    },
+                )?;
+            }
+        }
+        Ok(())
+    };
+    for (ranges, leader) in [
+        ("c=127.0.0.0/8", 3),
+        ("c=10.0.0.0/8", LEADER),
+        ("b=127.0.0.0/8", PROXY),
+    ] {
+        zones.configure("zone.client.address.ranges", ranges)?;
+        wait_for_leader(leader)?;
+    }
+    for (transport, leader) in [("direct", LEADER), ("bucket", PROXY)] {
+        let topic = Resource {
+            kind: TOPIC,
+            name: NAME,
+        };
+        alter(zones.address(LEADER), topic, &[(TRANSPORT, transport)])?;
+        wait_for_leader(leader)?;
+    }
+    for (replicas, leader) in [(json!([1, 3]), LEADER), (json!(BROKERS), PROXY)] {
+        let request = json!({"topics": [{"name": NAME, "partitions": [{"replicas": replicas}]}], "timeout_ms": 30_000});
+        settled(
+            zones.address(LEADER),
+            "AlterPartitionReassignments",
+            0,
+            &request,
+        )?;
+        wait_for_leader(leader)?;
     }
     Ok(())
 }

@@ -84,7 +84,7 @@ impl Reader<'_> {
                 .and_then(|found| follower_of(ctx, found, replica, &request))
                 .and_then(|found| match rack {
                     Some(_) => require_in_sync(ctx, found),
-                    None if may_mistake_leader => require_proxy(ctx, found),
+                    None if may_mistake_leader => require_proxy(ctx, found, request.fetch_offset),
                     None => Ok(found),
                 });
             FetchTarget {
@@ -128,10 +128,16 @@ fn require_in_sync(
 fn require_proxy(
     ctx: &RequestContext,
     partition: Arc<Partition>,
+    offset: Offset,
 ) -> Result<Arc<Partition>, ErrorCode> {
+    // A proxy that is cut off from the ensemble may receive no more records, so the client must not wait for them.
+    let may_be_stale = || {
+        !ctx.node.metadata.lease().is_in_contact() && offset >= partition.offsets().high_watermark
+    };
     if ctx
         .proxied_leader(&partition.topic, partition.index)
         .is_none()
+        || may_be_stale()
     {
         partition.leader_epoch()?;
     }
