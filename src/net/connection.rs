@@ -3,6 +3,7 @@
 //! Each connection has its own task. As in Kafka, a waiting request blocks the next one, unless its API allows overlap
 //! (`pipeline.rs`). Invalid input closes the connection and logs one line with the reason.
 
+mod acks_zero;
 mod sending;
 
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use crate::pipeline::Pipeline;
 use crate::request_memory::RequestMemory;
 use crate::throttle::throttle;
 use crate::transport::Transport;
+use acks_zero::{AcksZero, BACKGROUND_APIS};
 use dohle_api::{self as api, BrokerHosts, RefusedBatches, RequestContext, Unsettled};
 use dohle_audit_events::Actor;
 use dohle_base::config::BrokerConfig;
@@ -77,6 +79,7 @@ pub(crate) struct Connection {
     /// Set while the connection is above a limit, and may only log in as a broker.
     broker_slot: Option<BrokerSlot>,
     pipeline: Pipeline,
+    acks_zero: AcksZero,
     unsettled: Unsettled,
     refused_batches: RefusedBatches,
     shares: ShareConnection,
@@ -140,6 +143,7 @@ impl Connection {
             },
             broker_slot: None,
             pipeline: Pipeline::new(limits.pipelined_requests, budget()),
+            acks_zero: AcksZero::default(),
             unsettled: Unsettled::default(),
             refused_batches: RefusedBatches::default(),
             shares: ShareConnection::default(),
@@ -159,6 +163,7 @@ impl Connection {
     /// Serves the connection until it closes. Once `shutdown` becomes true, in-flight requests get their responses and no new ones start.
     pub(crate) async fn serve(mut self, mut shutdown: watch::Receiver<bool>) -> Closed {
         let (Ok(closed) | Err(closed)) = self.run(&mut shutdown).await;
+        let closed = self.finish_requests(closed).await;
         self.audit_certificate();
         // A client that resets its connection must not hide a failed login.
         let cause = self.refused.as_ref().unwrap_or(&closed);
@@ -223,12 +228,12 @@ impl Connection {
                 self.flush(shutdown).await?;
                 return Err(closed);
             }
-            if !self.outbox.is_empty() {
+            let continues = !stopping && ending.is_none() && self.refused.is_none();
+            if !(self.outbox.is_empty() || (continues && self.holds_responses())) {
                 self.flush(shutdown).await?;
                 last_active = Instant::now();
                 continue;
             }
-            let continues = !stopping && ending.is_none() && self.refused.is_none();
             if continues
                 && self.may_start()
                 && (self.inbox.holds_whole_frame() || self.check_length().is_err())
@@ -255,15 +260,14 @@ impl Connection {
                 read = self.inbox.read(&mut self.transport, may_lease), if self.refused.is_none() => {
                     let read = read?;
                     if read == 0 {
-                        return self.finish_after_client_closed().await;
+                        return self.flush(shutdown).await.map(|()| Closed::ByClient);
                     }
                     self.node.metrics.network_bytes_in(read);
                     last_active = Instant::now();
                 }
                 _ = shutdown.changed(), if !stopping => {}
-                () = rest(self.muted_until), if self.muted_until.is_some() => {
-                    self.muted_until = None;
-                }
+                () = rest(self.muted_until), if self.muted_until.is_some() => self.muted_until = None,
+                () = rest(self.acks_zero.held_until), if !self.outbox.is_empty() => {}
                 () = &mut idle => {
                     if self.login.due().is_some_and(|due| opened + due <= Instant::now()) {
                         return Err(self.login.login_failure("authentication did not complete within login.timeout.ms"));
@@ -288,29 +292,6 @@ impl Connection {
         }
     }
 
-    /// The client has closed its side. Its complete requests are still executed, which is all that `acks=0` needs, but get no responses.
-    async fn finish_after_client_closed(&mut self) -> Result<Closed, Closed> {
-        self.muted_until = None;
-        if let Some(zones) = self.node.hooks.zones() {
-            zones.on_closed(&self.node, &self.activity.zones);
-        }
-        loop {
-            self.start_buffered_requests().await;
-            if let Some(refused) = self.refused.take() {
-                return Err(refused);
-            }
-            let has_unappended = self.unsettled.is_any() && self.pipeline.ends_with(produce::KEY);
-            if self.pipeline.is_empty() || !(self.inbox.holds_whole_frame() || has_unappended) {
-                return Ok(Closed::ByClient);
-            }
-            self.pipeline.finish().await;
-            while let Some(outcome) = self.pipeline.pop() {
-                outcome?;
-            }
-            self.memory.responses.lock().clear();
-        }
-    }
-
     /// Whether the next request may start, judging by the bytes received so far.
     fn may_start(&self) -> bool {
         // A throttled client must not hold memory while it waits.
@@ -321,7 +302,11 @@ impl Connection {
         if self.activity.zones.is_forwarding() {
             let must_wait =
                 self.unsettled.is_any() || self.activity.zones.must_drain.load(Ordering::Relaxed);
-            return key == produce::KEY && !must_wait && self.pipeline.admits_behind_forwarded();
+            return !must_wait
+                && match key {
+                    produce::KEY => self.pipeline.admits_behind_forwarded(),
+                    _ => BACKGROUND_APIS.contains(&key) && self.pipeline.admits(key),
+                };
         }
         // A flush report overtakes the follower's waiting fetch, because producers are waiting for the report.
         key == REPORT_KEY || (!self.unsettled.is_any() && self.pipeline.admits(key))
@@ -350,6 +335,8 @@ impl Connection {
         if self.broker_slot.is_some() && !self.login.is_broker_login(&frame) {
             return Err(Closed::OverLimit);
         }
+        self.set_forwarded_aside();
+        self.acks_zero.on_request(&frame);
         let len = frame.len();
         let frame = match self
             .login
@@ -459,6 +446,8 @@ impl Connection {
                 if done.api.key == produce::KEY {
                     self.last_produce_response = Some(Instant::now());
                 }
+                self.acks_zero
+                    .on_response(done.api.key, self.outbox.is_empty());
                 self.outbox.push(response.parts);
             }
         }

@@ -104,6 +104,11 @@ impl Inbox {
         key.map_or(-1, |key| i16::from_be_bytes(*key))
     }
 
+    /// The received bytes that belong to no started request.
+    pub(crate) fn buffered(&self) -> &[u8] {
+        &self.buffer
+    }
+
     fn declared_len(&self) -> i32 {
         self.buffer
             .first_chunk()

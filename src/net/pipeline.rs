@@ -1,7 +1,7 @@
 //! The in-flight requests of a connection, in order of arrival.
 //!
 //! Each API defines which requests may start while it waits (`api::Overlap`). A request's result is delivered only after the
-//! results of all earlier requests.
+//! results of all earlier requests, except for those that are set aside because they have no response.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -25,6 +25,8 @@ const REQUEST_BYTES: usize = 2048;
 
 pub(crate) struct Pipeline {
     in_flight: VecDeque<InFlight>,
+    /// Produce requests with `acks=0` whose batches are being forwarded.
+    set_aside: VecDeque<InFlight>,
     most: usize,
     memory: Lease,
     /// Whether the thread time of requests is measured.
@@ -66,6 +68,7 @@ impl Pipeline {
     pub(crate) fn new(most: usize, budget: &Budget) -> Self {
         Self {
             in_flight: VecDeque::new(),
+            set_aside: VecDeque::new(),
             most,
             memory: budget.charge(Purpose::DecodedRequests, 0),
             measures: false,
@@ -78,7 +81,22 @@ impl Pipeline {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.in_flight.is_empty()
+        self.len() == 0
+    }
+
+    fn len(&self) -> usize {
+        self.in_flight.len() + self.set_aside.len()
+    }
+
+    /// Lets later responses overtake the newest request, which must have no response.
+    pub(crate) fn set_last_aside(&mut self) {
+        let is_waiting = |last: &mut InFlight| matches!(last.state, State::Waiting(_));
+        self.set_aside
+            .extend(self.in_flight.pop_back_if(is_waiting));
+    }
+
+    pub(crate) fn has_set_aside(&self) -> bool {
+        !self.set_aside.is_empty()
     }
 
     fn leased_depth(&self) -> usize {
@@ -94,7 +112,8 @@ impl Pipeline {
     /// Whether a request of this API may start now. Large responses must be sent first.
     pub(crate) fn admits(&self, key: i16) -> bool {
         let (mut alike, mut unsent) = (0, 0);
-        self.in_flight.len() < self.most.min(self.leased_depth())
+        self.in_flight.len() < self.most
+            && self.len() < self.leased_depth()
             && self.in_flight.iter().all(|earlier| match &earlier.state {
                 State::Finished(Ok(Some(response))) => {
                     unsent += heap_bytes(&response.parts);
@@ -112,12 +131,15 @@ impl Pipeline {
             })
     }
 
-    /// Like `admits`, for a produce request behind a forwarded one. Only produce requests are waiting then, and their leases cover their responses.
+    /// Like `admits`, for a produce request behind a forwarded one. The leases of produce requests cover their responses.
     pub(crate) fn admits_behind_forwarded(&self) -> bool {
-        let has_failed = |last: &InFlight| matches!(last.state, State::Finished(Err(_)));
+        let admits_next = |last: &InFlight| match &last.state {
+            State::Finished(outcome) => outcome.is_ok(),
+            State::Waiting(_) => last.api.overlap == Overlap::Anything,
+        };
         self.most > 1
-            && self.in_flight.len() < (self.most * FORWARDED_DEPTH_FACTOR).min(self.leased_depth())
-            && !self.in_flight.back().is_some_and(has_failed)
+            && self.len() < (self.most * FORWARDED_DEPTH_FACTOR).min(self.leased_depth())
+            && self.in_flight.back().is_none_or(admits_next)
     }
 
     /// Polls the request once, which orders its effects relative to the connection's other requests.
@@ -148,7 +170,7 @@ impl Pipeline {
             State::Waiting(_) => in_flight.started.elapsed(),
         };
         self.in_flight.push_back(in_flight);
-        if self.in_flight.len() == self.leased_depth() {
+        if self.len() == self.leased_depth() {
             // If memory is short, the next request waits for an earlier one.
             let _ = self
                 .memory
@@ -160,11 +182,13 @@ impl Pipeline {
     pub(crate) async fn finish(&mut self) {
         poll_fn(|cx| {
             let mut outcome = Poll::Pending;
-            for request in &mut self.in_flight {
-                if !request.poll(cx) {
-                    break;
+            for queue in [&mut self.set_aside, &mut self.in_flight] {
+                for request in queue {
+                    if !request.poll(cx) {
+                        break;
+                    }
+                    outcome = Poll::Ready(());
                 }
-                outcome = Poll::Ready(());
             }
             // The newest produce request may not have appended yet. It must not hold its memory until earlier requests are replicated.
             if self.in_flight.len() > 1
@@ -181,8 +205,12 @@ impl Pipeline {
     /// Removes the oldest request if it is finished. No request follows an error.
     pub(crate) fn pop(&mut self) -> Option<Result<CompletedRequest, RequestError>> {
         let is_finished = |in_flight: &mut InFlight| matches!(in_flight.state, State::Finished(_));
-        let done = self.in_flight.pop_front_if(is_finished)?;
-        if self.in_flight.is_empty() {
+        let done = self
+            .in_flight
+            .pop_front_if(is_finished)
+            .or_else(|| self.set_aside.pop_front_if(is_finished))?;
+        if self.is_empty() {
+            self.set_aside.shrink_to_fit();
             self.in_flight.shrink_to(MIN_DEPTH.next_power_of_two());
             self.memory.resize(0);
         }

@@ -9,6 +9,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::{SendFlags, Shutdown};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest};
 use tokio::net::TcpStream;
@@ -147,6 +148,25 @@ impl Transport {
             self.buffers.on_read(socket, read);
         }
         Ok(read)
+    }
+
+    /// Whether a read would return data, or the end of the input.
+    pub(crate) fn is_readable(&self) -> bool {
+        self.reports(PollFlags::IN)
+    }
+
+    /// Whether the client has closed or reset the connection. The bytes that arrived before can still be read.
+    pub(crate) fn is_closed_by_client(&self) -> bool {
+        self.reports(PollFlags::RDHUP)
+    }
+
+    fn reports(&self, events: PollFlags) -> bool {
+        self.stream.tcp().is_some_and(|socket| {
+            poll(
+                &mut [PollFd::new(socket, events)],
+                Some(&Timespec::default()),
+            ) == Ok(1)
+        })
     }
 
     /// Prepares for a time without reads.

@@ -220,7 +220,10 @@ impl<T> Forwarder<T> {
             match leader {
                 Ok(leader) => rounds.entry(leader).or_default().push(batch),
                 Err(error) => {
-                    failed.insert(partition, error);
+                    // An abandoned batch has no retry that later batches with `acks=0` could overtake.
+                    if !is_abandoned(&batch.request) {
+                        failed.insert(partition, error);
+                    }
                     progress.doomed = batch.doomed_successor(error);
                     self.actions.push(Action::Respond(batch.request, error));
                 }

@@ -468,6 +468,15 @@ fn an_expired_abandoned_or_leaderless_batch_is_not_sent() {
 }
 
 #[test]
+fn an_abandoned_batch_does_not_fail_its_successor() {
+    let mut session = Forwarder::default();
+    session.push(batch(0, Path::Direct));
+    session.push(batch(1, Path::Direct));
+    let actions = session.poll(Tick(0), |_| Some(B), |request| *request == 0);
+    assert!(matches!(actions[..], [_, forwarder::Action::Send(..)]));
+}
+
+#[test]
 fn the_proxy_is_the_first_in_sync_replica_in_the_zone() {
     let is_in_zone = |node: NodeId| node != A;
     assert_eq!(proxy::choose(A, &ALL, &[C, B, A], is_in_zone), Some(B));

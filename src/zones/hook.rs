@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use crate::leased::leased;
 use crate::peers::Exemption;
-use crate::session::{MIN_LIFETIME_MS, Session, Waiter};
+use crate::session::{Session, Waiter, lifetime_ms};
 use crate::shared::Shared;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
@@ -180,6 +180,10 @@ impl ZoneHook for Shared {
     ) -> BoxFuture<'static, Vec<ProducePartitionResponse>> {
         let mut holds_frame = false;
         for batch in &mut batches {
+            // See `on_closed`.
+            if request.is_closed.load(Ordering::Relaxed) {
+                batch.receivers.clear();
+            }
             holds_frame |= !self.detach(batch);
         }
         connection.must_drain.store(holds_frame, Ordering::Relaxed);
@@ -189,10 +193,7 @@ impl ZoneHook for Shared {
             Arc::new(request),
             monotonic_clock(),
         );
-        let (expires, mut waiting) = (
-            Tick(now.0 + request.timeout_ms.max(MIN_LIFETIME_MS)),
-            Vec::new(),
-        );
+        let (expires, mut waiting) = (Tick(now.0 + lifetime_ms(&request)), Vec::new());
         session.start_expiry(node);
         // This lock keeps an object from settling before the forwarder has its batches.
         let mut uploads = self

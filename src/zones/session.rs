@@ -28,7 +28,17 @@ const RESPONSE_GRACE: Duration = Duration::from_secs(5);
 /// An unused connection to a leader is closed after one to two such periods.
 const IDLE: Duration = Duration::from_secs(30);
 /// A request's timeout limits only its wait for replicas, so even a request with a very short one is forwarded.
-pub(crate) const MIN_LIFETIME_MS: u64 = 1_000;
+const MIN_LIFETIME_MS: u64 = 1_000;
+/// With `acks=0`, the producer neither waits nor retries.
+const MIN_ACKS_ZERO_LIFETIME_MS: u64 = 30_000;
+
+/// How long the request's batches may wait before they are sent.
+pub(crate) fn lifetime_ms(request: &ForwardedRequest) -> u64 {
+    request.timeout_ms.max(match request.acks {
+        0 => MIN_ACKS_ZERO_LIFETIME_MS,
+        _ => MIN_LIFETIME_MS,
+    })
+}
 
 /// The client's side of one batch.
 pub(crate) struct Waiter {
@@ -185,12 +195,12 @@ impl Session {
                 ErrorCode::NotLeaderOrFollower
             })?,
         };
-        // Connecting can take long.
+        // Connecting can take long. Nothing has been sent, so the forwarder can resend the other batches.
         if round
             .iter()
             .any(|batch| batch.expires <= monotonic_clock() || batch.request.is_abandoned())
         {
-            return Err(ErrorCode::RequestTimedOut);
+            return Err(UNRESOLVED);
         }
         let requests = round.chunk_by(|a, b| Arc::ptr_eq(&a.request.request, &b.request.request));
         let requests: Vec<_> = requests

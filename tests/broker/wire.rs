@@ -1,5 +1,7 @@
 //! Tests a complete node with raw protocol bytes: the order of responses, and which errors close a connection.
 
+mod acks_zero;
+
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};

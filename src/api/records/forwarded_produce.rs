@@ -13,7 +13,7 @@ use dohle_runtime::zones::{ForwardedBatch, ForwardedRequest};
 /// The positions of a topic and a partition in the request.
 pub(super) type RequestIndex = (usize, usize);
 
-/// While this exists, the connection starts only produce requests.
+/// While this exists, the connection starts no request that could observe the batches.
 pub(super) struct Forwarding {
     activity: Arc<Activity>,
     places: Vec<RequestIndex>,

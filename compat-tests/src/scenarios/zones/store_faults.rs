@@ -21,6 +21,7 @@ pub fn run() -> Result<()> {
     zones.check(&[
         ("single upload", single_upload),
         ("late batch", late_batch),
+        ("acks=0", acks_zero),
         ("deep pipeline", deep_pipeline),
         ("slow store", slow_store),
         ("failing store", failing_store),
@@ -69,7 +70,7 @@ fn late_batch(zones: &Zones) -> Result<()> {
     zones.store.proxy.set_mode(Mode::Hang);
     counted(zones, PUTS, || Ok(abandoned.send("Produce", 9, &request)?))?;
     // A request of another API waits behind the batch, and must not keep the batch alive.
-    abandoned.send("Metadata", 12, &json!({"topics": []}))?;
+    abandoned.send("ListOffsets", 7, &json!({"topics": []}))?;
     abandoned.close()?;
     ensure!(
         zones.total(FALLBACKS)? == 0,
@@ -81,6 +82,28 @@ fn late_batch(zones: &Zones) -> Result<()> {
     })?;
     writer.write(2)?;
     writer.read_back(12)
+}
+
+/// A Metadata request does not stop the connection's reads, and a disconnect drops no batch.
+fn acks_zero(zones: &Zones) -> Result<()> {
+    let mut line = zones.create("unacknowledged", 1, &[])?.line;
+    let mut request = produce_request("unacknowledged", value(0), LONG_TIMEOUT_MS);
+    request["acks"] = json!(0);
+    zones.store.proxy.set_mode(Mode::Hang);
+    for _ in 0..2 {
+        counted(zones, PUTS, || Ok(line.send("Produce", 9, &request)?))?;
+        line.send("Metadata", 12, &json!({"topics": []}))?;
+    }
+    drop(line);
+    wait_for("the log end", 2, || {
+        spoken::end(zones.address(LEADER), "unacknowledged")
+    })?;
+    ensure!(
+        zones.total(FALLBACKS)? == 0,
+        "a request waited for the transfer timeout"
+    );
+    zones.store.proxy.set_mode(Mode::Forward);
+    Ok(())
 }
 
 /// librdkafka sends hundreds of requests during one transfer. They stop waiting for the store when their client may move to another broker.
