@@ -251,6 +251,10 @@ fn notes(reports: &[Report], total: f64) -> Vec<String> {
         ),
         ("memory", "memory.budget.bytes is too small for the rate"),
         ("timeout", "the producers' request timeout is too short"),
+        (
+            "mixed",
+            "the producers also write to direct topics, and zone.bucket.mixed.producers.enable is false",
+        ),
     ] {
         let rate = sum(reports, &|report| report.fallback_rate(reason));
         if rate > 0.0 {

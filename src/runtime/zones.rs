@@ -107,6 +107,9 @@ pub trait ZoneHook: Send + Sync {
         size: (usize, u64),
     ) -> Option<Vec<NodeId>>;
 
+    /// Call for each batch that the caller appends, if its request gets a response.
+    fn on_awaited_append(&self, node: &Arc<Node>, connection: &ConnectionState, topic: TopicId);
+
     /// Queues the batches before it returns. The responses are in the order of the batches.
     fn forward(
         self: Arc<Self>,

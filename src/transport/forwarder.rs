@@ -24,6 +24,8 @@ use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 pub const UNRESOLVED: ErrorCode = ErrorCode::PositionOutOfRange;
 /// How long after a failed batch's expiry its successor can still arrive.
 const SUCCESSOR_MS: u64 = 30_000;
+/// How long a connection avoids the store after a batch for a direct topic. This saves uploads that the next such batch would make useless.
+const MIXED_MS: u64 = 1_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Path {
@@ -95,6 +97,7 @@ pub struct Forwarder<T> {
     queue: VecDeque<(Batch<T>, Option<ErrorCode>)>,
     partitions: BTreeMap<PartitionKey, Progress>,
     busy_leaders: BTreeSet<NodeId>,
+    mixed_until: Tick,
     actions: Vec<Action<T>>,
 }
 
@@ -104,6 +107,7 @@ impl<T> Default for Forwarder<T> {
             queue: VecDeque::new(),
             partitions: BTreeMap::new(),
             busy_leaders: BTreeSet::new(),
+            mixed_until: Tick(0),
             actions: Vec::new(),
         }
     }
@@ -154,6 +158,19 @@ impl<T> Forwarder<T> {
                 batch.path = Path::Direct;
             }
         }
+    }
+
+    /// Stops waiting for the store, because the response for a direct topic is queued behind these batches. Returns the bytes that were waiting.
+    pub fn on_direct_topic(&mut self, now: Tick) -> usize {
+        self.mixed_until = Tick(now.0 + MIXED_MS);
+        let bytes = self.staged().map(|batch| batch.records.len()).sum();
+        self.expedite(|_| true);
+        bytes
+    }
+
+    /// Whether new batches must avoid the store, after `on_direct_topic`.
+    pub fn is_mixed(&self, now: Tick) -> bool {
+        now < self.mixed_until
     }
 
     /// Ends a round. After `UNRESOLVED` or a connection failure, the next round needs a new connection.

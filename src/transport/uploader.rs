@@ -39,6 +39,8 @@ pub enum Fallback {
     Memory,
     /// The producer's request timeout is too short.
     Timeout,
+    /// The responses for a direct topic would wait behind the batch.
+    Mixed,
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -171,6 +171,18 @@ impl ZoneHook for Shared {
         route.receivers
     }
 
+    fn on_awaited_append(&self, node: &Arc<Node>, connection: &ConnectionState, topic: TopicId) {
+        if self.options.load().zone_bucket_mixed_producers_enable || self.uses_bucket(topic) {
+            return;
+        }
+        let session = Session::of(connection);
+        let bytes = session.forwarder.lock().on_direct_topic(monotonic_clock());
+        if bytes > 0 {
+            self.traffic.on_fallback(Fallback::Mixed, bytes);
+            session.update(node, |_| ());
+        }
+    }
+
     fn forward(
         self: Arc<Self>,
         node: &Arc<Node>,
@@ -178,8 +190,14 @@ impl ZoneHook for Shared {
         request: ForwardedRequest,
         mut batches: Vec<ForwardedBatch>,
     ) -> BoxFuture<'static, Vec<ProducePartitionResponse>> {
+        let (session, now) = (Session::of(connection), monotonic_clock());
+        let is_mixed = session.forwarder.lock().is_mixed(now);
         let mut holds_frame = false;
         for batch in &mut batches {
+            if is_mixed && !std::mem::take(&mut batch.receivers).is_empty() {
+                self.traffic
+                    .on_fallback(Fallback::Mixed, batch.records.len());
+            }
             // See `on_closed`.
             if request.is_closed.load(Ordering::Relaxed) {
                 batch.receivers.clear();
@@ -188,11 +206,7 @@ impl ZoneHook for Shared {
         }
         connection.must_drain.store(holds_frame, Ordering::Relaxed);
         let has_direct = batches.iter().any(|batch| batch.receivers.is_empty());
-        let (session, request, now) = (
-            Session::of(connection),
-            Arc::new(request),
-            monotonic_clock(),
-        );
+        let request = Arc::new(request);
         let (expires, mut waiting) = (Tick(now.0 + lifetime_ms(&request)), Vec::new());
         session.start_expiry(node);
         // This lock keeps an object from settling before the forwarder has its batches.

@@ -460,6 +460,9 @@ fn append(
                 receivers,
             }));
         }
+        if acks != 0 {
+            zones.on_awaited_append(&ctx.node, &ctx.activity.zones, partition.topic_id);
+        }
     }
     if let Some(rejection) =
         copied_producers::rejection(ctx, &partition, &records, transactional_id)

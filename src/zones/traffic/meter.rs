@@ -16,11 +16,12 @@ const MIN_WINDOW_MS: u64 = 10_000;
 /// Further sources are counted without their topics.
 pub(super) const MAX_SOURCES: usize = 1024;
 const MAX_NAME_CHARS: usize = 100;
-pub(super) const FALLBACKS: [(Fallback, &str); 4] = [
+pub(super) const FALLBACKS: [(Fallback, &str); 5] = [
     (Fallback::Quiet, "quiet"),
     (Fallback::Store, "store"),
     (Fallback::Memory, "memory"),
     (Fallback::Timeout, "timeout"),
+    (Fallback::Mixed, "mixed"),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -17,13 +17,17 @@ use crate::scenarios::tiered::fixture::{Resource, TOPIC, alter, wait_for};
 use crate::spoken::{self, is_fine};
 
 pub fn run() -> Result<()> {
-    let mut zones = Zones::start(Store::minio()?, &[LONG_SESSIONS])?;
+    let mut zones = Zones::start(
+        Store::minio()?,
+        &[LONG_SESSIONS, "zone.bucket.mixed.producers.enable=false"],
+    )?;
     zones.check(&[
         ("single upload", single_upload),
         ("late batch", late_batch),
         ("acks=0", acks_zero),
         ("deep pipeline", deep_pipeline),
         ("slow store", slow_store),
+        ("mixed producer", mixed_producer),
         ("failing store", failing_store),
     ])?;
     ensure!(
@@ -133,6 +137,30 @@ fn deep_pipeline(zones: &Zones) -> Result<()> {
     wait_for("all transfers have ended", true, || {
         Ok(zones.total(DELETES)? >= zones.total(PUTS)?)
     })
+}
+
+/// The response for a direct topic does not wait for the store behind an earlier batch of its connection.
+fn mixed_producer(zones: &Zones) -> Result<()> {
+    let mut writer = zones.create("mixed", 1, &[])?;
+    spoken::create(zones.address(PROXY), "urgent", &[2, 1, 3], &[])?;
+    spoken::end(zones.address(PROXY), "urgent")?;
+    let urgent = produce_request("urgent", value(0), LONG_TIMEOUT_MS);
+    zones.store.proxy.set_mode(Mode::Hang);
+    counted(zones, PUTS, || writer.send(LONG_TIMEOUT_MS))?;
+    writer.line.send("Produce", 9, &urgent)?;
+    writer.flush()?;
+    ensure!(is_fine(&writer.line.receive()?));
+    ensure!(
+        zones.total(&fallbacks("store"))? == 0,
+        "a request waited for the transfer timeout"
+    );
+    ensure!(
+        zones.total(&fallbacks("mixed"))? > 0,
+        "no fallback was counted"
+    );
+    zones.store.proxy.set_mode(Mode::Forward);
+    // The connection returns to the bucket.
+    zones.repeat_until_counted(PUTS, || writer.write(1))
 }
 
 /// While an upload is delayed, other topics replicate, and a later batch on the direct path waits for its turn.
