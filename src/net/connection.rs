@@ -267,7 +267,7 @@ impl Connection {
                 }
                 _ = shutdown.changed(), if !stopping => {}
                 () = rest(self.muted_until), if self.muted_until.is_some() => self.muted_until = None,
-                () = rest(self.acks_zero.held_until), if !self.outbox.is_empty() => {}
+                () = rest(self.acks_zero.held_until()), if !self.outbox.is_empty() => {}
                 () = &mut idle => {
                     if self.login.due().is_some_and(|due| opened + due <= Instant::now()) {
                         return Err(self.login.login_failure("authentication did not complete within login.timeout.ms"));
@@ -441,6 +441,7 @@ impl Connection {
                 self.activity.rested(response.rest_ms);
                 let until = Instant::now() + Duration::from_millis(response.rest_ms);
                 self.muted_until = self.muted_until.max(Some(until));
+                self.acks_zero.throttled_until = self.muted_until;
             }
             if !response.parts.is_empty() {
                 if done.api.key == produce::KEY {

@@ -13,13 +13,15 @@ use super::Connection;
 use crate::closed::Closed;
 use crate::request_memory::SMALL_RESPONSE_BYTES;
 use dohle_api::RequestError;
-use dohle_base::memory::Lease;
+use dohle_base::memory::{Lease, Purpose};
 use dohle_protocol::frame::LENGTH_BYTES;
 use dohle_protocol::produce;
 
 /// Metadata, GetTelemetrySubscriptions and PushTelemetry. Producers send them on their own schedule, and no record affects their results.
 pub(super) const BACKGROUND_APIS: [i16; 3] = [3, 71, 72];
 const MAX_HOLD: Duration = Duration::from_secs(1);
+/// A quota delays the reads. This limit is below the default request timeouts of clients.
+const MAX_THROTTLED_HOLD: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(super) struct AcksZero {
@@ -27,8 +29,10 @@ pub(super) struct AcksZero {
     is_in_use: bool,
     /// That request is the newest one in the pipeline, and has not been set aside.
     is_newest: bool,
-    /// When the outbox must be sent, if it may be held.
-    pub(super) held_until: Option<Instant>,
+    /// When the outbox got its first response, if it may be held.
+    held_since: Option<Instant>,
+    /// The end of the last throttle time, which may have passed.
+    pub(super) throttled_until: Option<Instant>,
 }
 
 impl AcksZero {
@@ -41,10 +45,17 @@ impl AcksZero {
 
     pub(super) fn on_response(&mut self, key: i16, is_first_in_outbox: bool) {
         if !BACKGROUND_APIS.contains(&key) {
-            self.held_until = None;
+            self.held_since = None;
         } else if is_first_in_outbox {
-            self.held_until = Some(Instant::now() + MAX_HOLD);
+            self.held_since = Some(Instant::now());
         }
+    }
+
+    /// When the outbox must be sent, if it may be held.
+    pub(super) fn held_until(&self) -> Option<Instant> {
+        let since = self.held_since?;
+        let reads_resume = self.throttled_until.map_or(since, |until| until.max(since));
+        Some((reads_resume + MAX_HOLD).min(since + MAX_THROTTLED_HOLD))
     }
 }
 
@@ -91,10 +102,11 @@ impl Connection {
                 .sum::<usize>()
         };
         self.acks_zero
-            .held_until
+            .held_until()
             .is_some_and(|until| Instant::now() < until)
             && (self.is_next_acks_zero() || (self.acks_zero.is_in_use && has_input()))
             && self.outbox.heap_bytes() <= SMALL_RESPONSE_BYTES + leased_bytes()
+            && self.memory.budget.usage(Purpose::Responses).waiters == 0
     }
 
     /// Executes the remaining requests if the client has disconnected. Returns the final reason why the connection ends.
@@ -161,5 +173,24 @@ impl Connection {
                 else => return result,
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn throttling_extends_a_hold_up_to_a_limit() {
+        let mut state = AcksZero::default();
+        state.on_response(3, true);
+        let since = state.held_since.unwrap();
+        let after = |seconds| Some(since + Duration::from_secs(seconds));
+        for (throttled_until, held_until) in [(None, 1), (after(5), 6), (after(60), 20)] {
+            state.throttled_until = throttled_until;
+            assert_eq!(state.held_until(), after(held_until));
+        }
+        state.on_response(produce::KEY, false);
+        assert_eq!(state.held_until(), None);
     }
 }
