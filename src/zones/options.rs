@@ -20,6 +20,7 @@ dohle_base::service_options! {
             zone_bucket_object_bytes: i64 = "zone.bucket.object.bytes" "8388608" Between(1024, 64 << 20), Bytes, ClusterWide, "The size at which an object is uploaded before the interval ends. A broker limits it to 1/64 of its memory budget.";
             zone_bucket_timeout_ms: i64 = "zone.bucket.timeout.ms" "1500" Between(10, 60_000), Ms, ClusterWide, "How long the upload and the downloads of an object may take together before its batches are replicated directly.";
             zone_bucket_min_bytes_per_second: i64 = "zone.bucket.min.bytes.per.second" "629146" Between(0, 1 << 40), Bytes, ClusterWide, "The produce rate below which a broker replicates directly, because store requests would cost more than the traffic. With 0, it always uses the bucket.";
+            zone_bucket_mixed_producers_enable: bool = "zone.bucket.mixed.producers.enable" "true" Any, None, ClusterWide, "Whether a connection uses the bucket while it also writes to direct topics, whose acknowledgments then wait for the bucket too. If false, its batches are replicated directly.";
             zone_client_address_ranges: AddressRanges = "zone.client.address.ranges" "" Any, None, ClusterWide, "The zones of clients whose client id has no zone=NAME, such as a=10.0.0.0/20,a=fd00::/64,b=10.0.16.0/20. The longest matching prefix applies.";
             zone_traffic_price_per_gb: f64 = "zone.traffic.price.per.gb" "0.02" BetweenReal(0.0, 1000.0), None, ClusterWide, "The price in dollars of a GiB that crosses zones, including the charges of both sides. The console and dohle explain use it for cost estimates.";
         }
@@ -39,29 +40,28 @@ fn price_is_a_number(config: &BrokerConfig) -> Result<(), Violation> {
 impl ZoneOptions {
     /// The zone in the client id, or else that of the address. The client chooses its id, so the result need not be any broker's rack.
     pub fn client_zone<'a>(&'a self, client_id: &'a str, address: IpAddr) -> Option<&'a str> {
-        let mut pairs = client_id
-            .split([',', '&', ' '])
-            .filter_map(|token| token.split_once('='));
-        let named = pairs.find(|(key, zone)| CLIENT_ID_KEYS.contains(key) && !zone.is_empty());
-        named.map(|(_, zone)| zone).or_else(|| {
-            let matching = self
-                .zone_client_address_ranges
-                .0
-                .iter()
-                .filter(|range| range.contains(address));
-            Some(
-                matching
-                    .max_by_key(|range| range.prefix_bits)?
-                    .zone
-                    .as_str(),
-            )
-        })
+        named_zone(client_id).or_else(|| self.zone_client_address_ranges.zone_of(address))
     }
+}
+
+pub(crate) fn named_zone(client_id: &str) -> Option<&str> {
+    let mut pairs = client_id
+        .split([',', '&', ' '])
+        .filter_map(|token| token.split_once('='));
+    let named = pairs.find(|(key, zone)| CLIENT_ID_KEYS.contains(key) && !zone.is_empty());
+    named.map(|(_, zone)| zone)
 }
 
 /// The value of `zone.client.address.ranges`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddressRanges(Vec<AddressRange>);
+
+impl AddressRanges {
+    pub(crate) fn zone_of(&self, address: IpAddr) -> Option<&str> {
+        let matching = self.0.iter().filter(|range| range.contains(address));
+        Some(&matching.max_by_key(|range| range.prefix_bits)?.zone)
+    }
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct AddressRange {
