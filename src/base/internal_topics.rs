@@ -29,6 +29,8 @@ pub struct InternalTopic {
     pub owner: Owner,
     /// Whether a cluster link may mirror the topic. Topics that describe only their own cluster may not be mirrored.
     pub may_be_mirrored: bool,
+    /// The configs without which retention would delete the topic's state. They are its topic defaults, even if a client created it.
+    pub essential_configs: &'static [(&'static str, &'static str)],
     /// The topic's settings in a cluster with enough brokers.
     pub layout: fn(&BrokerConfig) -> Layout,
 }
@@ -42,6 +44,8 @@ pub struct Layout {
     pub configs: Vec<(&'static str, String)>,
 }
 
+const COMPACTED: &[(&str, &str)] = &[("cleanup.policy", "compact")];
+
 pub static ALL: [&InternalTopic; 5] = [
     &OFFSETS_TOPIC,
     &TRANSACTIONS_TOPIC,
@@ -54,6 +58,7 @@ pub static OFFSETS_TOPIC: InternalTopic = InternalTopic {
     name: CONSUMER_OFFSETS,
     owner: Owner::Coordinator,
     may_be_mirrored: false,
+    essential_configs: COMPACTED,
     layout: |config| Layout {
         partitions: config.offsets_topic_num_partitions,
         replication_factor: config.offsets_topic_replication_factor,
@@ -73,6 +78,7 @@ static TRANSACTIONS_TOPIC: InternalTopic = InternalTopic {
     name: TRANSACTION_STATE,
     owner: Owner::Coordinator,
     may_be_mirrored: false,
+    essential_configs: COMPACTED,
     layout: |config| Layout {
         partitions: config.transaction_state_log_num_partitions,
         replication_factor: config.transaction_state_log_replication_factor,
@@ -93,6 +99,11 @@ static SHARES_TOPIC: InternalTopic = InternalTopic {
     name: SHARE_GROUP_STATE,
     owner: Owner::Coordinator,
     may_be_mirrored: false,
+    essential_configs: &[
+        ("cleanup.policy", "delete"),
+        ("retention.bytes", "-1"),
+        ("retention.ms", "-1"),
+    ],
     layout: |config| Layout {
         partitions: config.share_coordinator_state_topic_num_partitions,
         replication_factor: config.share_coordinator_state_topic_replication_factor,
@@ -116,6 +127,7 @@ pub static SCHEMAS_TOPIC: InternalTopic = InternalTopic {
     name: SCHEMAS,
     owner: Owner::Registry,
     may_be_mirrored: true,
+    essential_configs: COMPACTED,
     layout: |config| Layout {
         partitions: 1,
         replication_factor: config.offsets_topic_replication_factor,
@@ -136,6 +148,8 @@ pub static AUDIT_TOPIC: InternalTopic = InternalTopic {
     name: AUDIT,
     owner: Owner::AuditLog,
     may_be_mirrored: false,
+    // The audit log applies the whole layout when it starts.
+    essential_configs: &[],
     layout: |config| Layout {
         partitions: 1,
         replication_factor: config.offsets_topic_replication_factor,

@@ -3,13 +3,26 @@
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, To};
+use dohle_base::config::topic_defaults::{DISCARD_TAG, SYNONYM_PREFIX};
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
+use dohle_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 
 /// Kafka's codes for config resource types.
 pub const TOPIC: i8 = 2;
 pub const BROKER: i8 = 4;
+
+/// Whether the value is a topic default. The request must have included synonyms.
+pub fn is_topic_default(config: &DescribeConfigsResourceResult) -> bool {
+    let first = config.synonyms.first();
+    first.is_some_and(|synonym| synonym.name.starts_with(SYNONYM_PREFIX))
+}
+
+/// Lets a DELETE operation discard the topic default. Other operations and other brokers ignore the tag.
+pub fn discarding_default(change: AlterableConfig) -> AlterableConfig {
+    change.with_unknown_tagged_field(DISCARD_TAG, bytes::Bytes::new())
+}
 
 impl Client {
     /// All configs of a resource by name, with the source of each value. A broker describes only its own broker configs.

@@ -172,7 +172,10 @@ fn dispatch(image: &MetadataImage, command: &Command, env: &mut Environment<'_>)
             decide_single(records, Reply::FormatCluster)
         }
         Command::RegisterBroker(command) => {
-            let records = brokers::register(image, command, env.settings);
+            let records = brokers::register(image, command, env.settings).map(|mut records| {
+                records.extend(configs::defaults::repair_internal_topics(image));
+                records
+            });
             decide_single(records, Reply::RegisterBroker)
         }
         Command::ChangeBroker(command) => {

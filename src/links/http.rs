@@ -1,6 +1,6 @@
 //! `/links`: the cluster link routes that `dohle link` uses.
 //!
-//! * `GET /links`
+//! * `GET /links?defaults=true`
 //! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
 //! * `DELETE /links/<name>`
 //! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`. Where `GET /links` hides names from anonymous
@@ -19,6 +19,7 @@ use axum::routing::{get, put};
 use axum::{Extension, Json, Router};
 
 use super::ClusterLinks;
+use super::defaults::StatusWithDefaults;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
@@ -55,15 +56,19 @@ async fn shown(
     Extension(service): Extension<ClusterLinks>,
     State(state): State<HttpState>,
     caller: Caller,
+    Query(words): Query<QueryParams>,
 ) -> Response {
-    match state.node.get() {
-        Some(node) => Json(crate::visibility::filter(
-            service.status(node).await,
-            &caller,
-        ))
-        .into_response(),
-        None => StatusCode::SERVICE_UNAVAILABLE.into_response(),
+    let Some(node) = state.node.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let links = crate::visibility::filter(service.status(node).await, &caller);
+    if words.get("defaults").is_none_or(|wanted| wanted != "true") {
+        return Json(links).into_response();
     }
+    let links = links
+        .into_iter()
+        .map(|link| StatusWithDefaults::new(node, link));
+    Json(links.collect::<Vec<_>>()).into_response()
 }
 
 async fn submit(state: &HttpState, command: LinkCommand) -> Response {

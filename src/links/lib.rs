@@ -12,6 +12,7 @@ mod audit;
 mod client;
 mod commits;
 mod copying;
+pub mod defaults;
 mod groups;
 mod http;
 mod imported;

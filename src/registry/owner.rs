@@ -1,4 +1,4 @@
-//! Creates `_schemas`, and controls whether this registry may write to it. That permission is stored in the topic option `schema.registry.writable`.
+//! Creates `_schemas`, and controls whether this registry may write to it. That permission is the topic default `schema.registry.writable`.
 
 use std::sync::Arc;
 
@@ -12,10 +12,13 @@ use dohle_base::internal_topics::SCHEMAS_TOPIC;
 use dohle_controller::command::{
     AlterConfigOp, AlterResourceConfigs, IncrementalAlterConfigs, OpType,
 };
+use dohle_controller::configs::defaults;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{Command, ConfigResource, MetadataImage, Reply};
 use dohle_runtime::Node;
 use dohle_subjects::{Change, Error};
+
+const POLICY: &str = "cleanup.policy";
 
 pub(crate) fn is_writable(image: &MetadataImage) -> bool {
     SchemaOptions::of(image.configs(ConfigResourceType::Topic, TOPIC)).is_writable
@@ -88,6 +91,12 @@ pub(crate) async fn serve(
     Ok(status.to_string())
 }
 
+fn has_chosen_policy(image: &MetadataImage) -> bool {
+    image
+        .configs(ConfigResourceType::Topic, TOPIC)
+        .contains_key(POLICY)
+}
+
 fn require_suitable(node: &Node, image: &MetadataImage) -> Result<(), Error> {
     require_promoted(image)?;
     let policy = topic::resolve(
@@ -100,9 +109,9 @@ fn require_suitable(node: &Node, image: &MetadataImage) -> Result<(), Error> {
         .is_some_and(|topic| topic.partition_count() != 1)
     {
         Err(Error::not_permitted(format!(
-            "The topic {TOPIC} has several partitions, but the registry needs exactly one."
+            "The topic {TOPIC} has several partitions, but the registry needs exactly one. If the topic is empty, delete it."
         )))
-    } else if policy.delete || !policy.compact {
+    } else if has_chosen_policy(image) && (policy.delete || !policy.compact) {
         Err(Error::not_permitted(format!(
             "Retention could delete schemas from the topic {TOPIC}. Set its cleanup.policy to compact."
         )))
@@ -112,22 +121,30 @@ fn require_suitable(node: &Node, image: &MetadataImage) -> Result<(), Error> {
 }
 
 async fn set_writable(node: &Node, writable: bool) -> Result<(), Error> {
-    let op = AlterConfigOp {
-        name: WRITABLE.into(),
-        op: if writable {
-            OpType::Set
-        } else {
-            OpType::Delete
-        },
-        value: writable.then(|| "true".into()),
-    };
+    if !writable {
+        return alter(node, vec![defaults::discard(WRITABLE)]).await;
+    }
+    let mut values = vec![(WRITABLE, "true")];
+    values.extend((!has_chosen_policy(&node.metadata())).then_some((POLICY, "compact")));
+    let ops = values.iter().map(|&(name, value)| AlterConfigOp {
+        name: name.into(),
+        op: OpType::Set,
+        value: Some(value.into()),
+    });
+    let ops = ops.collect();
+    alter(node, ops).await?;
+    let keys: Vec<&str> = values.iter().map(|(name, _)| *name).collect();
+    if let Some(command) = defaults::convert(&node.metadata(), TOPIC, &keys) {
+        // A rejection is harmless, because the controller also converts these configs when a client removes them.
+        node.submit_while_led(command).await.map_err(unavailable)?;
+    }
+    Ok(())
+}
+
+async fn alter(node: &Node, ops: Vec<AlterConfigOp>) -> Result<(), Error> {
     let resource = ConfigResource::new(ConfigResourceType::Topic, TOPIC);
-    let resources = vec![AlterResourceConfigs {
-        resource,
-        ops: vec![op],
-    }];
     let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources,
+        resources: vec![AlterResourceConfigs { resource, ops }],
         validate_only: false,
     });
     match node.submit_while_led(command).await.map_err(unavailable)? {

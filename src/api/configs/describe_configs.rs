@@ -18,10 +18,12 @@ use crate::RequestContext;
 use crate::submit::message;
 use dohle_base::config::describe::{self, ConfigEntry, ConfigSource, ConfigSynonym};
 use dohle_base::config::kafka_only::kafka_only;
+use dohle_base::config::topic_defaults::{SYNONYM_PREFIX, is_unknown_to_kafka};
 use dohle_base::config::{ConfigOverrides, ConfigText, ConfigType, group, option_of_listener};
 use dohle_base::error::ErrorCode;
 use dohle_controller::client_metrics;
 use dohle_controller::command::ApiError;
+use dohle_controller::configs::defaults::{TopicDefaults, is_for_copies};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topics::validate_name;
@@ -79,7 +81,18 @@ fn describe(
             if image.topic_id(name).is_none() {
                 return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, ""));
             }
-            Ok(describe::topic(&ctx.node.config(), overrides))
+            let mut entries = describe::topic(&ctx.node.config(), overrides);
+            let defaults = TopicDefaults::of(image, name);
+            for entry in &mut entries {
+                add_topic_default(entry, name, &defaults, overrides);
+                // MirrorMaker skips read-only configs. Otherwise Kafka would refuse to create the copy, which stalls all topics.
+                entry.read_only |= is_unknown_to_kafka(&entry.name)
+                    && !matches!(
+                        entry.source,
+                        ConfigSource::Default | ConfigSource::StaticBroker
+                    );
+            }
+            Ok(entries)
         }
         ConfigResourceType::Broker if name.is_empty() => {
             let mut entries = describe::cluster_defaults(overrides);
@@ -114,6 +127,34 @@ fn describe(
             Err(invalid("Group name must not be empty".to_owned()))
         }
         ConfigResourceType::Group => Ok(group::describe(&ctx.node.config(), overrides)),
+    }
+}
+
+/// Presents a topic default as a broker's config, which topic operators leave alone. MirrorMaker copies a dynamic one, but not a static one.
+fn add_topic_default(
+    entry: &mut ConfigEntry,
+    topic: &str,
+    defaults: &TopicDefaults,
+    configs: &ConfigOverrides,
+) {
+    let Some(value) = defaults.values.get(&entry.name) else {
+        return;
+    };
+    let source = match is_for_copies(topic, &entry.name) {
+        true => ConfigSource::DynamicDefaultBroker,
+        false => ConfigSource::StaticBroker,
+    };
+    let synonym = ConfigSynonym {
+        name: format!("{SYNONYM_PREFIX}{}", entry.name),
+        value: Some(value.clone()),
+        source,
+    };
+    entry.synonyms.insert(entry.synonyms.len().min(1), synonym);
+    if defaults.is_inherited(&entry.name, configs) {
+        entry
+            .synonyms
+            .retain(|synonym| synonym.source != ConfigSource::DynamicTopic);
+        entry.source = source;
     }
 }
 

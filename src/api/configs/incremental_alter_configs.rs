@@ -14,6 +14,7 @@ use super::config_changes::{
 };
 use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
+use dohle_base::config::topic_defaults::DISCARD_TAG;
 use dohle_base::error::ErrorCode;
 use dohle_controller::ConfigSchema;
 use dohle_controller::command::{
@@ -126,6 +127,11 @@ fn ops(
             };
             ApiError::new(ErrorCode::InvalidRequest, reason)
         })?;
+        if (kind, op) == (ConfigResourceType::Topic, OpType::Delete)
+            && config.unknown_tagged_fields.contains_key(&DISCARD_TAG)
+        {
+            return Ok(configs::defaults::discard(&config.name));
+        }
         Ok(AlterConfigOp {
             name: config.name.as_str().into(),
             op,

@@ -21,6 +21,7 @@ use crate::cluster::shown_brokers::{controller, shown};
 use crate::submit::{log_topic_change, received, with_quota_charge};
 use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::{self, Owner};
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::command::{Command, CreatableTopic, CreateTopics, Reply};
 use dohle_controller::image::MetadataImage;
@@ -294,6 +295,11 @@ pub(crate) fn with_brokers(ctx: &RequestContext) -> MetadataResponse {
         .with_cluster_authorized_operations(AUTHORIZED_OPERATIONS_OMITTED)
 }
 
+/// An automatically created `_schemas` or audit topic would have the wrong settings, and no known owner.
+fn is_created_by_its_writer(name: &str) -> bool {
+    internal_topics::find(name).is_some_and(|topic| topic.owner != Owner::Coordinator)
+}
+
 /// Creates the missing topics that may be created. Returns the errors for those that were not.
 async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed: bool) -> Refusals {
     let mut refused = Refusals::new();
@@ -313,7 +319,9 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
             && !ctx.is_forbidden(Operation::Create, ResourceType::Topic, name))
             || ctx.authorize(Operation::Create, ResourceType::Topic, name)
         {
-            missing.push(name.clone());
+            if !is_created_by_its_writer(name) {
+                missing.push(name.clone());
+            }
         } else {
             refused.insert(name.clone(), ErrorCode::TopicAuthorizationFailed);
         }

@@ -39,6 +39,7 @@ mod text;
 pub mod tiered_topic;
 mod toml_file;
 pub mod topic;
+pub mod topic_defaults;
 mod topic_options;
 pub mod topic_policy;
 pub mod transport_options;

@@ -4,8 +4,9 @@ use std::str::FromStr;
 
 use clap::{Args, Subcommand};
 use dohle_base::config::table_options::is_table_option;
+use dohle_base::config::topic_defaults::is_unknown_to_kafka;
 use dohle_client::config_units::{readable, to_kafka_value};
-use dohle_client::configs::{BROKER, TOPIC};
+use dohle_client::configs::{BROKER, TOPIC, discarding_default, is_topic_default};
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use dohle_protocol::messages::incremental_alter_configs_request::{
@@ -155,7 +156,7 @@ fn change(
         }
     }
     cluster.run(async |client| {
-        alter(client, resource, changes).await?;
+        alter_explicitly(client, resource, changes).await?;
         println_line(&format!("updated the configuration of {resource}"));
         Ok(())
     })
@@ -189,6 +190,42 @@ pub fn changes(set: &[String], reset: &[String]) -> Result<Vec<AlterableConfig>,
         changes.push(change.with_name(text(key)).with_value(None));
     }
     Ok(changes)
+}
+
+/// Like `alter`, but a reset may also discard a topic default. Reports each reset option that has a topic default afterward.
+pub(crate) async fn alter_explicitly(
+    client: &Client,
+    resource: &Resource,
+    changes: Vec<AlterableConfig>,
+) -> Result<(), ClientError> {
+    let resets = changes
+        .iter()
+        .filter(|change| change.config_operation == DELETE);
+    let resets: Vec<StrBytes> = resets.map(|change| change.name.clone()).collect();
+    if resource.kind != TOPIC || resets.is_empty() {
+        return alter(client, resource, changes).await;
+    }
+    alter(
+        client,
+        resource,
+        changes.into_iter().map(discarding_default).collect(),
+    )
+    .await?;
+    let configs = client
+        .configs(To::Controller, (TOPIC, &resource.name))
+        .await;
+    for config in configs.unwrap_or_default() {
+        if resets.contains(&config.name) && is_topic_default(&config) {
+            let (name, value) = (
+                config.name.as_str(),
+                readable_value(&config).unwrap_or_default(),
+            );
+            crate::terminal::eprint_text(&format!(
+                "note: {resource} has its inherited default {name}={value}\n"
+            ));
+        }
+    }
+    Ok(())
 }
 
 pub async fn alter(
@@ -237,7 +274,7 @@ fn source(code: i8) -> (&'static str, bool) {
 
 /// Whether the value comes from a dynamic config.
 pub fn is_dynamic(config: &DescribeConfigsResourceResult) -> bool {
-    source(config.config_source).1
+    source(config.config_source).1 || is_topic_default(config)
 }
 
 /// The value with its unit, in a form that `dohle configs set` accepts.
@@ -259,8 +296,12 @@ fn rows(configs: &[DescribeConfigsResourceResult], all: bool, output: OutputArgs
                 true => json!("(hidden)"),
                 false => value.map_or(Value::Null, |value| json!(value)),
             },
-            json!(source(config.config_source).0),
-            json!(config.read_only),
+            match is_topic_default(config) {
+                true => json!("inherited"),
+                false => json!(source(config.config_source).0),
+            },
+            // The broker flags these options only so that MirrorMaker skips them.
+            json!(config.read_only && !is_unknown_to_kafka(&config.name)),
         ]);
     }
     rows

@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
+use dohle_client::config_units::readable;
 use dohle_client::servers;
 use dohle_controller::links::Returns;
 use dohle_links::access::Access;
+use dohle_links::defaults::StatusWithDefaults;
 use dohle_links::status::{LinkStatus, TopicStatus};
 use serde_json::json;
 
@@ -426,7 +428,23 @@ fn promote(
     }
     let link = wait(config, name, |link| waiting(link, what))?;
     print_text(&promoted(&before, &link, what));
+    if what.group.is_empty() || !what.topic.is_empty() {
+        crate::terminal::eprint_text(&differing_defaults(config, name).unwrap_or_default());
+    }
     Ok(())
+}
+
+/// One line for each inherited default that differs from this cluster's.
+fn differing_defaults(config: &BrokerConfig, name: &str) -> Option<String> {
+    let response = admin_http::page_with_names(config, "/links?defaults=true").ok()?;
+    let links: Vec<StatusWithDefaults> = serde_json::from_str(&response.body).ok()?;
+    let link = links.iter().find(|link| link.status.name == name)?;
+    let lines = link.differing_defaults.iter().map(|default| {
+        let option = &default.option;
+        let [source, local] = [&default.source, &default.local].map(|value| readable(option, value).unwrap_or_else(|| value.clone()));
+        format!("note: migrated topics keep the source cluster's default {option}={source}; new topics get this cluster's default, {local}\n")
+    });
+    Some(lines.collect())
 }
 
 /// The message for `promote --cancel`. `before` is the link's previous status; its name is empty if the status could not be fetched.

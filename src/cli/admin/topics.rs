@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use dohle_base::types::{TopicId, TopicPartition};
+use dohle_client::configs::is_topic_default;
 use dohle_client::{Client, FoundOffsets, Refusal, To, When, facts};
 use dohle_explain::tiers::{Usage, Usages};
 use dohle_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -298,7 +299,7 @@ struct Offsets {
 /// The heading of a topic's description, including its config overrides.
 fn head(topic: &MetadataResponseTopic, configs: &[DescribeConfigsResourceResult]) -> String {
     let set = configs.iter();
-    let set = set.filter(|config| config.config_source == OF_TOPIC);
+    let set = set.filter(|config| config.config_source == OF_TOPIC || is_topic_default(config));
     let set = set.map(|config| {
         let value = configs::readable_value(config).unwrap_or_default();
         format!("  {}={value}", config.name.as_str())
@@ -456,7 +457,7 @@ async fn alter(
     if !changes.is_empty() {
         // Validate the partition change first, so that neither change is applied if one is rejected.
         grow(true).await?;
-        configs::alter(client, &Resource::topic(topic), changes).await?;
+        configs::alter_explicitly(client, &Resource::topic(topic), changes).await?;
     }
     grow(false).await?;
     println_line(&format!("updated topic {topic}"));

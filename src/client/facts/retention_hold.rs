@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 
 use super::tier_usages;
-use crate::configs::{BROKER, TOPIC};
+use crate::configs::{BROKER, TOPIC, is_topic_default};
 use crate::{Client, ClientError, Refusal, To, When};
 use dohle_base::config::retention_hold::{OPTION, is_on};
 use dohle_base::internal_topics::CONSUMER_OFFSETS;
@@ -51,7 +51,7 @@ impl Settings {
             .first()
             .map_or(name, |first| first.name.as_str());
         let source = match config.config_source {
-            1 => "the topic".to_owned(),
+            code if code == 1 || is_topic_default(config) => "the topic".to_owned(),
             2 => format!("{option} of broker {broker}"),
             3 => format!("{option} of all brokers"),
             4 => format!("{option} in the file of broker {broker}"),

@@ -10,7 +10,7 @@ use super::forms::{Form, preview_or_error, warning};
 use super::topics::{self, check_code, text};
 use crate::render::response::PageError;
 use dohle_client::config_units::{readable, to_kafka_value};
-use dohle_client::configs::TOPIC;
+use dohle_client::configs::{TOPIC, discarding_default};
 use dohle_client::facts::soon;
 use dohle_client::{Client, To};
 use dohle_controller::records::ConfigResourceType;
@@ -239,7 +239,7 @@ pub(super) async fn alter(
             .with_name(text(option))
             .with_config_operation(if value.is_some() { SET } else { DELETE })
             .with_value(value.as_deref().map(text));
-        configs.push(config);
+        configs.push(discarding_default(config));
     }
     let resource = AlterConfigsResource::default()
         .with_resource_type(TOPIC)

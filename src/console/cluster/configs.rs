@@ -45,6 +45,7 @@ pub(crate) async fn of(
         .with_resource_name(StrBytes::from_string(name.to_owned()));
     let request = DescribeConfigsRequest::default()
         .with_resources(vec![resource])
+        .with_include_synonyms(true)
         .with_include_documentation(true);
     let answer = client.call(to, &request).await?;
     let mut options = Vec::new();
@@ -57,10 +58,14 @@ pub(crate) async fn of(
             let source = SOURCES
                 .iter()
                 .find(|(code, _)| *code == config.config_source);
+            let source = match dohle_client::configs::is_topic_default(&config) {
+                true => "inherited",
+                false => source.map_or("", |(_, name)| name),
+            };
             Opt {
                 name: config.name.to_string(),
                 value: config.value.map(|value| value.to_string()),
-                source: source.map_or("", |(_, name)| name),
+                source,
                 is_set: config.config_source != DEFAULT,
                 documentation: config
                     .documentation

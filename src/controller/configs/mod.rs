@@ -5,6 +5,7 @@
 //! the command. Log level changes never reach the controller.
 
 pub mod client_metrics;
+pub mod defaults;
 pub mod schema;
 pub(crate) mod tables;
 pub(crate) mod transport;
@@ -55,7 +56,7 @@ pub fn replace(
                     changes.push((key.clone(), None));
                 }
             }
-            change(image, &request.resource, changes, schema)
+            change(image, &request.resource, changes, &[], schema)
         },
     )
 }
@@ -78,7 +79,7 @@ pub fn alter_incrementally(
                 let value = apply(op, current, request.resource.kind, schema)?;
                 changes.push((op.name.clone(), value));
             }
-            change(image, &request.resource, changes, schema)
+            change(image, &request.resource, changes, &request.ops, schema)
         },
     )
 }
@@ -181,11 +182,18 @@ fn split_as_java(value: &str) -> impl Iterator<Item = &str> {
 fn change(
     image: &MetadataImage,
     resource: &ConfigResource,
-    changes: Vec<Change>,
+    mut changes: Vec<Change>,
+    ops: &[AlterConfigOp],
     schema: &dyn ConfigSchema,
 ) -> Result<Vec<Record>, ApiError> {
     let mut overrides = image.configs(resource.kind, &resource.name).clone();
     let mut records = Vec::new();
+    if resource.kind == ConfigResourceType::Topic
+        && let Some(topic) = image.topic(&resource.name)
+    {
+        let broker = schema.broker_config().unwrap_or_default();
+        records.extend(defaults::apply(image, topic, &mut changes, ops, &broker));
+    }
     for (key, value) in changes {
         // Broker configs are written even if unchanged, because rewriting one is the signal to reload a key store.
         if overrides.get(&key) == value.as_ref() && resource.kind != ConfigResourceType::Broker {

@@ -310,7 +310,7 @@ pub struct LinksImage {
     /// The replication factor that each imported topic should reach, by topic name.
     copies: OrdMap<Arc<str>, i16>,
     /// These ids are kept after their topics and links are deleted.
-    pub(super) taken_ids: OrdSet<TopicId>,
+    pub(crate) taken_ids: OrdSet<TopicId>,
 }
 
 /// A link's state other than its topics.

@@ -48,7 +48,17 @@ pub trait ServiceRecord: Encode<()> + for<'a> Decode<'a, ()> {
 /// A record that only its service reads. The controller stores it without decoding it, so it needs no code there.
 ///
 /// It must contain no secret, because the backup in the bucket copies it.
-pub trait OpaqueRecord: ServiceRecord {}
+pub trait OpaqueRecord: ServiceRecord {
+    /// The inverse of `to_record`. `None` for a removal or another kind of record.
+    fn from_record(record: &Record) -> Option<(Self::Key, Self)> {
+        let Record::Config(record) = record else {
+            return None;
+        };
+        let key = record.resource_name.strip_prefix(&prefix::<Self>());
+        let key = key.filter(|_| record.resource_type == ConfigResourceType::Broker)?;
+        Self::Key::from_text(key).zip(decode(record.value.as_deref()?))
+    }
+}
 
 /// Distinguishes the records of one type.
 pub trait RecordKey: Sized {

@@ -10,7 +10,7 @@ use dohle_base::config::retention_hold;
 use dohle_base::types::LeaderEpoch;
 
 /// Exceeds the number of leader changes that a partition has between two backups.
-const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
+pub(crate) const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
 
 /// Advances each partition's leader epoch far beyond the one in the backup. The value of `random` gives two restores of the same backup different
 /// epochs. Mirrored partitions keep the epochs of their source.

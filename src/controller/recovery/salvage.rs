@@ -9,9 +9,11 @@ use uuid::Uuid;
 
 use crate::cluster::features;
 use crate::command::ConfigEntry;
+use crate::configs::defaults::TopicDefaults;
 use crate::image::MetadataImage;
 use crate::image::delta::MetadataDelta;
 use crate::image::node_list::NodeList;
+use crate::records::services::ServiceRecord as _;
 use crate::records::*;
 use crate::security::security_image::SecurityRecord;
 use crate::{tiers, topics};
@@ -34,7 +36,7 @@ pub struct TopicOnDisk {
     pub epochs: BTreeMap<PartitionId, LeaderEpoch>,
     /// Partitions without a directory are created empty.
     pub partitions: i32,
-    /// Set on a new topic, unless the history has a value.
+    /// The defaults of a new topic, unless the history has a value.
     pub configs: Vec<ConfigEntry>,
 }
 
@@ -128,6 +130,11 @@ impl Draft {
                 .configs
                 .iter()
                 .filter(|entry| !own.contains_key(&entry.name));
+            let known = self.image.service_record::<TopicDefaults>(&topic_id);
+            let mut defaults = known.ok().flatten().unwrap_or_default();
+            for entry in missing.clone() {
+                defaults.inherit(&entry.name, entry.value.as_deref().unwrap_or_default());
+            }
             let configs: Vec<Record> = missing
                 .map(|entry| topic_option(name, &entry.name, entry.value.as_deref()))
                 .collect();
@@ -136,6 +143,9 @@ impl Draft {
                 id: topic_id,
             })]);
             self.add(configs);
+            if dohle_base::internal_topics::find(name).is_none() {
+                self.add([TopicDefaults::to_record(&topic_id, Some(&defaults))]);
+            }
         }
         for partition in (0..topic.partitions).map(PartitionId) {
             let last = topic

@@ -115,6 +115,7 @@ pub fn create(
             let (new, created) = create_one(&image, topic, &policy, env)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);
+            records.extend(configs::defaults::missing_essentials(&image, &topic.name));
             Ok(created)
         })
         .collect();
@@ -139,6 +140,10 @@ fn total_partitions(command: &CreateTopics, default: i32) -> i64 {
 
 /// Rejects a new name that differs from an existing one only in `.` and `_`. Imports omit this check, because Kafka can have both topics.
 pub(crate) fn check_collision(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+    // A client's topic must not prevent the creation of an internal one.
+    if dohle_base::internal_topics::find(name).is_some() {
+        return Ok(());
+    }
     match image.colliding_topic(name) {
         Some(other) if image.topic_id(name).is_none() => Err(ApiError::new(
             ErrorCode::InvalidTopicException,
@@ -317,6 +322,7 @@ pub fn delete(
             let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
             env.mutations.charge(image, topic.partition_count())?;
             records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: *id }));
+            records.extend(configs::defaults::on_deletion(image, *id));
             records.extend(crate::links::deleted(image, &topic.name));
             Ok(())
         })

@@ -15,6 +15,7 @@ use dohle_base::config::topic;
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, ClientError, NewRecord, Producer, ProducerOptions};
 use dohle_controller::command::{ApiError, ConfigEntry};
+use dohle_controller::configs::defaults;
 use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::record::Header;
 
@@ -376,6 +377,11 @@ async fn queue(context: &ShareContext, name: &str) -> Result<String, DeadLetterE
     });
     let created = make_topic(&context.replicas, topic).await;
     created.map_err(|error| DeadLetterError::CreateFailed(name.clone(), error))?;
+    if let Some(command) = defaults::convert(&context.cluster.metadata(), &name, &[IS_QUEUE])
+        && let Err(error) = context.replicas.submit_soon(command).await
+    {
+        dohle_base::warn!(topic = name, %error, "failed to store the topic defaults of a dead letter queue");
+    }
     Ok(name)
 }
 

@@ -11,6 +11,8 @@ use crate::objects::Objects;
 use crate::{ErrorKind, TierError, sealed};
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigType, broker_options};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
+use dohle_controller::configs::defaults::{self, TopicDefaults};
+use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::security_image::SecurityRecord;
 use dohle_controller::topics::{TRANSACTION_STATE, is_internal};
@@ -19,6 +21,8 @@ use dohle_controller::{MetadataImage, Record, TopicImage};
 const SUFFIX: &str = ".metadata";
 /// The start of an entry in `SavedMetadata::omitted`. It is part of the stored format.
 const OMITTED_USER: &str = "the SCRAM credentials of user ";
+/// A whole entry, which is also part of the stored format.
+const OMITTED_LINKS: &str = "the cluster links; mirror topics become ordinary topics";
 /// The topic options that decide which records are kept, and for how long.
 const RETENTION_OPTIONS: [&str; 14] = [
     "cleanup.policy",
@@ -138,6 +142,7 @@ impl SavedMetadata {
             .filter(|record| matches!(record, SecurityRecord::Acl(_) | SecurityRecord::Quota(_)));
         saved.records.extend(public.map(Record::Security));
         saved.records.extend(image.stored_service_records());
+        saved.records.extend(defaults::derived_records(image));
         for (user, ..) in security.scram_users() {
             saved.omitted.push(format!("{OMITTED_USER}{user}"));
         }
@@ -152,7 +157,7 @@ impl SavedMetadata {
                 .links()
                 .links()
                 .next()
-                .map(|_| "the cluster links; mirror topics become ordinary topics".to_owned()),
+                .map(|_| OMITTED_LINKS.to_owned()),
         );
         saved.omitted.dedup();
         saved
@@ -164,7 +169,7 @@ impl SavedMetadata {
         self
     }
 
-    /// Sets an option explicitly on each topic that would inherit a different value from `config` than it did in the original cluster. Returns notes
+    /// Adds a topic default to each topic that would inherit a different value from `config` than it did in the original cluster. Returns notes
     /// for the operator.
     pub fn keep_retention(&mut self, config: &BrokerConfig) -> Vec<String> {
         let Some(original) = self.defaults.clone() else {
@@ -184,6 +189,17 @@ impl SavedMetadata {
         let none = ConfigOverrides::new();
         let of = |kind, name: &str| configs.get(&(kind, name.to_owned())).unwrap_or(&none);
         let current = defaults_of(&config.with_dynamic(of(ConfigResourceType::Broker, ""), &none));
+        let saved = self.records.iter().filter_map(TopicDefaults::from_record);
+        let mut defaults: BTreeMap<TopicId, TopicDefaults> = saved.collect();
+        // An earlier release did not record which configs a cluster link had inherited.
+        let lacks_records =
+            defaults.is_empty() && self.omitted.iter().any(|name| name == OMITTED_LINKS);
+        for topic in self.topics.iter().filter(|topic| !is_internal(&topic.name)) {
+            let configs = of(ConfigResourceType::Topic, &topic.name);
+            defaults.entry(topic.id).or_insert_with(|| {
+                TopicDefaults::from_configs(&topic.name, configs, lacks_records)
+            });
+        }
         let mut notes = Vec::new();
         for (key, value) in &original {
             let Some(other) = current.get(key).filter(|other| *other != value) else {
@@ -199,6 +215,13 @@ impl SavedMetadata {
                 !is_internal(&topic.name)
                     && !of(ConfigResourceType::Topic, &topic.name).contains_key(key)
             };
+            for topic in &self.topics {
+                match defaults.get_mut(&topic.id) {
+                    Some(defaults) if inherits(&topic) => defaults.inherit(key, value),
+                    Some(defaults) => defaults.add_candidate(key, value),
+                    None => {}
+                }
+            }
             let before = self.records.len();
             let kept = self.topics.iter().filter(inherits).map(|topic| {
                 Record::Config(ConfigRecord {
@@ -215,6 +238,11 @@ impl SavedMetadata {
                 ));
             }
         }
+        self.records.extend(
+            defaults
+                .iter()
+                .map(|(id, new)| TopicDefaults::to_record(id, Some(new))),
+        );
         notes
     }
 
@@ -331,7 +359,6 @@ mod tests {
     use dohle_base::types::Zxid;
     use dohle_controller::MetadataDelta;
     use dohle_controller::records::TopicRecord;
-    use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
 
     fn option(topic: &str, key: &str, value: &str) -> Record {
         Record::Config(ConfigRecord {
@@ -362,12 +389,26 @@ mod tests {
         let saved = SavedMetadata::of(&image).with_defaults(&original);
 
         let mut same = saved.clone();
-        assert!(same.keep_retention(&original).is_empty() && same == saved);
+        assert!(same.keep_retention(&original).is_empty());
+        same.records
+            .retain(|record| TopicDefaults::from_record(record).is_none());
+        assert_eq!(same, saved);
 
         let mut restored = saved.clone();
         let notes = restored.keep_retention(&BrokerConfig::default());
         let added = &restored.records[saved.records.len()..];
-        assert_eq!(added, [option("inherits", "retention.ms", "-1")]);
+        assert_eq!(added[0], option("inherits", "retention.ms", "-1"));
+        image
+            .replay_all(Zxid(10), added, &mut MetadataDelta::default())
+            .unwrap();
+        assert_eq!(
+            TopicDefaults::of(&image, "inherits").values["retention.ms"],
+            "-1"
+        );
+        assert_eq!(
+            TopicDefaults::of(&image, "own").candidates["retention.ms"],
+            "-1"
+        );
         assert!(
             notes[0].contains("offsets.retention.minutes=99"),
             "{notes:?}"
