@@ -8,6 +8,7 @@
 //! the topic until an operator decides how to proceed.
 
 pub mod access;
+pub mod compaction;
 mod image;
 pub mod options;
 mod promotion;

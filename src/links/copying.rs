@@ -3,6 +3,8 @@
 //! `replication::mirroring` interprets the responses, and the partitions append the records. Fetches start at the local log end offset, so
 //! either side can restart safely.
 
+mod progress;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,10 +14,9 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, FuturesUnordered};
 use tokio::time::{Instant, sleep};
 
-use super::promotion::is_at_source;
 use super::source::{Leader, Source};
 use super::source_broker::{SourceBroker, fetch_request};
-use super::{LinkState, Part, submit};
+use super::{LinkState, Part, compaction, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 use dohle_client::{Client, ClientError, Refusal, To, When};
@@ -28,6 +29,7 @@ use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
 use dohle_replication::diverging::LeadersEpoch;
 use dohle_replication::fetcher::{FollowedPartition, NextFetch, Position};
+use dohle_replication::mirror_compaction::Freshness;
 use dohle_replication::mirroring::{self, Allowance, Next, Offsets, Outside};
 use dohle_runtime::Node;
 use dohle_runtime::replicas::partition::Partition;
@@ -91,6 +93,8 @@ pub(super) struct Copying {
     /// The metadata from which `followed` was computed.
     image: Option<Arc<MetadataImage>>,
     followed: HashMap<FollowedPartition, MirroredPartition>,
+    /// Outlasts changes of the source's leaders.
+    freshness: HashMap<FollowedPartition, Freshness>,
     /// Local topic ids, by their ids on the source.
     here: HashMap<TopicId, TopicId>,
     brokers: BTreeMap<i32, SourceBroker>,
@@ -122,6 +126,7 @@ impl Copying {
             allowance: Allowance::default(),
             image: None,
             followed: HashMap::new(),
+            freshness: HashMap::new(),
             here: HashMap::new(),
             brokers: BTreeMap::new(),
             answers: FuturesUnordered::new(),
@@ -227,31 +232,16 @@ impl Copying {
         while let Some(Ok(())) = results.next().await {}
     }
 
-    /// Describes the local mirror partitions that have no leader on the source.
-    fn not_led(&self, image: &MetadataImage) -> Vec<String> {
-        let mut all = Vec::new();
-        for linked in image.links().topics_of(&self.link.name) {
-            let topic = image.topic(&linked.name).filter(|_| !linked.has_stopped());
-            for (index, state) in topic.into_iter().flat_map(|topic| topic.partitions()) {
-                let is_ours = state.leader == self.node.id && state.is_mirrored();
-                if is_ours && self.source.leader(&linked.name, index).is_none() {
-                    let gone = is_at_source(linked, &self.source).err();
-                    all.push(gone.unwrap_or_else(|| {
-                        format!(
-                            "{}-{index} has no leader on the source cluster",
-                            linked.name
-                        )
-                    }));
-                }
-            }
-        }
-        all
-    }
-
     /// Fetches every mirror partition that this node leads and that is not stopped.
     fn follow(&mut self, image: &MetadataImage) {
         let mut wanted: HashMap<FollowedPartition, Leader> = HashMap::new();
         self.here.clear();
+        self.freshness.retain(|(id, index), _| {
+            let state = image
+                .topic_by_id(*id)
+                .and_then(|topic| topic.partition(*index));
+            state.is_some_and(|state| state.leader == self.node.id && state.is_mirrored())
+        });
         for linked in image.links().topics_of(&self.link.name) {
             let found = image.topic(&linked.name).zip(self.source.id(&linked.name));
             let Some((topic, source_id)) = found else {
@@ -384,7 +374,9 @@ impl Copying {
                 let key = here.map(|here| (here, PartitionId(data.partition_index)));
                 // The partition's leader on the source may have changed since this fetch was sent.
                 let leader = key.and_then(|key| Some(self.followed.get(&key)?.leader.0));
-                if let Some(key) = key.filter(|_| leader == Some(broker)) {
+                if let Some(key) = key.filter(|_| leader == Some(broker))
+                    && self.note_compaction(key, &data).await
+                {
                     self.take_partition(key, data, &mut work);
                 }
             }
@@ -403,37 +395,19 @@ impl Copying {
         }
     }
 
-    /// Queries the lag of failing partitions, because a fetch error carries no high watermark.
-    async fn find_lags(&mut self) {
-        let refused = self.followed.iter_mut().filter(|of| of.1.fails.is_some());
-        let refused = refused.map(|(key, of)| {
-            let name = TopicPartition::new(Arc::clone(&of.partition.topic), key.1.0);
-            (name, of)
-        });
-        let refused: Vec<(TopicPartition, &mut MirroredPartition)> = refused.collect();
-        let leaders = refused.iter().map(|(name, of)| (name.clone(), of.leader.0));
-        let leaders = leaders.collect();
-        let ends = self.client.offsets(&leaders, When::End, false).await;
-        let ends = ends.unwrap_or_default();
-        for (name, followed) in refused {
-            if let Some(Ok(end)) = ends.get(&name) {
-                followed.lag = (end.offset - followed.partition.offsets().log_end.0).max(0);
-            }
+    /// Returns whether the response may be appended.
+    async fn note_compaction(&mut self, key: FollowedPartition, data: &PartitionData) -> bool {
+        let Some(followed) = self.followed.get(&key) else {
+            return false;
+        };
+        let freshness = self.freshness.entry(key).or_default();
+        let noted =
+            compaction::observe(&self.node, key, &followed.partition, freshness, data).await;
+        if let Err(error) = &noted {
+            self.fail(key, error);
+            self.refuse(key);
         }
-    }
-
-    /// Publishes the lags for the metrics.
-    fn publish_lags(&self) {
-        let followed = self.followed.iter();
-        let lags = followed.map(|((_, index), followed)| {
-            let partition = TopicPartition {
-                topic: Arc::clone(&followed.partition.topic),
-                partition: *index,
-            };
-            (partition, followed.lag)
-        });
-        let mut all = self.state.lags.lock();
-        all.insert(self.link.name.clone(), lags.collect());
+        noted.is_ok()
     }
 
     /// For a source that responds with topic names: checks that no topic in the response was recreated.
@@ -613,7 +587,7 @@ impl Copying {
             self.refuse(key);
             return Ok(());
         };
-        match mirroring::outside(here, start, end) {
+        match mirroring::outside(followed.for_source(here), start, end) {
             Outside::BeginAt(offset, missing) => {
                 reports.extend(missing.map(|missing| (key, Trouble::Missed, missing)));
                 self.begin_at(key, offset, None).await;

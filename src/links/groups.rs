@@ -15,7 +15,7 @@ use super::commits::{self, Commits};
 use super::offset_lookup::{self, Positions};
 use super::promotion::is_at_source;
 use super::source::Source;
-use super::{LinkState, Part, current, reverse_link, submit};
+use super::{LinkState, Part, current, reverse_checkpoints, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, TopicPartition};
 use dohle_client::{Client, ClientError, ListedGroup};
@@ -291,7 +291,7 @@ impl Groups {
     async fn common(&self, partitions: BTreeSet<TopicPartition>) -> Result<Common, ClientError> {
         let copied = offset_lookup::here(&self.node, partitions.clone()).await?;
         let returned = match current(&self.node, &self.link).and_then(|link| link.returns) {
-            Some(_) => reverse_link::noted(&self.node, &self.client, &self.link).await?,
+            Some(_) => reverse_checkpoints::noted(&self.node, &self.client, &self.link).await?,
             None => BTreeMap::new(),
         };
         let mut names: Vec<&str> = partitions.iter().map(|at| &*at.topic).collect();

@@ -1,7 +1,7 @@
 //! The driver of `replication::link_lifecycle`: performs its queries on both clusters, submits its commands, and publishes its
 //! blockers. It makes no decisions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -9,7 +9,10 @@ use tokio::time::sleep;
 use super::groups::is_mirrored_by;
 use super::reverse_groups::OffsetCopy;
 use super::source::Source;
-use super::{LinkState, Part, access, offset_lookup, reverse_link, submit_all, topics};
+use super::{
+    LinkState, Part, access, epochs, offset_lookup, reverse_checkpoints, reverse_link, submit_all,
+    topics,
+};
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::links::Link;
@@ -113,7 +116,25 @@ impl Driver<'_> {
             };
             ((*name).to_owned(), ends)
         });
-        Ok(ends.collect())
+        let mut ends: BTreeMap<String, TopicEnds> = ends.collect();
+        // Report only the part of the source's log that the mirror shares, so that replaced records do not count as copied.
+        let mut led = BTreeSet::new();
+        for (name, topic) in &ends {
+            if topic.source.is_some() && topic.here.is_some() {
+                led.insert(name.as_str());
+            }
+        }
+        let lost = epochs::lost_by_source(self.node, self.source, led).await?;
+        for (key, shared) in lost {
+            let logs = ends
+                .get_mut(&*key.topic)
+                .and_then(|topic| topic.source.as_mut());
+            let index = usize::try_from(key.partition.0).unwrap_or(usize::MAX);
+            if let Some(log) = logs.and_then(|logs| logs.get_mut(index)) {
+                (log.end, log.stable) = (shared.offset, log.stable.min(shared.offset));
+            }
+        }
+        Ok(ends)
     }
 
     async fn groups(&self) -> Result<BTreeMap<String, GroupOffsets>, ClientError> {
@@ -156,19 +177,23 @@ impl Driver<'_> {
         &self,
         names: &[&str],
     ) -> Result<BTreeMap<TopicPartition, ReverseProgress>, ClientError> {
-        let checkpoints = reverse_link::noted(self.node, self.source, self.link).await?;
+        let checkpoints = reverse_checkpoints::noted(self.node, self.source, self.link).await?;
         let source = Source::fetch_topics(self.source, names).await?;
         let source_ends = offset_lookup::at_source(self.source, &source, names).await?;
         let partitions = offset_lookup::partitions_of(self.node, names.iter().copied());
         let own = offset_lookup::own_client(self.node)?;
         let leaders = own.leaders_of(partitions.iter()).await?;
         let local_ends = offset_lookup::ends_of(&own, &leaders).await?;
+        let is_led = |key: &TopicPartition| local_ends.get(key).is_some();
+        let truncated =
+            reverse_checkpoints::truncated(self.node, self.source, self.link, is_led).await?;
         let progress = partitions.into_iter().map(|partition| {
             let index = usize::try_from(partition.partition.0).unwrap_or(usize::MAX);
             let progress = ReverseProgress {
                 checkpoint: checkpoints.get(&partition).copied(),
                 here: local_ends.get(&partition),
                 source: match source_ends.get(&partition) {
+                    _ if truncated.contains_key(&partition) => SourceLog::Missing,
                     Some(log) => SourceLog::EndsAt(log.end),
                     None if index < source.leaders(&partition.topic).len() => SourceLog::Leaderless,
                     None => SourceLog::Missing,

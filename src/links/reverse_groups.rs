@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::commits::{self, Commits};
 use super::groups::is_mirrored_by;
 use super::offset_lookup::{self, Positions};
-use super::reverse_link::{self, WrittenPositions, digests, is_compacted};
+use super::reverse_checkpoints;
+use super::reverse_link::{WrittenPositions, digests, is_compacted};
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::image::MetadataImage;
@@ -45,7 +46,7 @@ impl<'a> OffsetCopy<'a> {
     /// Returns a note for each group that was not copied. With `is_last`, a group must have no members on this cluster.
     pub(super) async fn commit_all(&mut self, is_last: bool) -> Result<Vec<Note>, ClientError> {
         let local_client = offset_lookup::own_client(self.node)?;
-        let noted = reverse_link::noted(self.node, self.there, self.link).await?;
+        let noted = reverse_checkpoints::noted(self.node, self.there, self.link).await?;
         let groups = offset_lookup::groups(&local_client).await?;
         // Forget groups that no longer exist.
         let names: BTreeSet<&str> = groups.iter().map(|group| group.group.as_str()).collect();

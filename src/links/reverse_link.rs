@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::offset_lookup::{self, NOTES};
+use super::offset_lookup;
+use super::reverse_checkpoints::{self, noted, truncated};
 use super::reverse_placement::{end_of, foreign};
 use super::reverse_rejections::Rejections;
-use super::{LinkState, Part, commits, current, submit};
+use super::{LinkState, Part, current, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{
@@ -46,28 +47,8 @@ const RECORD_OVERHEAD_BYTES: usize = 32;
 const HEADER_OVERHEAD_BYTES: usize = 10;
 
 /// The promoted partitions that this node leads.
-type LedPromotions = BTreeMap<TopicPartition, Promotion>;
+pub(super) type LedPromotions = BTreeMap<TopicPartition, Promotion>;
 pub(super) type WrittenPositions = BTreeMap<TopicPartition, Written>;
-
-/// The checkpoints on the source: how far each partition is copied back.
-pub(super) async fn noted(
-    node: &Node,
-    source_client: &Client,
-    link: &Link,
-) -> Result<WrittenPositions, ClientError> {
-    let group = format!("{NOTES}{}", link.name);
-    let coordinator = source_client.coordinator(&group).await?;
-    let committed = source_client
-        .committed(&group, coordinator)
-        .await?
-        .into_iter();
-    let image = node.metadata();
-    let written = committed.filter_map(|(partition, at)| {
-        let promotion = Promotion::of(&image, &partition.topic, partition.partition)?;
-        Some((partition, promotion.progress(&commits::from_client(&at))?))
-    });
-    Ok(written.collect())
-}
 
 pub(super) fn is_compacted(node: &Node, partition: &TopicPartition) -> bool {
     let image = node.metadata();
@@ -266,10 +247,17 @@ impl<'a> Writing<'a> {
     async fn begin(&mut self, local_client: &Client) -> Result<(), ClientError> {
         let noted = noted(self.node, self.there, self.link).await?;
         let own = self.own;
+        self.stopped = truncated(self.node, self.there, self.link, |key| {
+            own.contains_key(key)
+        })
+        .await?;
         let leaders = self.there.leaders_of(own.keys()).await?;
         let ends = self.there.offsets(&leaders, When::End, false).await?;
         self.history.rejections.on_restart(Instant::now());
         for (partition, promotion) in own {
+            if self.stopped.contains_key(partition) {
+                continue;
+            }
             if let Some(reason) = self.history.rejections.reason(partition) {
                 self.stopped.insert(partition.clone(), reason.to_owned());
                 continue;
@@ -588,15 +576,7 @@ impl<'a> Writing<'a> {
     }
 
     async fn note(&self, written: &WrittenPositions) -> Result<(), ClientError> {
-        let checkpoints = written.iter().filter_map(|(partition, written)| {
-            Some((
-                partition.clone(),
-                self.own.get(partition)?.checkpoint(*written),
-            ))
-        });
-        let checkpoints: Vec<_> = checkpoints.collect();
-        let group = format!("{NOTES}{}", self.link.name);
-        commits::write_to_source(self.there, &group, &checkpoints).await
+        reverse_checkpoints::store(self.node, self.there, self.link, self.own, written).await
     }
 }
 

@@ -9,7 +9,8 @@ use tokio::sync::Mutex;
 use super::ClusterLinks;
 use super::offset_lookup::{self, EndOffsets};
 use super::promotion::is_at_source;
-use super::reverse_link::{self, WrittenPositions};
+use super::reverse_checkpoints;
+use super::reverse_link::WrittenPositions;
 use super::source::Source;
 use dohle_base::types::{TopicPartition, Zxid};
 use dohle_client::ClientError;
@@ -155,6 +156,9 @@ async fn of_link(service: &ClusterLinks, node: &Node, link: &Link) -> LinkStatus
     }
     for topic in image.links().topics_of(&link.name) {
         let mut status = of_topic(&image, topic, topic_ends.as_ref());
+        status
+            .troubles
+            .extend(crate::compaction::troubles(node, &image, topic));
         // Report a lasting sealing blocker as a trouble of the topic. A forced promotion and a deletion print the troubles, but do not wait for sealing.
         match sealing::blocker(&image, topic) {
             Some(blocker @ Blocker::NotSealed(_)) => shown.waiting.push(blocker.to_string()),
@@ -186,7 +190,7 @@ async fn fetch_ends(service: &ClusterLinks, node: &Node, link: &Link) -> Result<
     let source_ends = offset_lookup::at_source(&client, &source, &names).await;
     let noted = match link.returns {
         Some(_) => Some(
-            reverse_link::noted(node, &client, link)
+            reverse_checkpoints::noted(node, &client, link)
                 .await
                 .map_err(to_message)?,
         ),

@@ -646,6 +646,12 @@ impl<'a> TopicConfigs<'a> {
             }
             Arc::new(config)
         };
+        // A reverse link can start at any time, and must copy the tombstones too.
+        if self.image.links().topic(topic).is_some() {
+            let mut config = resolve(own);
+            Arc::make_mut(&mut config).delete_retention_ms = i64::MAX;
+            return config;
+        }
         if own.is_empty() {
             return Arc::clone(self.defaults.get_or_init(|| resolve(own)));
         }

@@ -11,6 +11,7 @@ pub mod fetcher;
 pub mod flush_pipeline;
 pub mod high_watermark;
 pub mod link_lifecycle;
+pub mod mirror_compaction;
 pub mod mirrored_commits;
 pub mod mirrored_offsets;
 pub mod mirroring;

@@ -63,7 +63,7 @@ pub enum Outside {
     AskWithoutEpoch,
 }
 
-/// Handles an out-of-range error from the source, whose log spans `start..end`.
+/// Handles an out-of-range error from the source, whose log spans `start..end`. `position` has the source's leader epoch.
 pub fn outside(position: Position, start: Offset, end: Offset) -> Outside {
     if position.offset < start {
         // If nothing has been copied yet, no records count as missed.
@@ -71,6 +71,9 @@ pub fn outside(position: Position, start: Offset, end: Offset) -> Outside {
         Outside::BeginAt(start, missing)
     } else if position.offset > end {
         Outside::Stop(Trouble::Diverged, (end, position.offset))
+    } else if (LeaderEpoch(0)..position.last_fetched_epoch).contains(&position.leader_epoch) {
+        // The source has not reached the epoch of a copied record, so it was restored. The first lost offset is unknown.
+        Outside::Stop(Trouble::Diverged, (start, position.offset))
     } else {
         Outside::AskWithoutEpoch
     }
@@ -211,6 +214,16 @@ mod tests {
         assert_eq!(at(&quota, 39_999), (false, true));
         assert_eq!(at(&quota, 40_000), (true, true));
         assert_eq!(at(&quota, 50_000), (true, false));
+    }
+
+    #[test]
+    fn a_source_with_an_older_epoch_has_diverged() {
+        let position = Position {
+            leader_epoch: LeaderEpoch(2),
+            ..at(50)
+        };
+        let found = outside(position, Offset(0), Offset(90));
+        assert!(matches!(found, Outside::Stop(Trouble::Diverged, _)));
     }
 
     #[test]

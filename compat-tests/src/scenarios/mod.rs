@@ -29,6 +29,7 @@ pub mod kcat;
 pub mod kill;
 mod links;
 mod links_data;
+mod links_diverging;
 mod links_in_trouble;
 mod links_of_clusters;
 mod load;
@@ -330,6 +331,7 @@ pub fn listed() -> Vec<Test> {
     tests.extend(connect::listed());
     tests.extend(links::listed());
     tests.extend(links_data::listed());
+    tests.extend(links_diverging::listed());
     tests.extend(links_in_trouble::listed());
     tests.extend(links_of_clusters::listed());
     tests.extend(cross::listed());

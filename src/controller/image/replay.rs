@@ -10,6 +10,7 @@ use imbl::ordmap::Entry;
 use crate::image::delta::{ConfigResource, MetadataDelta};
 use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::image::{AppliedRequest, BrokerRegistration, MetadataImage, unified};
+use crate::links::LinkRecord;
 use crate::records::*;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
@@ -102,6 +103,14 @@ impl MetadataImage {
             }
             Record::Link(record) => {
                 self.links.replay(record);
+                // Deleting a link lets the tombstones of its topics expire.
+                if let LinkRecord::Topic(topic) = record
+                    && self.links.topic(&topic.name).is_none()
+                {
+                    delta
+                        .configs
+                        .insert(ConfigResource::new(ConfigResourceType::Topic, &topic.name));
+                }
                 Ok(())
             }
         }

@@ -323,6 +323,7 @@ pub fn delete(
             env.mutations.charge(image, topic.partition_count())?;
             records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: *id }));
             records.extend(configs::defaults::on_deletion(image, *id));
+            records.extend(crate::links::compaction::on_deletion(image, topic));
             records.extend(crate::links::deleted(image, &topic.name));
             Ok(())
         })

@@ -107,7 +107,10 @@ impl BatchFilter {
         }
         found.records_kept = self.kept.len() as u64;
         let marker_of_nothing = header.is_control() && may_discard;
-        let sets_horizon = (tombstones || marker_of_nothing) && header.delete_horizon().is_none();
+        // A horizon is permanent, so an unlimited one would outlast a change of `delete.retention.ms`.
+        let sets_horizon = (tombstones || marker_of_nothing)
+            && header.delete_horizon().is_none()
+            && rules.delete_retention_ms < i64::MAX;
         if self.kept.is_empty() {
             if rules.needs_head(header) {
                 found.header = Some(write_empty(header, out)?);

@@ -93,6 +93,7 @@ pub struct ReverseProgress {
 /// A promoted partition on the source cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SourceLog {
+    /// The partition does not exist there, or is no longer a copy of the local log.
     Missing,
     Leaderless,
     EndsAt(i64),

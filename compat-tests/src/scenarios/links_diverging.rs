@@ -1,0 +1,124 @@
+//! Cluster links whose logs differ although their offsets agree, because of compaction or an unclean election.
+
+use anyhow::{Result, ensure};
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::links_in_trouble::{link, shows};
+use super::staying::brokers;
+use super::staying_linked::link_at;
+use super::{OnBroker, Test};
+use crate::broker::Broker;
+use crate::ensemble::Nodes as _;
+use crate::spoken::{self, create, settled, shown, values, write};
+use crate::wait;
+
+pub fn listed() -> Vec<Test> {
+    let scenarios: [(&str, OnBroker); 2] = [
+        ("expired_tombstones_are_reported_or_kept", tombstones),
+        (
+            "a_failback_detects_a_local_unclean_election",
+            unclean_election,
+        ),
+    ];
+    let test = |(name, scenario)| Test::new(format!("moving::{name}"), scenario).ours_only();
+    scenarios.into_iter().map(test).collect()
+}
+
+const OPTIONS: [&str; 2] = [
+    "offsets.topic.num.partitions=1",
+    "log.cleaner.backoff.ms=50",
+];
+
+fn reaches(address: &str, end: i64) -> Result<()> {
+    wait::until("the records are copied", wait::SOON, || {
+        Ok((spoken::end(address, "t")? >= end).then_some(()))
+    })
+}
+
+fn put(broker: &Broker, key: &str, value: Option<&str>) -> Result<()> {
+    let batch = json!({"records": [{"key": key, "value": value, "timestamp": "now"}]});
+    let topic = json!({"name": "t", "partition_data": [{"records": batch}]});
+    let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": [topic]});
+    settled(&broker.address, "Produce", 9, &request).map(drop)
+}
+
+fn has(broker: &Broker, text: &str) -> Result<bool> {
+    Ok(broker
+        .client_command(&["consume", "t", "--json"])?
+        .contains(text))
+}
+
+fn compact_away(broker: &Broker, text: &str) -> Result<()> {
+    wait::until("the record is compacted", wait::SOON, || {
+        put(broker, "filler", Some("v"))?;
+        Ok((!has(broker, text)?).then_some(()))
+    })
+}
+
+fn tombstones(_shared: &str) -> Result<()> {
+    let (old, mut new) = (Broker::start(&OPTIONS)?, Broker::start(&OPTIONS)?);
+    let configs = [
+        ("cleanup.policy", "compact"),
+        ("delete.retention.ms", "0"),
+        ("min.cleanable.dirty.ratio", "0"),
+        ("segment.ms", "1"),
+    ];
+    create(&old.address, "t", &[1], &configs)?;
+    put(&old, "missed", Some("v"))?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    reaches(&new.address, 1)?;
+    new.end(Signal::TERM)?;
+    put(&old, "missed", None)?;
+    compact_away(&old, "missed")?;
+    new.launch()?;
+    shows(&new, "t-0: deleted keys may still exist")?;
+
+    link(&new, "promote old")?;
+    put(&new, "erased", None)?;
+    for _ in 0..2 {
+        put(&new, "filler", Some("superseded"))?;
+        compact_away(&new, "superseded")?;
+    }
+    ensure!(has(&new, "erased")?, "a failback would miss the tombstone");
+    link(&new, "delete old")?;
+    compact_away(&new, "erased")
+}
+
+fn unclean_election(_shared: &str) -> Result<()> {
+    let old = Broker::start(&OPTIONS)?;
+    let configs = [
+        ("min.insync.replicas", "1"),
+        ("unclean.leader.election.enable", "true"),
+    ];
+    create(&old.address, "t", &[1], &configs)?;
+    let ours = brokers(
+        2,
+        &[
+            "default.replication.factor=2",
+            "unclean.leader.election.interval.ms=300",
+        ],
+    )?;
+    let (first, second) = (ours.address(1), ours.address(2));
+    link_at(&ours, 1, &["create", "old", "--from", &old.address])?;
+    link_at(&ours, 1, &["promote", "old"])?;
+    ours.kill(2)?;
+    shown(&first, "t", |t| t.leader == Some(1) && t.in_sync == 1)?;
+    write(&first, "t", -1, &values("lost", 3))?;
+    link_at(&ours, 1, &["reverse", "old", "--finish"])?;
+    ours.kill(1)?;
+    ours.restart(2)?;
+    shown(&second, "t", |t| t.leader == Some(2))?;
+    write(&second, "t", -1, &values("new", 5))?;
+    let finished = link_at(&ours, 2, &["reverse", "old", "--finish"]);
+    ensure!(
+        finished.is_err(),
+        "three records were skipped: {finished:?}"
+    );
+    wait::until("the status has the cause", wait::SOON, || {
+        let status = link_at(&ours, 2, &["status"])?;
+        Ok(status
+            .contains("lost records before offset 3")
+            .then_some(()))
+    })
+}
