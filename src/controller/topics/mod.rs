@@ -116,6 +116,7 @@ pub fn create(
             let (new, created) = create_one(&image, topic, &policy, env)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);
+            records.extend(configs::defaults::missing_essentials(&image, &topic.name));
             Ok(created)
         })
         .collect();
@@ -140,6 +141,10 @@ fn total_partitions(command: &CreateTopics, default: i32) -> i64 {
 
 /// Rejects a new name that differs from an existing one only in `.` and `_`. Imports omit this check, because Kafka can have both topics.
 pub(crate) fn check_collision(image: &MetadataImage, name: &str) -> Result<(), ApiError> {
+    // A client's topic must not prevent the creation of an internal one.
+    if dohle_base::internal_topics::find(name).is_some() {
+        return Ok(());
+    }
     match image.colliding_topic(name) {
         Some(other) if image.topic_id(name).is_none() => Err(ApiError::new(
             ErrorCode::InvalidTopicException,
@@ -319,6 +324,8 @@ pub fn delete(
             env.mutations.charge(image, topic.partition_count())?;
             records.extend(DeletedRecords::removals(image, *id));
             records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id: *id }));
+            records.extend(configs::defaults::on_deletion(image, *id));
+            records.extend(crate::links::compaction::on_deletion(image, topic));
             records.extend(crate::links::deleted(image, &topic.name));
             Ok(())
         })
