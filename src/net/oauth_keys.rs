@@ -220,7 +220,7 @@ impl Authority {
             Source::File(path, read) => {
                 // Record the file's stamp before reading, so that a write during the read counts as a change.
                 *read.lock() = stamp(path);
-                let text = std::fs::read_to_string(path);
+                let text = dohle_base::config::read_text(path);
                 if text
                     .as_ref()
                     .is_err_and(|error| error.kind() == ErrorKind::NotFound)

@@ -38,13 +38,15 @@ pub fn parse(text: &str, mut new_salt: impl FnMut() -> Vec<u8>) -> Result<Vec<Fi
     Ok(users)
 }
 
-/// Splits at the first `]` that is followed by a semicolon or ends the text, because a password may contain either character.
+/// Splits at the first `]` that is followed by a semicolon, a line end or another user, because a password may contain `]` and `;`.
 fn split_at_closing_bracket(text: &str) -> Option<(&str, &str)> {
     text.match_indices(']').find_map(|(at, _)| {
-        let behind = text.get(at + 1..)?.trim_start();
-        let next = match behind {
+        let behind = text.get(at + 1..)?.trim_start_matches([' ', '\t']);
+        let next = match behind.trim_start() {
             "" => "",
-            _ => behind.strip_prefix(';')?.trim_start(),
+            next if next.starts_with(';') => next.get(1..)?.trim_start(),
+            next if behind.starts_with(['\n', '\r']) || next.starts_with("SCRAM-SHA-") => next,
+            _ => return None,
         };
         Some((text.get(..at)?, next))
     })
@@ -62,6 +64,9 @@ fn pairs(text: &str) -> Result<BTreeMap<&str, &str>, String> {
                 "unknown attribute; the valid attributes are {}",
                 KEYS.join(", ")
             ));
+        }
+        if value.contains("=[name=") || value.contains("=[password=") {
+            return Err("separate users with semicolons or line breaks".to_owned());
         }
         let quoted = value
             .strip_prefix('"')
@@ -169,5 +174,20 @@ mod tests {
             let expected = ScramCredential::new(user.mechanism, &salted, vec![1], 4096);
             assert_eq!(user.credential, expected, "{password}");
         }
+    }
+
+    #[test]
+    fn a_user_does_not_get_the_password_of_the_next_line() {
+        let joined = |separator: &str| {
+            let users = [
+                "SCRAM-SHA-256=[name=a,password=x]",
+                "SCRAM-SHA-256=[name=b,password=y]",
+            ];
+            parse(&users.join(separator), || vec![1])
+        };
+        for separator in ["\n", "\r", " "] {
+            assert_eq!(joined(separator), joined(";"));
+        }
+        assert!(joined("\n#").is_err() && joined(" # b\n").is_err());
     }
 }

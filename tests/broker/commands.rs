@@ -355,3 +355,48 @@ fn escape_codes_reach_pipes_as_data_and_never_a_terminal() {
         );
     }
 }
+
+#[test]
+fn carriage_returns_end_lines_only_where_the_format_shows_it() {
+    let user = User::new();
+    let cases: [(&str, &[u8], &[u8], bool); 7] = [
+        (" -K :", b"a:1\r\rb:2\r", b"1\n2\n", false),
+        (" -K :", b"a:1\rb:2\n", b"1\rb:2\n", true),
+        (" -K :", b"a:1\r2", b"1\r2\n", true),
+        (" -K :", b"a:\0\rb:\r", b"\0\rb:\r\n", false),
+        (
+            " --json",
+            b"{\"value\":\"1\"}\r{\"value\":\"2\"}",
+            b"1\n2\n",
+            false,
+        ),
+        (" --json", b"{\r\"value\":\"1\"\r}\r", b"1\n", false),
+        ("", b"MSH|a\rPID|b\r", b"MSH|a\rPID|b\r\n", true),
+    ];
+    for (number, (options, input, values, warns)) in cases.into_iter().enumerate() {
+        let output = user.run(&format!("produce t{number} --create{options}"), input);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(
+            stderr.contains("carriage return"),
+            warns,
+            "{number}: {stderr}"
+        );
+        assert_eq!(
+            user.stdout(&format!("consume t{number}"), b""),
+            values,
+            "{number}"
+        );
+    }
+    assert!(!user.run("produce t0 -K :", b"a:1\rb:2").status.success());
+}
+
+#[test]
+fn an_offset_file_may_have_a_byte_order_mark_and_any_line_end() {
+    let user = User::new();
+    user.text("produce a --create 1 2");
+    user.text("produce b --create 1 2");
+    fs::write(user.home.path().join("plan"), "\u{feff}a,0,1\rb,0,2\r").unwrap();
+    let line = "--reset-offsets --group g --from-file plan --dry-run --export";
+    let plan = user.tool("kafka-consumer-groups.sh", line);
+    assert!(plan.contains("a,0,1") && plan.contains("b,0,2"), "{plan}");
+}

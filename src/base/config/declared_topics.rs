@@ -76,7 +76,7 @@ impl OptionValue for DeclaredTopics {
 /// Splits the list into topics. The comma in the cleanup policy `compact,delete` does not separate topics.
 fn entries(text: &str) -> Vec<String> {
     let mut entries: Vec<String> = Vec::new();
-    let parts = text.split([',', ';', '\n']).map(trim);
+    let parts = text.split([',', ';', '\n', '\r']).map(trim);
     for part in parts.filter(|part| !part.is_empty()) {
         let last_field = entries.last().and_then(|last| last.rsplit_once([':', '=']));
         let continues = last_field.is_some_and(|(_, field)| is_cleanup_policy(field))
@@ -267,5 +267,10 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn a_carriage_return_separates_topics() {
+        assert_eq!(entries("a:1\rb\r\nc\r"), ["a:1", "b", "c"]);
     }
 }

@@ -199,6 +199,7 @@ fn with_bitnami_listener(name: &str) -> Option<String> {
 /// The images copy values into a Java properties file, so users write them in that syntax: a backslash continues a line, and `\n` separates the
 /// lines of a PEM text. Other backslashes are kept, because they may be part of a password.
 fn unfolded(value: &str) -> String {
+    let value = value.replace("\\\r\n", "\\\n");
     let mut lines = value.split("\\\n");
     let first = lines.next().unwrap_or_default().to_owned();
     let value = lines.fold(first, |value, line| {

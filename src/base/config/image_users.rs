@@ -19,7 +19,7 @@ const USER: &str = "user";
 /// Pairs the names and passwords from the two variables, which are separated by commas, semicolons or whitespace.
 pub(super) fn pairs(users: &str, passwords: &str) -> Result<BTreeMap<String, String>, String> {
     let words = |text: &str| -> Vec<String> {
-        let words = text.split([',', ';', ' ', '\n']);
+        let words = text.split([',', ';', ' ', '\n', '\r']);
         let words = words.filter(|word| !word.is_empty());
         words.map(str::to_owned).collect()
     };
@@ -86,5 +86,10 @@ mod tests {
             "each user needs one password (users: 2, passwords: 1)"
         );
         assert_eq!(pairs("", "hush").unwrap()["user"], "hush");
+    }
+
+    #[test]
+    fn a_carriage_return_is_not_part_of_a_name_or_password() {
+        assert_eq!(pairs("a\r\nb\r\n", "x\ry\r"), pairs("a,b", "x,y"));
     }
 }

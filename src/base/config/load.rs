@@ -192,7 +192,7 @@ impl Format {
         let text = text::decode(bytes, Unmarked::Latin1).unwrap_or_default();
         let is_toml = text.parse::<toml::Table>().is_ok()
             || text
-                .lines()
+                .split(['\n', '\r'])
                 .any(|line| line.trim_start().starts_with(['"', '[']));
         if is_toml {
             Format::Toml
@@ -736,6 +736,7 @@ mod tests {
             ("a.conf", toml, Format::Toml),
             ("a.conf", b"log.dirs=/a", Format::Properties),
             ("a", b"[log]\ndirs = x y", Format::Toml),
+            ("a", b"# c\r\"node.id\" = 1\r", Format::Toml),
             ("a", b"num.partitions = 3", Format::Toml),
         ] {
             assert_eq!(format(name, text), expected, "{name}");

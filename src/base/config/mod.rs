@@ -58,6 +58,7 @@ pub use security::{
     AuthorizerClass, ClientAuth, LISTENER_PREFIX, PAGES, TokenJudge, option_of_listener,
 };
 pub use service_options::broker_options;
+pub use text::read_text;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{

@@ -11,7 +11,7 @@ use std::path::Path;
 use super::load::ConfigError;
 use super::properties;
 use super::settings::{Setting, Settings};
-use super::text::{self, Unmarked};
+use super::text::read_text;
 use super::value::items;
 
 const PROVIDERS: &str = "config.providers";
@@ -69,9 +69,7 @@ impl Provider {
 }
 
 pub(super) fn read(path: &Path) -> Result<String, String> {
-    let refused = |error: String| format!("{}: {error}", path.display());
-    let bytes = std::fs::read(path).map_err(|error| refused(error.to_string()))?;
-    text::decode(&bytes, Unmarked::Utf8).map_err(|error| refused(error.to_string()))
+    read_text(path).map_err(|error| format!("{}: {error}", path.display()))
 }
 
 /// Replaces provider references with their values. An option with an unresolvable reference is unset and reported.

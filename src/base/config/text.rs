@@ -23,7 +23,6 @@ pub enum Unmarked {
 
 pub fn decode(bytes: &[u8], unmarked: Unmarked) -> Result<String, NotText> {
     let utf16 = match bytes {
-        [0xEF, 0xBB, 0xBF, text @ ..] => return utf8(text, Unmarked::Utf8),
         [0xFF, 0xFE, text @ ..] => Some((text, u16::from_le_bytes as fn([u8; 2]) -> u16)),
         [0xFE, 0xFF, text @ ..] => Some((text, u16::from_be_bytes as _)),
         // Detect UTF-16 without a byte order mark: an ASCII character and a NUL byte, in either order. No other config file starts like this.
@@ -32,6 +31,7 @@ pub fn decode(bytes: &[u8], unmarked: Unmarked) -> Result<String, NotText> {
         _ => None,
     };
     let text = match utf16 {
+        None if bytes.starts_with("\u{feff}".as_bytes()) => utf8(bytes, Unmarked::Utf8)?,
         None => utf8(bytes, unmarked)?,
         Some((text, unit)) => {
             let (pairs, []) = text.as_chunks::<2>() else {
@@ -45,7 +45,13 @@ pub fn decode(bytes: &[u8], unmarked: Unmarked) -> Result<String, NotText> {
     if text.contains('\0') {
         return Err(NotText::Binary);
     }
-    Ok(text)
+    // Some programs add a second byte order mark to a file that has one.
+    Ok(text.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Like `std::fs::read_to_string`, for a file that an editor may have saved with a byte order mark or as UTF-16.
+pub fn read_text(path: impl AsRef<std::path::Path>) -> std::io::Result<String> {
+    decode(&std::fs::read(path)?, Unmarked::Utf8).map_err(std::io::Error::other)
 }
 
 fn utf8(bytes: &[u8], unmarked: Unmarked) -> Result<String, NotText> {

@@ -95,7 +95,7 @@ impl OptionValue for ConfigRules {
 
     fn parse(text: &str) -> Result<Self, Refusal> {
         let mut rules: Vec<ConfigRule> = Vec::new();
-        let entries = text.split([',', ';', '\n']).map(trim);
+        let entries = text.split([',', ';', '\n', '\r']).map(trim);
         for entry in entries.filter(|entry| !entry.is_empty()) {
             let invalid = |reason: String| Refusal::Text(format!("rule {entry:?}: {reason}"));
             let rule = ConfigRule::read(entry).map_err(invalid)?;

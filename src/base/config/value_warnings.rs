@@ -4,7 +4,7 @@
 use super::broker_options;
 use super::security::own_option;
 use super::value::ConfigType;
-use super::{BrokerConfig, Origin};
+use super::{BrokerConfig, OptionSpec, Origin};
 use crate::url_credentials::hide_in_option;
 
 /// Options whose value is one or more paths.
@@ -31,7 +31,7 @@ pub fn warnings(config: &BrokerConfig) -> Vec<String> {
         .set_of_listeners()
         .filter_map(|(name, value)| Some((name, own_option(name)?.spec, value)));
     let lines = set.chain(own).filter_map(|(name, spec, value)| {
-        let warning = value_warning(spec.name, value)?;
+        let warning = value_warning(spec.name, value).or_else(|| unseparated_lines(spec, value))?;
         Some(match spec.config_type {
             ConfigType::Password => format!("{name}: {warning}"),
             _ => format!("{name}: {warning}: {}", hide_in_option(name, value)),
@@ -88,6 +88,19 @@ fn value_warning(option: &str, value: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// A file with one item per line is read as a single item.
+fn unseparated_lines(spec: &OptionSpec, value: &str) -> Option<&'static str> {
+    let (separator, warning) = match (spec.name, spec.config_type) {
+        ("super.users", _) => (';', "a line break does not separate users; add semicolons"),
+        (_, ConfigType::List) => (',', "a line break does not separate items; add commas"),
+        _ => return None,
+    };
+    let mut items = value.split(separator);
+    items
+        .any(|item| item.trim().contains(['\n', '\r']))
+        .then_some(warning)
 }
 
 fn has_groups_claim(config: &BrokerConfig) -> bool {
@@ -232,6 +245,18 @@ mod tests {
             for (line, expected) in lines.iter().zip(message) {
                 assert!(line.contains(expected), "{line}");
             }
+        }
+    }
+
+    #[test]
+    fn lines_without_a_separator_are_reported() {
+        for (option, count) in [
+            ("super.users=User:a\rUser:b", 1),
+            ("super.users=User:a;\nUser:b\n", 0),
+            ("log.dirs=/a\n/b", 1),
+        ] {
+            let config = crate::config::load(None, &[option.to_owned()]).unwrap();
+            assert_eq!(warnings(&config).len(), count, "{option}");
         }
     }
 }

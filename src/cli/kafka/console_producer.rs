@@ -11,7 +11,7 @@ use super::flags::{Arity, ToolArgs};
 use super::{Properties, ToolExit, client, properties, run_async};
 use crate::connection::connect::Failure;
 use crate::println_line;
-use crate::records::produce::{split, waits, write_lines};
+use crate::records::produce::{LineFormat, split, waits, write_lines};
 
 /// Includes the Java client's size and timeout options, which have no effect here.
 pub const FLAGS: &[(&str, Arity)] = &[
@@ -89,7 +89,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             .await?
             .on_slow_retry(waits);
         let parse = |number, line: &[u8]| reader.record(number, line);
-        let written = write_lines(&mut producer, &[], parse, drop).await;
+        let written = write_lines(&mut producer, &[], LineFormat::Text, parse, drop).await;
         Ok(written.map_err(|stopped| Failure(stopped.cause))?)
     })
 }

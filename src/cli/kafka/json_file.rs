@@ -9,7 +9,7 @@ use super::ToolExit;
 
 /// Returns `None` if the file is not valid JSON.
 pub fn read(path: &str) -> Result<Option<Value>, ToolExit> {
-    let text = std::fs::read_to_string(path);
+    let text = dohle_base::config::read_text(path);
     // Use the Java client's wording.
     let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {path}")))?;
     Ok(serde_json::from_str(&text).ok())

@@ -236,10 +236,14 @@ fn read_plan(
     file: &str,
     groups: &[String],
 ) -> Result<BTreeMap<String, BTreeMap<TopicPartition, i64>>, ToolExit> {
-    let text = std::fs::read_to_string(file);
+    let text = dohle_base::config::read_text(file);
     let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {file}")))?;
     let mut plan: BTreeMap<String, BTreeMap<TopicPartition, i64>> = BTreeMap::new();
-    for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
+    for line in text
+        .split(['\n', '\r'])
+        .map(|line| line.trim_start_matches('\u{feff}').trim())
+        .filter(|line| !line.is_empty())
+    {
         let cells = cells(line);
         let cells: Vec<&str> = cells.iter().map(|cell| cell.trim()).collect();
         let entry = match (cells.as_slice(), groups) {

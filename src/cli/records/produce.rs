@@ -1,5 +1,6 @@
 //! `dohle produce`: writes records from the command line or standard input to a topic.
 
+mod carriage_returns;
 mod input;
 mod writer;
 
@@ -12,6 +13,7 @@ use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{Acks, Client, Placed, Producer, ProducerOptions};
 use dohle_protocol::compression::Compression;
 
+pub use carriage_returns::LineFormat;
 pub use writer::write_lines;
 
 use crate::connection::connect::Failure;
@@ -116,6 +118,14 @@ impl Produce {
                 Codec::Zstd => Compression::Zstd,
             },
             creates_topic: self.create,
+        }
+    }
+
+    fn line_format(&self) -> LineFormat {
+        match &self.separator {
+            Some(separator) => LineFormat::Keyed(separator.clone()),
+            None if self.json || self.encoding.encodes_values() => LineFormat::Json,
+            None => LineFormat::Value,
         }
     }
 
@@ -261,7 +271,14 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
             progress.update_if_due(|elapsed| records(summary.count(), elapsed));
         }
     };
-    let outcome = write_lines(&mut producer, &produce.values, parse, on_written).await;
+    let outcome = write_lines(
+        &mut producer,
+        &produce.values,
+        produce.line_format(),
+        parse,
+        on_written,
+    )
+    .await;
     drop(progress);
     summary.print(&produce.topic);
     let unit = match produce.values.is_empty() {

@@ -22,7 +22,10 @@ pub fn read(user: &str) -> Result<String, String> {
         false => io::stdin().read_line(&mut line),
     };
     read.map_err(|error| format!("cannot read the password: {error}"))?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    Ok(line
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+        .to_owned())
 }
 
 fn prompt(user: &str, line: &mut String) -> io::Result<usize> {

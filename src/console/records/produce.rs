@@ -221,7 +221,14 @@ async fn submit_form(
 /// The non-blank lines, numbered from 1. A byte order mark is stripped from every line, because concatenated files can contain several.
 fn numbered_lines(body: &[u8]) -> Vec<(usize, &[u8])> {
     let mut lines = Vec::new();
-    for (index, line) in body.split(|byte| *byte == b'\n').enumerate() {
+    // A carriage return can also be whitespace within one JSON object.
+    let has_cr_lines = !body.contains(&b'\n')
+        && body
+            .split(|byte| *byte == b'\r')
+            .next()
+            .is_some_and(|first| first.len() < body.len() && record_json::read(first).is_ok());
+    let line_end = if has_cr_lines { b'\r' } else { b'\n' };
+    for (index, line) in body.split(|byte| *byte == line_end).enumerate() {
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
         if !line.trim_ascii().is_empty() {
             lines.push((index + 1, line));

@@ -44,7 +44,7 @@ fn sections(pem: &str) -> Result<Vec<String>, String> {
         if body.contains("Proc-Type:") {
             return Err(format!("the private key is {TOO_OLD}"));
         }
-        let lines = body.lines().filter(|line| !line.contains(':'));
+        let lines = body.split(['\n', '\r']).filter(|line| !line.contains(':'));
         let base64: String = lines.flat_map(str::split_whitespace).collect();
         let mut section = format!("-----BEGIN {name}-----\n");
         for (at, letter) in base64.chars().enumerate() {

@@ -5,6 +5,9 @@ use std::io::{self, BufRead as _, BufReader, Read as _};
 use serde::de::IgnoredAny;
 use tokio::sync::mpsc;
 
+use super::carriage_returns::{LineFormat, NOTICE};
+use crate::terminal::print_error;
+
 /// Windows programs write this at the start of a UTF-8 file.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 /// Limits the memory that input without newlines can take.
@@ -14,7 +17,7 @@ const MAX_CHUNK_LINES: usize = 1000;
 pub type Chunk = Result<Vec<Vec<u8>>, String>;
 
 /// Yields `values`, or if there are none, the lines of standard input as they arrive.
-pub fn lines(values: &[String]) -> mpsc::Receiver<Chunk> {
+pub fn lines(values: &[String], format: LineFormat) -> mpsc::Receiver<Chunk> {
     let (sender, lines) = mpsc::channel(4);
     if !values.is_empty() {
         let values = values.iter().map(|value| value.clone().into_bytes());
@@ -24,8 +27,13 @@ pub fn lines(values: &[String]) -> mpsc::Receiver<Chunk> {
     }
     std::thread::spawn(move || {
         let mut input = BufReader::with_capacity(64 << 10, io::stdin().lock());
+        let (mut first_format, mut has_warned) = (Some(&format), false);
         loop {
-            let read = read_chunk(&mut input);
+            let read = read_chunk(&mut input, first_format.take());
+            if !has_warned && read.iter().flatten().any(|line| format.needs_notice(line)) {
+                has_warned = true;
+                print_error(NOTICE);
+            }
             let is_end = matches!(&read, Ok(lines) if lines.is_empty());
             let has_failed = read.is_err();
             if is_end || sender.blocking_send(read).is_err() || has_failed {
@@ -37,7 +45,8 @@ pub fn lines(values: &[String]) -> mpsc::Receiver<Chunk> {
 }
 
 /// Waits for one line, and adds the lines that are already buffered. Returns no lines at the end of the input.
-fn read_chunk(input: &mut BufReader<impl io::Read>) -> Chunk {
+/// `format` is given only for the first chunk.
+fn read_chunk(input: &mut BufReader<impl io::Read>, format: Option<&LineFormat>) -> Chunk {
     let mut lines = Vec::new();
     while lines.len() < MAX_CHUNK_LINES && (lines.is_empty() || input.buffer().contains(&b'\n')) {
         let mut line = Vec::new();
@@ -53,6 +62,8 @@ fn read_chunk(input: &mut BufReader<impl io::Read>) -> Chunk {
             line.pop_if(|last| *last == b'\r');
         } else if read as u64 == MAX_LINE_BYTES {
             return Err("input line exceeds the limit of 256 MiB".to_owned());
+        } else if let Some(format) = format.filter(|_| lines.is_empty()) {
+            return format.split(line);
         }
         lines.push(line);
     }
@@ -152,7 +163,7 @@ mod tests {
         let mut input = BufReader::new(&b"a\r\nb\n\nlast"[..]);
         let mut read = Vec::new();
         loop {
-            let chunk = read_chunk(&mut input).unwrap();
+            let chunk = read_chunk(&mut input, None).unwrap();
             if chunk.is_empty() {
                 break;
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dohle_client::record_json::OwnedRecord;
 use dohle_client::{NewRecord, Placed, Producer};
 
-use super::input;
+use super::{LineFormat, input};
 
 /// Why writing stopped, and which lines had been written by then. Lines are numbered from 1.
 #[derive(Debug, PartialEq, Eq)]
@@ -129,12 +129,13 @@ impl Pending {
 pub async fn write_lines(
     producer: &mut Producer<'_>,
     values: &[String],
+    format: LineFormat,
     parse: impl Fn(u64, &[u8]) -> Result<Option<OwnedRecord>, String>,
     mut on_written: impl FnMut(Vec<Placed>),
 ) -> Result<(), Stopped> {
     let mut number = 0;
     let mut pending = Pending::default();
-    let mut lines = input::lines(values);
+    let mut lines = input::lines(values, format);
     let outcome = 'input: loop {
         let chunk = match lines.recv().await {
             None => break Ok(()),
