@@ -7,6 +7,8 @@ use kafka_protocol::protocol::StrBytes;
 use super::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Paid, Reply};
+use dohle_controller::security_changes::SecurityCommand;
+use dohle_runtime::clients::declared_access::{Rejected, screen};
 use dohle_security::quota::QuotaKey;
 use dohle_security::token_bucket::Payer;
 
@@ -25,6 +27,18 @@ pub(crate) async fn submit(
         // The command may still take effect.
         Err(_) => Err(ErrorCode::RequestTimedOut.into()),
     }
+}
+
+/// Submits a change to users, ACLs or quotas, without the entries that contradict a `declared.*` option.
+pub(crate) async fn submit_undeclared(
+    ctx: &RequestContext,
+    command: SecurityCommand,
+) -> Result<(Reply, Rejected), ApiError> {
+    let (command, rejected) = screen(&ctx.node, command).await?;
+    Ok((
+        submit(ctx, Command::Security(command), None).await?,
+        rejected,
+    ))
 }
 
 /// Wraps a partition change so that it is charged to the client's quota, if there is one (KIP-599).

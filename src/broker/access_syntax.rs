@@ -1,7 +1,9 @@
 //! The notation of ACLs and quotas, shared by the `declared.*` options and the command line.
 
+use std::net::IpAddr;
 use std::str::FromStr;
 
+use dohle_security::acl::{WILDCARD, is_host};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
@@ -91,4 +93,90 @@ pub fn parse_quota_name(text: &str) -> Result<&'static str, String> {
         let names: Vec<&str> = QUOTA_NAMES.iter().map(|(ours, _)| *ours).collect();
         format!("unknown quota; expected one of: {}", names.join(", "))
     })
+}
+
+/// Why a well-formed ACL does not have its apparent effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mistake {
+    /// The ACL can match no request.
+    Certain(&'static str),
+    /// The ACL is valid, but unusual.
+    Likely(&'static str),
+}
+
+/// Characters that editors and web pages add to text without showing them.
+pub(crate) fn is_invisible(c: char) -> bool {
+    c.is_control()
+        || (c.is_whitespace() && c != ' ')
+        || matches!(
+            c,
+            '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' | '\u{feff}'
+        )
+}
+
+pub(crate) const QUOTES: [char; 8] = ['"', '\'', '`', '“', '”', '„', '‘', '’'];
+
+/// Explains why a name is probably not meant literally.
+pub(crate) fn unusual_name(name: &str) -> Option<&'static str> {
+    // The subject of a certificate has commas between its attributes.
+    let is_list = name.contains(',') && !name.contains('=');
+    if is_list || (name.contains('|') && name.starts_with('(')) {
+        Some("a list is read as one name; write one entry per name")
+    } else if name.contains(['*', '?']) || name.starts_with('^') {
+        Some("the pattern is read as a literal name")
+    } else if name.starts_with(QUOTES)
+        || name.ends_with(QUOTES)
+        || name.starts_with(['[', '<', '{', '$'])
+        || name.ends_with('\\')
+    {
+        Some("the punctuation around the name is read as part of it")
+    } else if name.contains(is_invisible) || name != name.trim() {
+        Some("the name contains an invisible character")
+    } else if name.starts_with("User:") || name.starts_with(':') {
+        Some("the prefix is read as part of the name")
+    } else {
+        None
+    }
+}
+
+pub fn acl_mistake(
+    principal: &Principal,
+    operations: &Operations,
+    resource: &Pattern,
+    host: &str,
+) -> Option<Mistake> {
+    let (kind, user) = principal.0.split_once(':')?;
+    let name = resource.name.as_str();
+    let is_wildcard = name == WILDCARD && !resource.is_prefix;
+    let is_topic_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    let is_topic =
+        resource.kind == ResourceType::Topic && !is_wildcard && !name.starts_with("subject:");
+    let address = host
+        .split('/')
+        .next()
+        .and_then(|text| text.parse::<IpAddr>().ok());
+    let certain = if !["User", "Group"].contains(&kind) {
+        Some("the principal must start with User: or Group:, with a capital letter")
+    } else if user.contains(",User:") || user.contains(",Group:") {
+        Some("an ACL has one principal; write one entry per principal")
+    } else if is_topic && !name.chars().all(is_topic_char) {
+        Some("no topic can have this name; write one entry per topic, and use * only at the end")
+    } else if !is_host(host) || address.is_some_and(|address| address != address.to_canonical()) {
+        Some("the host must be an IP address or a CIDR range, and IPv4 must have its dotted form")
+    } else {
+        None
+    };
+    let applies = |operation: &Operation| {
+        matches!(operation, Operation::All | Operation::TwoPhaseCommit)
+            || resource.kind.operations().contains(operation)
+    };
+    let likely = [
+        unusual_name(user).filter(|_| user != WILDCARD),
+        unusual_name(name).filter(|_| !is_wildcard && resource.kind != ResourceType::User),
+        (!operations.0.iter().any(applies))
+            .then_some("this type of resource has no such operation"),
+    ];
+    certain
+        .map(Mistake::Certain)
+        .or(likely.into_iter().flatten().next().map(Mistake::Likely))
 }

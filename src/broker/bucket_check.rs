@@ -11,7 +11,7 @@ use dohle_zab::ProposalKind;
 use dohle_zab_log::inspection::inspect;
 
 /// The intact part of the metadata in `log.dirs`. It takes no lock, because the node may be running.
-fn stored_metadata(config: &BrokerConfig) -> Option<MetadataImage> {
+pub(crate) fn stored_metadata(config: &BrokerConfig) -> Option<MetadataImage> {
     let inspection = inspect(&RealStorage, &config.log_dirs.first()?.join(ZAB_DIR)).ok()?;
     let (recovered, body) = (&inspection.recovered, inspection.snapshot.as_deref());
     let image = MetadataImage::from_snapshot(body.unwrap_or_default(), recovered.snapshot).ok()?;

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use crate::declared_access::DeclarationGuard;
 use crate::listeners::ClientListeners;
 use crate::registration;
 use crate::storage::StorageThreads;
@@ -42,6 +43,7 @@ pub(crate) fn list(
         })),
         Arc::new(Task(registration::keep)),
         Arc::new(Balancer),
+        Arc::new(DeclarationGuard),
         Arc::new(Task(cluster_events::run)),
         Arc::new(Task(|node, stop| async move {
             group_lag::run(&node.group_lag, &node.share_context, stop).await;

@@ -329,6 +329,12 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     for line in kafka_only::explain(config.without_effect()) {
         println_line(&format!("option has no effect: {line}"));
     }
+    if refused.is_empty() {
+        // Scripts read standard output, so the preview goes to standard error.
+        for line in broker::preview_declared_access(&config) {
+            terminal::eprint_text(&format!("{line}\n"));
+        }
+    }
     match faults.is_empty() {
         true => Ok(()),
         false => Err(lines(&faults)),

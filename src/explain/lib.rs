@@ -8,6 +8,7 @@ pub mod client;
 pub mod cluster;
 pub mod damage;
 pub mod dead_letters;
+pub mod declared_access;
 pub mod diagnostics;
 pub mod disk;
 pub mod group;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use crate::Node;
+use crate::clients::declared_access::DeclarationHook;
 use crate::monitoring::tiers::TierMonitor;
 use crate::peer_requests::{PeerHandler, PeerHandlers};
 use crate::zones::ZoneHook;
@@ -103,6 +104,7 @@ pub struct Hooks {
     appends: Vec<SelectCheck>,
     events: Vec<Arc<dyn EventHook>>,
     access: Vec<Arc<dyn AccessHook>>,
+    declarations: Option<Arc<dyn DeclarationHook>>,
     pub(crate) peers: PeerHandlers,
     tier_monitor: Option<Box<dyn TierMonitor>>,
     table_monitor: Option<Box<dyn TableMonitor>>,
@@ -132,6 +134,10 @@ impl Hooks {
 
     pub fn on_access(&mut self, hook: Arc<dyn AccessHook>) {
         self.access.push(hook);
+    }
+
+    pub fn set_declarations(&mut self, hook: Arc<dyn DeclarationHook>) {
+        self.declarations = Some(hook);
     }
 
     /// Each type of request has one handler.
@@ -184,6 +190,10 @@ impl Hooks {
     pub fn requires_acl(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
         let mut hooks = self.access.iter();
         hooks.any(|hook| hook.requires_acl(operation, kind, name))
+    }
+
+    pub fn declarations(&self) -> Option<&Arc<dyn DeclarationHook>> {
+        self.declarations.as_ref()
     }
 
     pub fn zones(&self) -> Option<&Arc<dyn ZoneHook>> {

@@ -1,5 +1,6 @@
 //! The `dohle` command as a user runs it: which cluster it acts on, what it does before it fails, and what reaches the terminal.
 
+mod declared_access;
 mod records;
 
 use std::fs::{self, File};
@@ -20,7 +21,14 @@ struct User {
 
 impl User {
     fn new() -> Self {
-        let broker = Embedded::builder().set("http.listen", "127.0.0.1:0");
+        Self::with(&[])
+    }
+
+    fn with(options: &[(&str, &str)]) -> Self {
+        let mut broker = Embedded::builder().set("http.listen", "127.0.0.1:0");
+        for (key, value) in options {
+            broker = broker.set(*key, value);
+        }
         let broker = broker.start().unwrap();
         let home = tempfile::tempdir().unwrap();
         fs::create_dir(home.path().join("dohle")).unwrap();

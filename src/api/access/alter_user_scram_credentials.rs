@@ -2,14 +2,16 @@
 //!
 //! Matches Apache Kafka 4.4.0. The client sends the salted password; the credential derived from it cannot be used to log in.
 
+use std::collections::BTreeMap;
+
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
 };
 
 use crate::RequestContext;
-use crate::submit::{message, submit, unexpected};
-use dohle_controller::command::{ApiError, Command, Reply};
+use crate::submit::{message, submit_undeclared, unexpected};
+use dohle_controller::command::{ApiError, Reply};
 use dohle_controller::security_changes::{ScramChange, SecurityCommand, SecurityReply};
 use dohle_protocol::messages::StrBytes;
 use dohle_security::Operation;
@@ -67,9 +69,15 @@ async fn alter(ctx: &RequestContext, changes: Vec<ScramChange>) -> Vec<Outcome> 
     if changes.is_empty() {
         return Vec::new();
     }
-    let command = Command::Security(SecurityCommand::AlterScram(changes.clone()));
-    match submit(ctx, command, None).await {
-        Ok(Reply::Security(SecurityReply::AlterScram(outcomes))) => outcomes,
+    match submit_undeclared(ctx, SecurityCommand::AlterScram(changes.clone())).await {
+        Ok((Reply::Security(SecurityReply::AlterScram(outcomes)), rejected)) => {
+            let rejected = rejected
+                .0
+                .into_iter()
+                .filter_map(|(index, error)| Some((changes.get(index)?.user.clone(), Err(error))));
+            let by_user = BTreeMap::from_iter(outcomes.into_iter().chain(rejected));
+            by_user.into_iter().collect()
+        }
         Ok(_) => all(&changes, &unexpected()),
         Err(error) => all(&changes, &error),
     }

@@ -11,8 +11,8 @@ use kafka_protocol::messages::{DeleteAclsRequest, DeleteAclsResponse};
 
 use super::acl_codes::{FilterCodes, check};
 use crate::RequestContext;
-use crate::submit::{message, submit, unexpected};
-use dohle_controller::command::{ApiError, Command, Reply};
+use crate::submit::{message, submit_undeclared, unexpected};
+use dohle_controller::command::{ApiError, Reply};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
 use dohle_protocol::messages::StrBytes;
 use dohle_security::Operation;
@@ -48,10 +48,9 @@ async fn delete(ctx: &RequestContext, filters: Vec<AclFilter>) -> Vec<Result<Vec
     if count == 0 {
         return Vec::new();
     }
-    let command = Command::Security(SecurityCommand::DeleteAcls(filters));
-    match submit(ctx, command, None).await {
-        Ok(Reply::Security(SecurityReply::DeleteAcls(deleted))) => {
-            deleted.into_iter().map(Ok).collect()
+    match submit_undeclared(ctx, SecurityCommand::DeleteAcls(filters)).await {
+        Ok((Reply::Security(SecurityReply::DeleteAcls(deleted)), rejected)) => {
+            rejected.merge(count, deleted.into_iter().map(Ok))
         }
         Ok(_) => vec![Err(unexpected()); count],
         Err(error) => vec![Err(error); count],

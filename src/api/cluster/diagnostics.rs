@@ -13,7 +13,7 @@ use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::internal_topics;
 use dohle_explain::tables::{self, TableStatus};
 use dohle_explain::tiers::{self, Query, Subject};
-use dohle_explain::{low_space, memory, stalled_disk, traffic, zones};
+use dohle_explain::{declared_access, low_space, memory, stalled_disk, traffic, zones};
 use dohle_runtime::coordinators::internal_topics::missing_replicas;
 use dohle_runtime::monitoring::memory_report;
 use dohle_runtime::monitoring::tiers::remote_usages;
@@ -55,6 +55,9 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
     {
         let report = json(memory_report::of(ctx.node.id));
         fields.extend(report.map(|report| (memory::TAG, report.into())));
+    }
+    if tagged_fields.contains_key(&declared_access::TAG) {
+        fields.extend(disagreements(ctx).map(|found| (declared_access::TAG, found.into())));
     }
     if tagged_fields.contains_key(&zones::TAG) {
         fields.extend(zone_report(ctx).map(|report| (zones::TAG, report.into())));
@@ -134,6 +137,12 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
     }
     usages.retain(|topic, _| is_allowed(ResourceType::Topic, topic));
     json(usages)
+}
+
+fn disagreements(ctx: &RequestContext) -> Option<Vec<u8>> {
+    let found = ctx.node.hooks.declarations()?.disagreements(&ctx.node);
+    (!found.is_empty() && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER))
+        .then(|| json(found))?
 }
 
 fn zone_report(ctx: &RequestContext) -> Option<Vec<u8>> {

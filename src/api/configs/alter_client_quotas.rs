@@ -7,9 +7,9 @@ use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryDa
 use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
 
 use crate::RequestContext;
-use crate::submit::{message, submit, unexpected};
+use crate::submit::{message, submit_undeclared, unexpected};
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use dohle_controller::command::{ApiError, Command, Reply};
+use dohle_controller::command::{ApiError, Reply};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
 use dohle_security::Operation;
 use dohle_security::quota::Limit;
@@ -63,12 +63,14 @@ async fn alter(
     if count == 0 {
         return Vec::new();
     }
-    let command = Command::Security(SecurityCommand::AlterQuotas(AlterClientQuotas {
+    let command = SecurityCommand::AlterQuotas(AlterClientQuotas {
         entries: request.entries.iter().map(read).collect(),
         validate_only: request.validate_only,
-    }));
-    match submit(ctx, command, None).await {
-        Ok(Reply::Security(SecurityReply::AlterQuotas(results))) => results,
+    });
+    match submit_undeclared(ctx, command).await {
+        Ok((Reply::Security(SecurityReply::AlterQuotas(results)), rejected)) => {
+            rejected.merge(count, results)
+        }
         Ok(_) => vec![Err(unexpected()); count],
         Err(error) => vec![Err(error); count],
     }

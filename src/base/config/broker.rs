@@ -43,6 +43,7 @@ pub struct BrokerConfig {
     of_listeners: BTreeMap<String, (Origin, String)>,
     /// Configured options that have no effect, because only Kafka has them.
     without_effect: Arc<Vec<WithoutEffect>>,
+    pub(super) repeated_lists: Vec<&'static str>,
     /// The dynamic configs: the cluster-wide defaults, and this broker's overrides.
     pub(super) cluster: Arc<ConfigOverrides>,
     pub(super) node: Arc<ConfigOverrides>,
@@ -228,6 +229,7 @@ impl BrokerConfig {
             statics: self.statics.clone(),
             of_listeners: self.of_listeners.clone(),
             without_effect: Arc::clone(&self.without_effect),
+            repeated_lists: self.repeated_lists.clone(),
             ..BrokerConfig::default()
         };
         for (name, (_, value)) in &self.statics {

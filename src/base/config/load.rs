@@ -14,7 +14,8 @@ use super::text::{self, Unmarked};
 use super::toml_file::{self, TomlError};
 use super::value::items;
 use super::{
-    BrokerConfig, Origin, environment, kafka_roles, listener_rules, properties, providers, security,
+    BrokerConfig, Origin, access_lists, environment, kafka_roles, listener_rules, properties,
+    providers, security,
 };
 
 /// Kafka's default for `listeners`. A file that is migrated from Kafka keeps the same address.
@@ -74,16 +75,18 @@ pub fn examine(
 ) -> (BrokerConfig, Vec<ConfigError>) {
     let mut settings = Settings::default();
     let mut format = Format::Toml;
-    let mut faults = Vec::new();
+    let (mut faults, mut file_keys) = (Vec::new(), Vec::new());
     if let Some(path) = file {
         match read(path) {
             Ok((found, mut pairs)) => {
                 format = found;
                 if format == Format::Properties {
+                    faults.extend(access_lists::detached_entries(&pairs));
                     stray_secrets::rename_fragments(&mut pairs);
                 }
                 for (key, value) in pairs {
                     settings.set(&key, &value, Origin::File);
+                    file_keys.push(key);
                 }
             }
             Err(error) => return (BrokerConfig::default(), vec![error]),
@@ -124,6 +127,7 @@ pub fn examine(
     }
     environment::forget_advertised(&mut settings);
     let mut config = BrokerConfig::default();
+    config.repeated_lists = access_lists::repeated(file_keys, set, variables);
     faults.extend(super::remote_storage_plugin::translate(
         &mut settings,
         &mut config,
@@ -310,7 +314,7 @@ pub(super) fn nearest(key: &str) -> Option<(usize, &'static str)> {
 }
 
 /// Whether the key's first component is also that of a known option.
-fn has_known_prefix(key: &str) -> bool {
+pub(super) fn has_known_prefix(key: &str) -> bool {
     let first = |name: &str| name.split('.').next().map(str::to_owned);
     let mut ours = broker_options().iter().map(|spec| spec.name);
     ours.any(|name| first(name) == first(key))

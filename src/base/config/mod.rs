@@ -3,6 +3,7 @@
 //! To add an option, add one row to `core_options`, `topic_options` or `group_options`, or to a service's own table
 //! (`service_options`). Loading, validation, `dohle config`, the reference file and DescribeConfigs all use those tables.
 
+pub mod access_lists;
 pub mod broker;
 mod core_options;
 pub mod declared_topics;
@@ -65,4 +66,4 @@ pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, RebalanceMode,
     ReplicaSelector, ReplicationTransport, ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
-pub use value_warnings::warnings;
+pub use value_warnings::{has_groups_claim, warnings};

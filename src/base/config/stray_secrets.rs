@@ -108,7 +108,7 @@ pub(super) fn rename_fragments(pairs: &mut [(String, String)]) {
     }
 }
 
-fn looks_like_an_option(key: &str) -> bool {
+pub(super) fn looks_like_an_option(key: &str) -> bool {
     let is_word = |word: &str| !word.is_empty() && word.bytes().all(|b| b.is_ascii_lowercase());
     let is_dotted = key.split_once('.').is_some_and(|(first, _)| is_word(first));
     is_dotted && key.chars().all(is_name_char) && !key.ends_with("LoginModule")

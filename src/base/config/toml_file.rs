@@ -1,7 +1,7 @@
 //! Reads options from TOML. TOML turns dotted keys into nested tables, so this module flattens them back into option names.
 
-use super::broker_options;
 use super::load::ConfigError;
+use super::{access_lists, broker_options};
 
 /// Returns names and values, sorted by name.
 pub(super) fn parse(text: &str) -> Result<Vec<(String, String)>, TomlError> {
@@ -61,7 +61,11 @@ fn flatten(
                     .iter()
                     .map(|item| scalar(&key, item))
                     .collect::<Result<Vec<_>, _>>()?;
-                pairs.push((key, items.join(",")));
+                let value = match access_lists::ALL.contains(&key.as_str()) {
+                    true => access_lists::join(&key, &items),
+                    false => items.join(","),
+                };
+                pairs.push((key, value));
             }
             value => pairs.push((key.clone(), scalar(&key, value)?)),
         }

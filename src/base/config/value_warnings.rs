@@ -79,7 +79,10 @@ fn value_warning(option: &str, value: &str) -> Option<&'static str> {
     let is_home = |path: &str| path.trim().starts_with("~/");
     if has_around('"') || has_around('\'') {
         Some("the quotation marks are treated as part of the value; remove them")
-    } else if value.contains(" #") && !TEXTS.contains(&option) {
+    } else if value.contains(" #")
+        && !TEXTS.contains(&option)
+        && !super::access_lists::ALL.contains(&option)
+    {
         Some("trailing comments are not supported, so the # is treated as part of the value")
     } else if PATHS.contains(&option) && value.split(',').any(is_home) {
         Some("~ is not expanded to the home directory, but treated as a directory name")
@@ -103,7 +106,8 @@ fn unseparated_lines(spec: &OptionSpec, value: &str) -> Option<&'static str> {
         .then_some(warning)
 }
 
-fn has_groups_claim(config: &BrokerConfig) -> bool {
+/// Whether any listener reads user groups from OAuth tokens.
+pub fn has_groups_claim(config: &BrokerConfig) -> bool {
     let mut own = config.set_of_listeners();
     config.sasl_oauthbearer_groups_claim_name.is_some()
         || own.any(|(name, _)| name.ends_with(".sasl.oauthbearer.groups.claim.name"))

@@ -1,21 +1,26 @@
 //! Parses and validates the options that declare users, ACLs and quotas. An error never contains a password.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
+use super::list_text::{self, MISPLACED_COMMENT};
 use super::plan::alter_quota;
-use crate::access_syntax::{Operations, Pattern, Principal, parse_quota_name};
+use crate::access_syntax::{
+    Mistake, Operations, Pattern, Principal, acl_mistake, parse_quota_name, unusual_name,
+};
 use crate::import::access::rejection;
 use dohle_base::config::Valid::Any;
+use dohle_base::config::access_lists::is_repeated;
+pub(super) use dohle_base::config::access_lists::{ACLS, QUOTAS, USERS};
 use dohle_base::config::service_options::{Violation, require};
-use dohle_base::config::{AuthorizerClass, BrokerConfig, Password, Unit, without_unit};
+use dohle_base::config::{
+    AuthorizerClass, BrokerConfig, Password, Unit, has_groups_claim, without_unit,
+};
 use dohle_security::ResourceType;
 use dohle_security::acl::{Acl, PatternType, Permission, WILDCARD, is_host};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};
 
-pub(super) const USERS: &str = "declared.users";
-pub(super) const ACLS: &str = "declared.acls";
-pub(super) const QUOTAS: &str = "declared.quotas";
 /// Keeps the record of managed entries well below `ensemble.request.max.bytes`.
 const MAX_ENTRIES: usize = 5000;
 
@@ -34,7 +39,7 @@ dohle_base::service_options! {
 pub(super) type QuotaId = (QuotaEntity, QuotaKey);
 
 /// A field is `None` if its option is unset.
-#[derive(Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Declaration {
     /// Passwords by user name.
     pub(super) users: Option<BTreeMap<String, String>>,
@@ -44,16 +49,50 @@ pub(super) struct Declaration {
 
 impl Declaration {
     pub(super) fn of(config: &BrokerConfig) -> Result<Self, Violation> {
-        let options = DeclaredOptions::of(config);
-        Ok(Self {
+        Self::with_warnings(config).map(|(declaration, _)| declaration)
+    }
+
+    /// The declaration with these options unset.
+    pub(super) fn without(&self, options: &[&str]) -> Self {
+        Self {
+            users: self.users.clone().filter(|_| !options.contains(&USERS)),
+            acls: self.acls.clone().filter(|_| !options.contains(&ACLS)),
+            quotas: self.quotas.clone().filter(|_| !options.contains(&QUOTAS)),
+        }
+    }
+
+    /// The warnings are about entries that are accepted, but probably do not mean what their author intended.
+    pub(super) fn with_warnings(config: &BrokerConfig) -> Result<(Self, Vec<String>), Violation> {
+        let (options, mut warnings) = (DeclaredOptions::of(config), Vec::new());
+        let declaration = Self {
             users: parse(
                 USERS,
                 options.declared_users.as_ref().map(Password::text),
                 users,
+                &mut warnings,
             )?,
-            acls: parse(ACLS, options.declared_acls.as_deref(), acls)?,
-            quotas: parse(QUOTAS, options.declared_quotas.as_deref(), quotas)?,
-        })
+            acls: parse(ACLS, options.declared_acls.as_deref(), acls, &mut warnings)?,
+            quotas: parse(
+                QUOTAS,
+                options.declared_quotas.as_deref(),
+                quotas,
+                &mut warnings,
+            )?,
+        };
+        for option in [USERS, ACLS, QUOTAS] {
+            if is_repeated(config, option) {
+                warnings.push(format!("{option}: set more than once, but only one value applies; put all entries in one list"));
+            }
+        }
+        let names_group = declaration
+            .acls
+            .iter()
+            .flatten()
+            .any(|acl| acl.principal.starts_with("Group:"));
+        if names_group && !config.listeners.is_empty() && !has_groups_claim(config) {
+            warnings.push(format!("{ACLS}: a Group: principal matches no client, because sasl.oauthbearer.groups.claim.name is not set"));
+        }
+        Ok((declaration, warnings))
     }
 }
 
@@ -71,18 +110,27 @@ fn check(config: &BrokerConfig) -> Result<(), Violation> {
     )
 }
 
+/// Parses the lines of a list, and appends warnings.
+type Parser<T> = fn(&[String], &mut Vec<String>) -> Result<T, String>;
+
 fn parse<T: Default>(
     option: &'static str,
     text: Option<&str>,
-    parser: fn(&str) -> Result<T, String>,
+    parser: Parser<T>,
+    warnings: &mut Vec<String>,
 ) -> Result<Option<T>, Violation> {
-    match text.unwrap_or_default().trim() {
-        "" => Ok(None),
-        "none" => Ok(Some(T::default())),
-        text => match parser(text) {
-            Ok(parsed) => Ok(Some(parsed)),
-            Err(reason) => require(false, option, &reason).map(|()| None),
-        },
+    let Some(text) = text.filter(|text| !text.trim().is_empty()) else {
+        return Ok(None);
+    };
+    let mut found = Vec::new();
+    let parsed = list_text::lines(option, text, &mut found).and_then(|lines| match lines {
+        Some(lines) => parser(&lines, &mut found),
+        None => Ok(T::default()),
+    });
+    warnings.extend(found.iter().map(|warning| format!("{option}: {warning}")));
+    match parsed {
+        Ok(parsed) => Ok(Some(parsed)),
+        Err(reason) => require(false, option, &reason).map(|()| None),
     }
 }
 
@@ -97,34 +145,26 @@ fn check_count(count: usize) -> Result<(), String> {
     }
 }
 
-fn users(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let mut users = BTreeMap::new();
-    let entries = text.split([',', ';', '\n']).map(str::trim);
-    for (number, entry) in (1..).zip(entries.filter(|entry| !entry.is_empty())) {
-        let (name, password) = entry.split_once('=').unwrap_or_default();
-        if name.is_empty() || password.is_empty() || entry.contains(' ') {
-            return Err(format!(
-                "entry {number} must have the form NAME=PASSWORD, without commas, semicolons or spaces"
-            ));
-        }
-        if users.insert(name.to_owned(), password.to_owned()).is_some() {
-            return Err(format!("entry {number} repeats a user name"));
-        }
-    }
+fn users(lines: &[String], warnings: &mut Vec<String>) -> Result<BTreeMap<String, String>, String> {
+    let users = list_text::users(lines, warnings)?;
     check_count(users.len()).map(|()| users)
 }
 
 /// Splits a list into entries of words. Double quotes protect spaces and separators. A TOML array arrives joined by commas, so a comma also ends
 /// an entry if `starts_entry` accepts the text after it.
-fn entries(text: &str, starts_entry: fn(&str) -> bool) -> Result<Vec<Vec<String>>, String> {
+fn entries(lines: &[String], starts_entry: fn(&str) -> bool) -> Result<Vec<Vec<String>>, String> {
     let (mut entries, mut words, mut word) = (Vec::new(), Vec::new(), String::new());
-    let text = format!("{text}\n");
+    let text = lines.join("\n") + "\n";
     let (mut rest, mut is_quoted) = (text.chars(), false);
     while let Some(next) = rest.next() {
         let ends_entry =
             matches!(next, ';' | '\n') || (next == ',' && starts_entry(rest.as_str().trim_start()));
         if next == '"' {
             is_quoted = !is_quoted;
+        } else if is_quoted && next == '\n' {
+            break;
+        } else if !is_quoted && next == '#' && word.is_empty() {
+            return Err(MISPLACED_COMMENT.to_owned());
         } else if is_quoted || !(ends_entry || next.is_whitespace()) {
             word.push(next);
         } else {
@@ -142,19 +182,29 @@ fn entries(text: &str, starts_entry: fn(&str) -> bool) -> Result<Vec<Vec<String>
     }
 }
 
-fn acls(text: &str) -> Result<BTreeSet<Acl>, String> {
+fn acls(lines: &[String], warnings: &mut Vec<String>) -> Result<BTreeSet<Acl>, String> {
     let mut acls = BTreeSet::new();
-    for words in entries(text, |rest| {
-        rest.starts_with("allow ") || rest.starts_with("deny ")
+    for words in entries(lines, |rest| {
+        let word = rest.split_whitespace().next();
+        matches!(word, None | Some("allow" | "deny")) || rest.starts_with([',', ';', '#'])
     })? {
-        acls.extend(
-            acl_entry(&words).map_err(|reason| format!("`{}`: {reason}", words.join(" ")))?,
-        );
+        let about = |reason: &str| format!("`{}`: {reason}", words.join(" "));
+        let (entry, mistake) = acl_entry(&words).map_err(|reason| about(&reason))?;
+        let denies = entry.iter().any(|acl| acl.permission == Permission::Deny);
+        match mistake {
+            // Unlike an ineffective allow ACL, this would leave access open.
+            Some(Mistake::Certain(reason)) if denies => return Err(about(reason)),
+            Some(Mistake::Certain(reason) | Mistake::Likely(reason)) => {
+                warnings.push(about(reason))
+            }
+            None => {}
+        }
+        acls.extend(entry);
     }
     check_count(acls.len()).map(|()| acls)
 }
 
-fn acl_entry(words: &[String]) -> Result<Vec<Acl>, String> {
+fn acl_entry(words: &[String]) -> Result<(Vec<Acl>, Option<Mistake>), String> {
     const FORM: &str = "expected allow|deny PRINCIPAL OPERATIONS RESOURCE [host=ADDRESS]";
     let ([permission, principal, operations, resource], rest) =
         words.split_first_chunk().ok_or(FORM)?;
@@ -187,19 +237,37 @@ fn acl_entry(words: &[String]) -> Result<Vec<Acl>, String> {
         operation,
         permission,
     };
-    Ok(operations
-        .parse::<Operations>()?
-        .0
-        .into_iter()
-        .map(acl)
-        .collect())
+    let operations: Operations = operations.parse()?;
+    let mistake = acl_mistake(&principal, &operations, &resource, host);
+    Ok((operations.0.into_iter().map(acl).collect(), mistake))
 }
 
-fn quotas(text: &str) -> Result<BTreeMap<QuotaId, Limit>, String> {
+fn unusual_quota(word: &str) -> Option<&'static str> {
+    match word.split_once('=')? {
+        ("user" | "client", "*" | "<default>" | "Default" | "DEFAULT") => {
+            Some("the name is read literally; write default for the default quota")
+        }
+        ("user" | "client", name) => unusual_name(name),
+        ("ip", text) => {
+            let canonical = text.parse::<IpAddr>().ok()?.to_canonical().to_string();
+            (canonical != text)
+                .then_some("no client matches this address; write its shortest form, in lowercase")
+        }
+        (_, number) => number
+            .ends_with(".000")
+            .then_some("the dot is read as a decimal point"),
+    }
+}
+
+fn quotas(
+    lines: &[String],
+    warnings: &mut Vec<String>,
+) -> Result<BTreeMap<QuotaId, Limit>, String> {
     let mut quotas = BTreeMap::new();
-    for words in entries(text, |_| true)? {
-        add_quota_entry(&words, &mut quotas)
-            .map_err(|reason| format!("`{}`: {reason}", words.join(" ")))?;
+    for words in entries(lines, |_| true)? {
+        let about = |reason: &str| format!("`{}`: {reason}", words.join(" "));
+        add_quota_entry(&words, &mut quotas).map_err(|reason| about(&reason))?;
+        warnings.extend(words.iter().find_map(|word| unusual_quota(word)).map(about));
     }
     check_count(quotas.len()).map(|()| quotas)
 }

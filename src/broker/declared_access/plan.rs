@@ -1,6 +1,6 @@
 //! Computes the steps from a cluster's users, ACLs and quotas to the declared ones. Performs no I/O.
 //!
-//! * Only an entry that was once declared is deleted.
+//! * Only an entry that was once declared is deleted, and no user whose declared password was never in effect.
 //! * An entry is in `Managed` before it is created and until it is deleted, so a plan can be interrupted after any step.
 //! * New deny ACLs precede new allow ACLs, and stale deny ACLs outlast stale allow ACLs.
 
@@ -24,14 +24,20 @@ const ENTRIES_PER_COMMAND: usize = 200;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub(super) struct Managed {
     #[n(0)]
-    users: BTreeSet<String>,
+    pub(super) users: BTreeSet<String>,
     #[n(1)]
-    acls: BTreeSet<Acl>,
+    pub(super) acls: BTreeSet<Acl>,
     #[n(2)]
-    quotas: BTreeSet<QuotaId>,
+    pub(super) quotas: BTreeSet<QuotaId>,
     /// Users who already had another password when they were first declared. Replacing it would lock out their clients.
     #[n(3)]
     pub(super) kept_passwords: BTreeSet<String>,
+}
+
+impl Managed {
+    pub(super) fn has_password_of(&self, user: &str) -> bool {
+        self.users.contains(user) && !self.kept_passwords.contains(user)
+    }
 }
 
 impl ServiceRecord for Managed {
@@ -79,7 +85,8 @@ pub(super) fn steps(
     if let Some(users) = &declared.users {
         after.users = users.keys().cloned().collect();
         after.kept_passwords.clear();
-        changes.extend(delete_users(image, &(&before.users - &after.users)));
+        let removed = &before.users - &after.users;
+        changes.extend(delete_users(image, &(&removed - &before.kept_passwords)));
         for (user, password) in users {
             let mut stale = ScramMechanism::ALL.to_vec();
             stale.retain(|&mechanism| {
@@ -87,7 +94,7 @@ pub(super) fn steps(
                     .scram(user, mechanism)
                     .is_some_and(|stored| hasher.verify(mechanism, password, stored))
             });
-            let may_replace = before.users.contains(user) && !before.kept_passwords.contains(user);
+            let may_replace = before.has_password_of(user);
             if may_replace
                 || stale
                     .iter()

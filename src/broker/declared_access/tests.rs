@@ -1,6 +1,8 @@
 //! Applies declarations to the controller's security state.
 
+mod notation;
 mod simulation;
+mod voters;
 
 use super::*;
 use dohle_base::config::load;
@@ -100,7 +102,7 @@ fn an_interrupted_plan_leaves_no_entry_behind() {
 fn an_existing_password_is_kept_until_it_has_been_declared() {
     let cluster = Cluster::with_unmanaged(&["users=bob=rotated"]).apply(&["users=bob=initial"]);
     assert!(cluster.accepts("bob", "rotated"));
-    assert!(cluster.apply(&NOTHING) == Cluster::default());
+    assert!(cluster.apply(&NOTHING) == Cluster::with_unmanaged(&["users=bob=rotated"]));
     let cluster = cluster
         .apply(&["users=bob=rotated"])
         .apply(&["users=bob=new=="]);
@@ -167,4 +169,27 @@ fn the_bytes_of_the_stored_record_do_not_change() {
     let managed = Cluster::default().apply(&ALICE).1;
     assert_eq!(minicbor::to_vec(&managed).unwrap(), stored);
     assert_eq!(minicbor::decode::<Managed>(stored).unwrap(), managed);
+}
+
+#[test]
+fn a_filter_that_matches_a_declared_acl_deletes_only_the_others() {
+    let Cluster(image, managed) = Cluster::with_unmanaged(&BOB).apply(&ALICE);
+    let manual = plan::exact_filter(
+        image
+            .acls()
+            .iter()
+            .find(|acl| !managed.acls.contains(*acl))
+            .unwrap(),
+    );
+    let mut wide = manual.clone();
+    wide.pattern = dohle_security::acl::PatternFilter::Match;
+    let mut other = manual.clone();
+    other.name = Some("other".to_owned());
+    let mut filters = vec![wide, other.clone()];
+    let rejected = guard::screen_acls(&image, &managed, &mut filters);
+    assert_eq!(filters, [other, manual]);
+    assert!(matches!(
+        rejected.merge(2, [Ok(0), Ok(1)])[..],
+        [Err(_), Ok(0)]
+    ));
 }

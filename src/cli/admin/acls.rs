@@ -1,7 +1,7 @@
 //! `dohle acls`: lists, adds and removes ACLs.
 
 use clap::{Args, Subcommand};
-use dohle_broker::access_syntax::{Operations, Pattern, Principal};
+use dohle_broker::access_syntax::{Mistake, Operations, Pattern, Principal, acl_mistake};
 use dohle_client::Client;
 use dohle_security::{Operation, ResourceType};
 use serde_json::json;
@@ -156,6 +156,15 @@ fn add(cluster: &Cluster, rule: &Rule, permission: i8) -> Result<(), String> {
             results.filter_map(|(operation, result)| Some(failure("add", *operation, result?)));
         fail_if_any(&failed.collect::<Vec<_>>())?;
         println_line(&format!("added {}", summary(rule.operations.0.len(), rule)));
+        // Only a warning, because the cluster may be Apache Kafka with another authorizer.
+        if let Some(Mistake::Certain(reason) | Mistake::Likely(reason)) = acl_mistake(
+            &rule.principal,
+            &rule.operations,
+            &rule.resource,
+            &rule.host,
+        ) {
+            crate::terminal::print_error(&format!("warning: the ACL may have no effect: {reason}"));
+        }
         Ok(())
     })
 }

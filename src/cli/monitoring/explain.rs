@@ -253,6 +253,7 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
         let mut findings = cluster::explain(&brokers, &partitions, of_disks);
         findings.extend(facts::missing_replicas(client, None).await);
+        findings.extend(facts::differing_declarations(client).await);
         let findings = broker::offer_drains(&facts::drainable(client, &brokers).await, findings);
         let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
         let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;

@@ -5,6 +5,7 @@
 mod broker;
 mod damage;
 mod dead_letters;
+mod declared_access;
 mod disk;
 mod group;
 mod internal_topics;
@@ -29,6 +30,7 @@ use serde::de::DeserializeOwned;
 pub use broker::{broker, brokers, drainable, query_brokers};
 pub use damage::{damage_in_partitions, damage_on_brokers};
 pub use dead_letters::dead_letters;
+pub use declared_access::differing_declarations;
 pub use disk::disk_summary;
 pub use disk::{disks, troubled_disks};
 pub use group::{LOOK_FOR, any_group, group, log_starts};

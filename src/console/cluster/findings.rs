@@ -201,6 +201,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let of_disks = disk::explain(&disks.0, &disks.1, &tiered);
     let mut findings = cluster::explain(&brokers, &partitions, of_disks);
     findings.extend(facts::missing_replicas(&client, None).await);
+    findings.extend(facts::differing_declarations(&client).await);
     let findings = broker::offer_drains(&drainable(state, &brokers).await?, findings);
     let damaged = facts::damage_on_brokers(&client, &brokers).await;
     let findings = with_damage(viewer, damaged, findings);

@@ -239,8 +239,8 @@ impl World<'_> {
             ensure(history.was_declared, CHANGED_MANUAL_ENTRY)?;
             let declared = entry.declared(&self.voters[self.active]);
             ensure(declared == Some(value), "a change was not declared")?;
-            let locks_out = history.is_kept_password && value.is_some();
-            ensure(!locks_out, "a plan replaced an existing user's password")?;
+            let locks_out = history.is_kept_password;
+            ensure(!locks_out, "a plan changed an existing user's password")?;
             history.value = value;
             history.is_set_by_plan = value.is_some();
             history.is_kept_password = false;
