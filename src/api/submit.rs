@@ -8,7 +8,7 @@ use super::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Paid, Reply};
 use dohle_controller::security_changes::SecurityCommand;
-use dohle_runtime::clients::declared_access::{Rejected, screen};
+use dohle_runtime::clients::declared_access::Rejected;
 use dohle_security::quota::QuotaKey;
 use dohle_security::token_bucket::Payer;
 
@@ -34,7 +34,7 @@ pub(crate) async fn submit_undeclared(
     ctx: &RequestContext,
     command: SecurityCommand,
 ) -> Result<(Reply, Rejected), ApiError> {
-    let (command, rejected) = screen(&ctx.node, command).await?;
+    let (command, rejected) = ctx.node.screen_declared(command).await?;
     Ok((
         submit(ctx, Command::Security(command), None).await?,
         rejected,

@@ -132,6 +132,10 @@ pub(crate) fn unusual_name(name: &str) -> Option<&'static str> {
         Some("the punctuation around the name is read as part of it")
     } else if name.contains(is_invisible) || name != name.trim() {
         Some("the name contains an invisible character")
+    } else if name.contains(|c| ('\u{300}'..='\u{36f}').contains(&c)) {
+        Some(
+            "the name has a combining accent, so it differs from the name that most keyboards type",
+        )
     } else if name.starts_with("User:") || name.starts_with(':') {
         Some("the prefix is read as part of the name")
     } else {

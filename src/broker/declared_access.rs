@@ -59,8 +59,7 @@ pub(crate) async fn start(node: &Arc<Node>, mut shutdown: watch::Receiver<bool>)
     let config = node.config();
     // The options were validated when they were loaded.
     let (declaration, mut warnings) = Declaration::with_warnings(&config).unwrap_or_default();
-    let managed = stored(&node.metadata()).unwrap_or_default();
-    warnings.extend(changes::retained(&config, &declaration, &managed));
+    warnings.extend(changes::retained(&config, &declaration, &node.metadata()));
     for warning in warnings {
         dohle_base::warn!("{warning}");
     }

@@ -13,6 +13,7 @@ use crate::clients::audit_watch::Watch;
 use crate::clients::client_activity::ClientActivities;
 use crate::clients::client_metrics::ClientMetrics;
 use crate::clients::client_quotas::ClientQuotas;
+use crate::clients::declared_access::Rejected;
 use crate::clients::denials::Denials;
 use crate::clock::wall_clock;
 use crate::coordinators::group_coordinator::GroupCoordinators;
@@ -44,6 +45,7 @@ use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId};
 use dohle_client::Client;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
+use dohle_controller::security_changes::SecurityCommand;
 use dohle_ensemble::Cluster;
 use dohle_explain::diagnostics::Health;
 use dohle_replication::fetch_session::SessionCache;
@@ -301,6 +303,24 @@ impl Node {
     pub async fn submit_while_led(&self, command: Command) -> Result<Reply, SubmitError> {
         let _watch = Watch::command(&self.metadata, &command);
         self.replicas.submit_while_led(command).await
+    }
+
+    /// Returns the part of a client's command that contradicts no `declared.*` option.
+    pub async fn screen_declared(
+        &self,
+        mut command: SecurityCommand,
+    ) -> Result<(SecurityCommand, Rejected), ApiError> {
+        let Some(hook) = self.hooks.declarations().cloned() else {
+            return Ok((command, Rejected::default()));
+        };
+        let (image, config) = (self.metadata(), self.config());
+        let screening = tokio::task::spawn_blocking(move || {
+            let rejected = hook.screen(&image, &config, &mut command);
+            (command, rejected)
+        });
+        screening
+            .await
+            .map_err(|_| ErrorCode::UnknownServerError.into())
     }
 
     /// The partitions that this node certainly leads, even without a lease.

@@ -390,7 +390,7 @@ fn carriage_returns_end_lines_only_where_the_format_shows_it() {
             "{number}: {stderr}"
         );
         assert_eq!(
-            user.stdout(&format!("consume t{number}"), b""),
+            user.stdout(&format!("consume t{number} --raw"), b""),
             values,
             "{number}"
         );

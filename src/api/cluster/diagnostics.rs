@@ -140,7 +140,11 @@ fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn disagreements(ctx: &RequestContext) -> Option<Vec<u8>> {
-    let found = ctx.node.hooks.declarations()?.disagreements(&ctx.node);
+    let found = ctx
+        .node
+        .hooks
+        .declarations()?
+        .disagreements(&ctx.node.metadata());
     (!found.is_empty() && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER))
         .then(|| json(found))?
 }

@@ -93,16 +93,18 @@ pub(super) fn of_step(image: &SecurityImage, step: &Step) -> Vec<Change> {
 pub(super) fn retained(
     config: &BrokerConfig,
     declared: &Declaration,
-    managed: &Managed,
+    image: &MetadataImage,
 ) -> Vec<String> {
+    let managed: Managed = stored(image).unwrap_or_default();
+    let revisions: Revisions = stored(image).unwrap_or_default();
     let mut warnings = Vec::new();
     for (option, is_unset, count) in [
         (USERS, declared.users.is_none(), managed.users.len()),
         (ACLS, declared.acls.is_none(), managed.acls.len()),
         (QUOTAS, declared.quotas.is_none(), managed.quotas.len()),
     ] {
-        if is_unset && count > 0 && config.origin(option).is_some() {
-            warnings.push(format!("{option}: the value is empty, so its earlier entries ({count}) remain; to delete them, use the value none"));
+        if is_unset && count > 0 && revisions.may_have_declared(NodeId(config.node_id), option) {
+            warnings.push(format!("{option}: the value is empty or unset, so its earlier entries ({count}) remain; to delete them, use the value none"));
         }
     }
     for user in &managed.kept_passwords {
@@ -134,10 +136,7 @@ fn superseded(
 
 /// The warnings about the `declared.*` options, and the changes that they would make to the metadata in `log.dirs`. Writes nothing.
 pub fn preview_declared_access(config: &BrokerConfig) -> Vec<String> {
-    let is_set = [USERS, ACLS, QUOTAS]
-        .iter()
-        .any(|option| config.origin(option).is_some());
-    let (true, Ok((declared, mut warnings))) = (is_set, Declaration::with_warnings(config)) else {
+    let Ok((declared, mut warnings)) = Declaration::with_warnings(config) else {
         return Vec::new();
     };
     let image = stored_metadata(config).unwrap_or_default();
@@ -145,7 +144,10 @@ pub fn preview_declared_access(config: &BrokerConfig) -> Vec<String> {
         image.security(),
         stored::<Managed>(&image).unwrap_or_default(),
     );
-    warnings.extend(retained(config, &declared, &managed));
+    warnings.extend(retained(config, &declared, &image));
+    if warnings.is_empty() && declared == Declaration::default() {
+        return Vec::new();
+    }
     for option in superseded(config, &declared, &image).unwrap_or_default() {
         warnings.push(format!("{option}: the cluster has a newer list, so this one applies only after a majority of the voters has changed to it"));
     }

@@ -153,7 +153,7 @@ fn users(lines: &[String], warnings: &mut Vec<String>) -> Result<BTreeMap<String
 /// Splits a list into entries of words. Double quotes protect spaces and separators. A TOML array arrives joined by commas, so a comma also ends
 /// an entry if `starts_entry` accepts the text after it.
 fn entries(lines: &[String], starts_entry: fn(&str) -> bool) -> Result<Vec<Vec<String>>, String> {
-    let (mut entries, mut words, mut word) = (Vec::new(), Vec::new(), String::new());
+    let (mut entries, mut words, mut word) = (Vec::new(), Vec::<String>::new(), String::new());
     let text = lines.join("\n") + "\n";
     let (mut rest, mut is_quoted) = (text.chars(), false);
     while let Some(next) = rest.next() {
@@ -170,6 +170,9 @@ fn entries(lines: &[String], starts_entry: fn(&str) -> bool) -> Result<Vec<Vec<S
         } else {
             if !word.is_empty() {
                 words.push(std::mem::take(&mut word));
+            }
+            if ends_entry && matches!(words.as_slice(), [only] if only.contains(' ')) {
+                return Err("a whole entry is in double quotes; quote only names".to_owned());
             }
             if ends_entry && !words.is_empty() {
                 entries.push(std::mem::take(&mut words));

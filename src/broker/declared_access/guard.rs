@@ -10,12 +10,12 @@ use super::revisions::Revisions;
 use super::stored;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
+use dohle_controller::MetadataImage;
 use dohle_controller::client_quotas::{self, AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::ApiError;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_controller::security_image::{SecurityImage, SecurityRecord};
 use dohle_explain::declared_access::Disagreement;
-use dohle_runtime::Node;
 use dohle_runtime::clients::declared_access::{DeclarationHook, Rejected};
 use dohle_runtime::hooks::Hooks;
 use dohle_security::acl::AclFilter;
@@ -31,16 +31,20 @@ impl Service for DeclarationGuard {
 }
 
 impl DeclarationHook for DeclarationGuard {
-    fn screen(&self, node: &Node, command: &mut SecurityCommand) -> Rejected {
-        let image = node.metadata();
-        let (Ok(managed), Ok(revisions)) = (stored::<Managed>(&image), stored::<Revisions>(&image))
+    fn screen(
+        &self,
+        image: &MetadataImage,
+        config: &BrokerConfig,
+        command: &mut SecurityCommand,
+    ) -> Rejected {
+        let (Ok(managed), Ok(revisions)) = (stored::<Managed>(image), stored::<Revisions>(image))
         else {
             return Rejected::default();
         };
         let image = image.security();
         match command {
             SecurityCommand::AlterScram(changes) if revisions.is_declared(USERS) => {
-                let passwords = Declaration::of(&node.config()).unwrap_or_default().users;
+                let passwords = Declaration::of(config).unwrap_or_default().users;
                 screen_users(image, &managed, &passwords.unwrap_or_default(), changes)
             }
             SecurityCommand::DeleteAcls(filters) if revisions.is_declared(ACLS) => {
@@ -55,8 +59,8 @@ impl DeclarationHook for DeclarationGuard {
         }
     }
 
-    fn disagreements(&self, node: &Node) -> Vec<Disagreement> {
-        stored::<Revisions>(&node.metadata())
+    fn disagreements(&self, image: &MetadataImage) -> Vec<Disagreement> {
+        stored::<Revisions>(image)
             .unwrap_or_default()
             .disagreements()
     }

@@ -168,6 +168,13 @@ impl Revisions {
             .is_some_and(|history| history.voters.values().any(Option::is_some))
     }
 
+    /// Whether the node last reported a list. Also true if no voter has reported one, because earlier releases report nothing.
+    pub(super) fn may_have_declared(&self, node: NodeId, option: &str) -> bool {
+        self.options
+            .get(option)
+            .is_none_or(|history| matches!(history.voters.get(&node), Some(Some(_))))
+    }
+
     pub(super) fn disagreements(&self) -> Vec<Disagreement> {
         let differing = self
             .options

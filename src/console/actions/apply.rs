@@ -1,7 +1,6 @@
 //! Applies an action: authorizes it, turns its form into a `Change`, executes the change and logs the outcome.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
@@ -24,7 +23,6 @@ use dohle_controller::command::{ApiError, Command, Paid, Reply};
 use dohle_controller::security_changes::SecurityReply;
 use dohle_net::http_caller::HIDDEN_DETAILS;
 use dohle_runtime::Node;
-use dohle_runtime::clients::declared_access;
 use dohle_runtime::ensemble::zab_peer::balance_status;
 use dohle_security::quota::QuotaKey;
 use dohle_security::token_bucket::Payer;
@@ -287,9 +285,9 @@ fn charged(viewer: &Viewer, node: &Node, command: Box<Command>) -> Command {
     Command::Paid(Paid { by, command })
 }
 
-async fn submit(node: &Arc<Node>, command: Command) -> Result<(), ApiError> {
+async fn submit(node: &Node, command: Command) -> Result<(), ApiError> {
     if let Command::Security(command) = &command {
-        let (_, rejected) = declared_access::screen(node, command.clone()).await?;
+        let (_, rejected) = node.screen_declared(command.clone()).await?;
         rejected.0.into_values().try_for_each(Err)?;
     }
     let reply = match node.submit_while_led(command).await? {
