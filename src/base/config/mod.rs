@@ -3,6 +3,7 @@
 //! To add an option, add one row to `core_options`, `topic_options` or `group_options`, or to a service's own table
 //! (`service_options`). Loading, validation, `dohle config`, the reference file and DescribeConfigs all use those tables.
 
+pub mod access_lists;
 pub mod broker;
 mod core_options;
 pub mod declared_topics;
@@ -59,10 +60,11 @@ pub use security::{
     AuthorizerClass, ClientAuth, LISTENER_PREFIX, PAGES, TokenJudge, option_of_listener,
 };
 pub use service_options::broker_options;
+pub use text::read_text;
 pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LogFormat, MigrationPolicy, RebalanceMode,
     ReplicaSelector, ReplicationTransport, ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
-pub use value_warnings::warnings;
+pub use value_warnings::{has_groups_claim, warnings};

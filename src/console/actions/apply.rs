@@ -286,6 +286,10 @@ fn charged(viewer: &Viewer, node: &Node, command: Box<Command>) -> Command {
 }
 
 async fn submit(node: &Node, command: Command) -> Result<(), ApiError> {
+    if let Command::Security(command) = &command {
+        let (_, rejected) = node.screen_declared(command.clone()).await?;
+        rejected.0.into_values().try_for_each(Err)?;
+    }
     let reply = match node.submit_while_led(command).await? {
         Reply::Paid(paid) => *paid.reply,
         reply => reply,
