@@ -38,10 +38,21 @@ pub(super) fn describe(form: Form<'_>, change: Option<&Change>) {
         };
         let part = |name: &str| {
             let found = changes.iter().find(|(changed, _)| changed == name);
-            description(name, found.map(|(_, change)| change))
+            let mut part = description(name, found.map(|(_, change)| change));
+            add_change_list(&mut part.request, name);
+            part
         };
         let names = form.fields.selected().into_iter().take(MAX_SELECTED);
         http_audit::describe_parts(|| names.map(part).collect());
+    }
+}
+
+/// Repeats the request in `request.changes`, for the readers of releases that wrote one event for all objects. The list has only this event's object,
+/// so that such a reader sees each change once.
+fn add_change_list(request: &mut Value, name: &str) {
+    let change = vec![("name", Value::text(name)), ("request", request.clone())];
+    if let Value::Object(fields) = request {
+        fields.push(("changes", Value::List(vec![Value::Object(change)])));
     }
 }
 

@@ -350,6 +350,17 @@ async fn bulk_actions_and_denied_previews_name_each_topic() {
         changes(&events, ("action", "configure-topics")),
         ["flush.ms: null -> 5"; 2]
     );
+    for event in events
+        .iter()
+        .filter(|event| event["action"] == "configure-topics")
+    {
+        let configs = json!([{"name": "flush.ms", "value": "5"}]);
+        let change = json!({"name": event["resource"]["name"], "request": {"configs": configs}});
+        assert_eq!(
+            event["details"]["request"],
+            json!({"configs": configs, "changes": [change]})
+        );
+    }
     let expected = json!([
         {"event": "denial", "principal": "User:bob", "resource": topic("a")},
         {"action": "configure-topics", "resource": topic("a")},
