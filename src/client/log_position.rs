@@ -127,8 +127,12 @@ pub(crate) fn count(text: &str) -> Option<i64> {
     text.parse().ok().filter(|_| !text.starts_with(['+', '-']))
 }
 
+fn non_negative(text: &str) -> Option<i64> {
+    count(text.strip_prefix('+').unwrap_or(text))
+}
+
 fn time(text: &str, zone: &Zone) -> Result<i64, String> {
-    if let Some(ms) = text.strip_prefix('@').and_then(count) {
+    if let Some(ms) = text.strip_prefix('@').and_then(non_negative) {
         return Ok(ms);
     }
     // Accept the output of `Zone::show`, and an hour with one digit.
@@ -163,7 +167,7 @@ fn ago(text: &str) -> Option<i64> {
         "w" => 604_800,
         _ => return None,
     };
-    count(digits)?.checked_mul(seconds * 1000)
+    non_negative(digits)?.checked_mul(seconds * 1000)
 }
 
 /// The machine's time zone, or UTC if it has none. An unknown zone in `TZ` is an error, because falling back to UTC would select the wrong records.
@@ -231,6 +235,8 @@ mod tests {
             ("2026-12-23T07:15[+01:00]", Moment::Time(1_798_006_500_000)),
             ("-5", Moment::Last(5)),
             ("15m", Moment::Ago(900_000)),
+            ("+15m", Moment::Ago(900_000)),
+            ("@+5", Moment::Time(5)),
             ("15min", Moment::Ago(900_000)),
             ("1w", Moment::Ago(604_800_000)),
             ("7d", Moment::Ago(604_800_000)),
@@ -249,7 +255,7 @@ mod tests {
             "1.5",
             "2026-13-01",
             "@x",
-            "+5m",
+            "-5m",
             "@-1",
         ] {
             assert!(text.parse::<Moment>().is_err(), "{text}");

@@ -23,7 +23,13 @@ impl Target {
         match (after("+").or_else(|| after("current+")), after("current-")) {
             (Some(forward), _) => Ok(Self::Shift(forward)),
             (_, Some(backward)) => Ok(Self::Shift(-backward)),
-            _ => Moment::parse(text, zone)?.for_change().map(Self::At),
+            _ => match Moment::parse(text, zone)? {
+                Moment::Ago(_) if text.starts_with('+') => Err(
+                    "a shift counts records, not time; for a time in the past, omit the +"
+                        .to_owned(),
+                ),
+                moment => moment.for_change().map(Self::At),
+            },
         }
     }
 }
@@ -75,8 +81,8 @@ impl Progress {
     }
 }
 
-/// Returns one row for each of `partitions`, with a new offset that is within the log.
-pub async fn plan(
+/// Like [`plan`], but accepts an offset that looks like a timestamp.
+pub async fn plan_unchecked(
     client: &Client,
     partitions: &BTreeMap<TopicPartition, Option<Progress>>,
     target: Target,
@@ -121,6 +127,16 @@ pub async fn plan(
             });
         }
     }
+    Ok(rows)
+}
+
+/// Returns one row for each of `partitions`, with a new offset that is within the log.
+pub async fn plan(
+    client: &Client,
+    partitions: &BTreeMap<TopicPartition, Option<Progress>>,
+    target: Target,
+) -> Result<Vec<Row>, ClientError> {
+    let rows = plan_unchecked(client, partitions, target).await?;
     match (target, rows.iter().map(|row| row.end).max()) {
         (Target::At(Moment::Offset(offset)), Some(end)) if is_timestamp(offset, end) => {
             Err(ClientError::Other(format!(

@@ -1,6 +1,7 @@
-//! What the machine provides to every part of a node: clocks, threads for long work, listening sockets, and limits on repeated log lines.
+//! What the machine provides to every part of a node: clocks, threads for long work, listening sockets, limits on repeated log lines, and `DOHLE_LEGACY`.
 
 pub mod clock;
+pub mod legacy;
 pub mod listen;
 pub mod log_limit;
 pub mod long_work;

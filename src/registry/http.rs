@@ -27,10 +27,10 @@ use dohle_net::http_audit;
 use dohle_net::http_caller::{Caller, Denied};
 use dohle_net::http_routes::{Authorization, Routes};
 use dohle_net::same_site::{is_own_name, is_same_origin};
-use dohle_runtime::Node;
+use dohle_runtime::{Node, legacy};
 use dohle_subjects::{
     Change, Environment, Error, Origin, ROOTS, Request, answer, decide, existing_registration,
-    route,
+    route, route_legacy,
 };
 
 const MAX_BODY_BYTES: usize = 4 << 20;
@@ -173,7 +173,12 @@ async fn dispatch(
         true => (None, Vec::new()),
         false => read_body(&registry.limits.requests, body).await?,
     };
-    let request = route(
+    let parse = if legacy::is_enabled() {
+        route_legacy
+    } else {
+        route
+    };
+    let request = parse(
         parts.method.as_str(),
         parts.uri.path(),
         parts.uri.query().unwrap_or_default(),
@@ -254,7 +259,7 @@ async fn execute(
         )
         .await
     {
-        http_audit::declare_no_change();
+        omit_audit_event();
         return Ok(response);
     }
     let snapshot = match current {
@@ -264,7 +269,7 @@ async fn execute(
     let exists = snapshot.topic_id.is_some();
     match serve_locally(registry, snapshot, rights, request).await? {
         Local::Served(response) => {
-            http_audit::declare_no_change();
+            omit_audit_event();
             Ok(response)
         }
         Local::Forward(change) => {
@@ -273,6 +278,13 @@ async fn execute(
             }
             crate::audit::write(registry, node, &change).await
         }
+    }
+}
+
+/// A request that is served locally, such as the registration of an existing schema, changes nothing.
+fn omit_audit_event() {
+    if !legacy::is_enabled() {
+        http_audit::declare_no_change();
     }
 }
 

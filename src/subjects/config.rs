@@ -8,7 +8,7 @@ use crate::Error;
 use crate::content::Metadata;
 use crate::rules::RuleSet;
 
-/// The fields of `Config` in JSON. A request with any other setting is rejected.
+/// The fields of `Config` in JSON.
 const SETTINGS: [&str; 12] = [
     "alias",
     "normalize",
@@ -37,6 +37,20 @@ pub fn check_setting(scope: &str, name: &str, value: &Value) -> Result<(), Error
     Err(Error::not_permitted(format!(
         "The setting '{name}' {cause}. Remove it from the request."
     )))
+}
+
+/// Whether a field is meant as a setting, including a misspelled or unsupported one. Other fields, such as `subject`, are harmless.
+pub(crate) fn resembles_setting(name: &str) -> bool {
+    const MAX_NAME_BYTES: usize = 64;
+    const MAX_TYPOS: usize = 2;
+    let others = ["compatibility", "aliasForDeks", "ruleSet"];
+    let is_near = |known: &&str| {
+        strsim::osa_distance(&known.to_ascii_lowercase(), &name.to_ascii_lowercase()) <= MAX_TYPOS
+    };
+    name.len() <= MAX_NAME_BYTES
+        && (name.ends_with("Rules")
+            || name == "rules"
+            || SETTINGS.iter().chain(&others).any(is_near))
 }
 
 fn is_strict(policy: &Value) -> bool {

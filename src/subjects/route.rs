@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-use crate::config::{Config, check_setting};
+use crate::config::{Config, check_setting, resembles_setting};
 use crate::content::parse_guid;
 use crate::names::{self, ALL_CONTEXTS, DEFAULT_CONTEXT};
 use crate::request::{IdPart, Options, SchemaFilter, Submission, Target, VersionPart};
@@ -53,10 +53,26 @@ struct Http<'a> {
     context: Option<String>,
     parameters: Vec<(String, String)>,
     body: &'a [u8],
+    is_legacy: bool,
 }
 
 /// `path` and `query` are still percent-encoded.
 pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Error> {
+    parse(method, path, query, body, false)
+}
+
+/// Like [`route`], for `DOHLE_LEGACY`: ignores unsupported fields and parameters and null settings, and takes `limit=0` literally.
+pub fn route_legacy(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Error> {
+    parse(method, path, query, body, true)
+}
+
+fn parse(
+    method: &str,
+    path: &str,
+    query: &str,
+    body: &[u8],
+    is_legacy: bool,
+) -> Result<Request, Error> {
     let segments = path.split('/').filter(|segment| !segment.is_empty());
     let segments: Vec<String> = segments.map(percent_decode).collect();
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
@@ -78,6 +94,7 @@ pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Reque
         context,
         parameters: parameters.collect(),
         body,
+        is_legacy,
     };
     match segments {
         ["subjects"] => http.get(Target::Subjects {
@@ -222,7 +239,19 @@ impl Http<'_> {
 
     fn config(&self, scope: String) -> Result<Request, Error> {
         match self.method {
-            "PUT" => config_change(scope, self.json()?).map(Request::Write),
+            "PUT" => {
+                let mut body: Map<String, Value> = self.json()?;
+                if self.is_legacy {
+                    body.retain(|name, value| {
+                        !value.is_null() && check_setting(&scope, name, value).is_ok()
+                    });
+                }
+                // Without any setting, the request would succeed and do nothing, so its fields are not harmless.
+                if body.keys().any(|name| resembles_setting(name)) {
+                    body.retain(|name, _| resembles_setting(name));
+                }
+                config_change(scope, body).map(Request::Write)
+            }
             "DELETE" => Ok(Request::Write(Change::DeleteConfig { scope })),
             _ => self.get(Target::Config {
                 scope,
@@ -240,14 +269,12 @@ impl Http<'_> {
                 );
                 let mut body: Map<String, Value> = self.json()?;
                 let mode = choice(body.remove("mode"), invalid.clone())?.ok_or(invalid)?;
-                if let Some((name, _)) = body.iter().find(|(_, value)| !value.is_null()) {
-                    return Err(Error::unsupported("field", name));
+                // `force` is a query parameter. Other fields are harmless.
+                let force = self.flag("force");
+                if body.get("force") == Some(&Value::Bool(true)) && !force && !self.is_legacy {
+                    return Err(Error::unsupported("field", "force"));
                 }
-                Ok(Request::Write(Change::SetMode {
-                    scope,
-                    mode,
-                    force: self.flag("force"),
-                }))
+                Ok(Request::Write(Change::SetMode { scope, mode, force }))
             }
             "DELETE" => Ok(Request::Write(Change::DeleteMode {
                 scope,
@@ -275,6 +302,7 @@ impl Http<'_> {
         if let Some(name) = UNSUPPORTED_PARAMETERS
             .iter()
             .find(|name| self.value(name).is_some())
+            && !self.is_legacy
         {
             return Err(Error::unsupported("parameter", name));
         }
@@ -288,7 +316,7 @@ impl Http<'_> {
             deleted: self.flag("deleted") || self.flag("deletedOnly"),
             deleted_only: self.flag("deletedOnly"),
             offset: number("offset").unwrap_or(0),
-            limit: number("limit").filter(|limit| *limit > 0),
+            limit: number("limit").filter(|limit| *limit > 0 || self.is_legacy),
             qualifies_references: self.value("referenceFormat") == Some("qualified"),
             format: self.value("format").map(str::to_owned),
         };
@@ -304,6 +332,7 @@ impl Http<'_> {
         if let Some(name) = UNSUPPORTED_FIELDS
             .iter()
             .find(|name| fields.get(**name).is_some_and(|value| is_set(value)))
+            && !self.is_legacy
         {
             return Err(Error::unsupported("field", name));
         }

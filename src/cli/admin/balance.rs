@@ -10,6 +10,7 @@ use dohle_runtime::ensemble::zab_peer::balance_status::{BrokerShare, Named, Spre
 
 use crate::connection::admin_http;
 use crate::terminal::output::{short_size, table};
+use crate::terminal::println_added;
 use crate::{print_text, println_line};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -33,7 +34,10 @@ pub(crate) fn balance(
         return Ok(());
     }
     let status = fetch(config)?;
-    print_text(&(text(&status.spread) + &overview_text(&status.overview)));
+    print_text(&text(&status.spread));
+    if !dohle_runtime::legacy::is_enabled() {
+        print_text(&overview_text(&status.overview));
+    }
     Ok(())
 }
 
@@ -69,7 +73,7 @@ pub(crate) fn drain(
             overview,
         } = fetch(config)?;
         if overview.replicas_without_space > 0 && !std::mem::replace(&mut has_warned, true) {
-            println_line(
+            println_added(
                 "the drain is waiting for disk space; free some on the other brokers, or add a broker",
             );
         }

@@ -8,6 +8,7 @@ use dohle_client::lag::{self, PartitionLags};
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::offset_reset::{self, Offsets, Target};
 use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
+use dohle_runtime::legacy;
 use regex::Regex;
 use serde_json::{Value, json};
 
@@ -45,7 +46,7 @@ enum Action {
         /// The group id
         group: String,
         /// The new position: start, end, an offset, -N (the last N records of each partition), +N or current-N (a shift), a duration ago (15m), a time (9:00, 2026-12-23T06:15), or @MILLISECONDS
-        #[arg(long, value_name = "WHERE", allow_hyphen_values = true)]
+        #[arg(long, value_name = "WHERE", allow_hyphen_values = true, value_parser = parse_target)]
         to: Target,
         /// Reset only this topic. May be repeated [default: all partitions with committed offsets]
         #[arg(long, short = 't')]
@@ -259,6 +260,13 @@ fn rows(group: &Group, lags: &PartitionLags) -> Rows {
     rows
 }
 
+fn parse_target(text: &str) -> Result<Target, String> {
+    match text.parse() {
+        Ok(moment) if legacy::is_enabled() => Ok(Target::At(moment)),
+        _ => text.parse(),
+    }
+}
+
 struct ResetScope {
     topics: Vec<String>,
     partitions: Vec<i32>,
@@ -321,8 +329,12 @@ async fn reset(
         .map(|partition| {
             let progress = offset_reset::Progress::of(&partition, &offsets, &group.committed);
             (partition, progress)
-        });
-    let plan = offset_reset::plan(client, &partitions.collect(), what.to).await?;
+        })
+        .collect();
+    let plan = match legacy::is_enabled() {
+        true => offset_reset::plan_unchecked(client, &partitions, what.to).await?,
+        false => offset_reset::plan(client, &partitions, what.to).await?,
+    };
     let wanted: Offsets = plan
         .iter()
         .map(|row| (row.partition.clone(), row.new))
@@ -332,6 +344,17 @@ async fn reset(
         Reads::Partitions => client.commit(name, &wanted).await?,
         Reads::Records => client.set_share_offsets(name, &wanted).await?,
     }
+    print_plan(name, &plan, output);
+    if let Target::At(Moment::Time(ms)) = what.to {
+        print_reset_time(ms);
+    }
+    if !yes {
+        crate::print_error("dry run; add --yes to apply the new offsets");
+    }
+    Ok(())
+}
+
+fn print_plan(name: &str, plan: &[offset_reset::Row], output: OutputArgs) {
     let mut rows = Rows::new(&[
         "group",
         "topic",
@@ -341,7 +364,7 @@ async fn reset(
         "replayed",
         "skipped",
     ]);
-    for row in &plan {
+    for row in plan {
         let (replayed, skipped) = row.counts().unzip();
         rows.push(vec![
             json!(name),
@@ -353,14 +376,10 @@ async fn reset(
             json!(skipped),
         ]);
     }
+    if legacy::is_enabled() && !output.json {
+        rows.truncate_columns(5);
+    }
     rows.print(output);
-    if let Target::At(Moment::Time(ms)) = what.to {
-        print_reset_time(ms);
-    }
-    if !yes {
-        crate::print_error("dry run; add --yes to apply the new offsets");
-    }
-    Ok(())
 }
 
 fn print_reset_time(ms: i64) {

@@ -69,7 +69,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         dirs.join(", ")
     ));
     advise();
-    println_line(crate::storage::retention::NEXT_STEP);
+    crate::terminal::println_added(crate::storage::retention::NEXT_STEP);
     Ok(())
 }
 

@@ -198,8 +198,9 @@ fn print_result(plan: &RestorePlan, restored: &Restored, args: &RestoreArgs) {
         ),
     };
     print_notes(&[ownership, COMPLETE.to_owned()], args.output);
-    print_notes(
-        &[crate::storage::retention::NEXT_STEP.to_owned()],
-        args.output,
-    );
+    let hold = crate::storage::retention::NEXT_STEP;
+    match dohle_runtime::legacy::is_enabled() {
+        true => crate::print_error(hold),
+        false => print_notes(&[hold.to_owned()], args.output),
+    }
 }

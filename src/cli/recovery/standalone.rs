@@ -37,7 +37,7 @@ pub(crate) fn run(
     bucket.finish().and(noted)?;
     println_line(&format!("done; you can now start node {}", config.node_id));
     if has_cluster {
-        println_line(crate::storage::retention::NEXT_STEP);
+        crate::terminal::println_added(crate::storage::retention::NEXT_STEP);
     }
     Ok(())
 }

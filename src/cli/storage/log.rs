@@ -11,6 +11,7 @@ use dohle_client::configs::TOPIC;
 use dohle_client::delete_records::delete_before;
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::{Client, ClientError, Position, Range, Refusal, To};
+use dohle_runtime::legacy;
 use serde_json::json;
 
 use crate::connection::connect::{Failure, fail_if_any};
@@ -131,17 +132,20 @@ pub fn run(log: Log, cluster: &Cluster) -> Result<(), String> {
             yes,
             output,
         } => {
+            let from = match before.for_change() {
+                Ok(checked) => checked,
+                Err(_) if legacy::is_enabled() => before,
+                Err(error) => return Err(format!("--before: {error}")),
+            };
             let range = Range {
-                from: before
-                    .for_change()
-                    .map_err(|error| format!("--before: {error}"))?,
+                from,
                 to: Some(Moment::End),
                 partitions: partition,
                 committed: false,
             };
             let consent = match before {
                 _ if dry_run => Consent::DryRun,
-                _ if yes => Consent::Given,
+                _ if yes || legacy::is_enabled() => Consent::Given,
                 _ if is_attended() => Consent::Prompt,
                 Moment::Time(ms) if ms > before_now(0) + CLOCK_SKEW_MS => Consent::UnlessAll,
                 _ => Consent::Given,
@@ -246,7 +250,9 @@ pub async fn truncate(
     if yes {
         return trim(client, topic, &range, Consent::Given, output).await;
     }
-    reject_compact_only(client, topic).await?;
+    if !legacy::is_enabled() {
+        reject_compact_only(client, topic).await?;
+    }
     let mut rows = Rows::new(&["topic", "partition", "start", "end"]);
     for (partition, position) in client.positions(&[topic], &range).await? {
         rows.push(vec![

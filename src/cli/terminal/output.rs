@@ -32,6 +32,11 @@ impl Rows {
         self.rows.push(row);
     }
 
+    /// Keeps only the first `count` columns.
+    pub fn truncate_columns(&mut self, count: usize) {
+        self.columns.truncate(count);
+    }
+
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

@@ -27,7 +27,10 @@ const FORMULA_PREFIXES: [char; 8] = [
 /// Escapes one cell. A spreadsheet that splits at semicolons or tabs ignores the quotes in a comma-separated file. A cell can then start after any
 /// semicolon, tab or line break, so formulas at those positions are escaped with an apostrophe too.
 fn cell(text: &str) -> String {
-    if text.starts_with('-') && text.parse::<serde_json::Number>().is_ok() {
+    if text.starts_with('-')
+        && text.parse::<serde_json::Number>().is_ok()
+        && !dohle_runtime::legacy::is_enabled()
+    {
         return format!("\"{text}\"");
     }
     let mut guarded = String::with_capacity(text.len());

@@ -41,7 +41,10 @@ impl Trail {
     }
 
     pub fn take(&self) -> Changes {
-        std::mem::take(&mut self.0.lock())
+        let mut changes = std::mem::take(&mut *self.0.lock());
+        // An uncertain request gets an event even if it changed nothing.
+        changes.is_uncertain |= crate::legacy::is_enabled();
+        changes
     }
 }
 

@@ -50,6 +50,28 @@ fn unsupported_settings_are_rejected_by_name() {
 }
 
 #[test]
+fn harmless_fields_beside_a_setting_are_ignored() {
+    Registry::default().expect(&[
+        (
+            "PUT /config/s",
+            json!({"compatibility": "FULL", "subject": "s", "id": 1}),
+            r#"{"compatibility":"FULL"}"#,
+        ),
+        ("PUT /config/s", json!({"level": "NONE"}), "'level'"),
+        (
+            "PUT /config/s",
+            json!({"normalize": true, "default_rule_set": {}}),
+            "'default_rule_set'",
+        ),
+        (
+            "PUT /mode/s",
+            json!({"mode": "READONLY", "subject": "s", "force": false}),
+            r#"{"mode":"READONLY"}"#,
+        ),
+    ]);
+}
+
+#[test]
 fn every_setting_is_stored_and_null_unsets_it() {
     let mut config = json!({
         "alias": "t", "normalize": true, "validateFields": true, "validateNewSchemas": false, "validateRules": false,

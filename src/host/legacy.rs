@@ -1,0 +1,13 @@
+//! `DOHLE_LEGACY=1` selects the older behavior where two releases disagree and no behavior serves the scripts of both.
+//!
+//! `docs/upgrading.md` lists the effects, and `compat-tests/frozen/transcripts/legacy.txt` tests them. The list is closed: new behavior must be opt-in instead.
+
+use std::sync::LazyLock;
+
+pub fn is_enabled() -> bool {
+    static IS_ENABLED: LazyLock<bool> = LazyLock::new(|| {
+        std::env::var_os("DOHLE_LEGACY")
+            .is_some_and(|value| !value.is_empty() && value != "0" && value != "false")
+    });
+    *IS_ENABLED
+}
