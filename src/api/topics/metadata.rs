@@ -23,12 +23,8 @@ use crate::cluster::shown_brokers::{controller, shown};
 use crate::submit::{log_topic_change, received, with_quota_charge};
 use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
-<<<<<<< HEAD
-use dohle_base::types::{NodeId, PartitionId, TopicId};
-=======
 use dohle_base::internal_topics::{self, Owner};
-use dohle_base::types::{PartitionId, TopicId};
->>>>>>> w-configs
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::command::{Command, CreatableTopic, CreateTopics, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::partitions::proxies;

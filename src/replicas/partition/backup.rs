@@ -79,28 +79,17 @@ impl State {
             end: self.high_watermark,
             tier: head.map(|head| head.directory.clone()),
         };
-<<<<<<< HEAD
-        // A new leader's high watermark can still be below the end of the tier.
-        (bounds.start <= bounds.end).then(|| BackupView {
-            now,
-            leader_epoch,
-            is_compacted: log.may_be_compacted(),
-            bounds,
-            segments: segments.collect(),
-            epochs: log.leader_epochs().entries().to_vec(),
-=======
         // A new leader's high watermark can still be below the end of the tier, or of the compacted records.
         (bounds.start <= bounds.end && log.cleaner_checkpoint() <= Some(bounds.end)).then(|| {
             BackupView {
                 now,
                 leader_epoch,
                 may_regain_records: self.is_log_end_unconfirmed(),
-                is_compacted: self.config.cleanup_policy.compact,
+                is_compacted: log.may_be_compacted(),
                 bounds,
                 segments: segments.collect(),
                 epochs: log.leader_epochs().entries().to_vec(),
             }
->>>>>>> w-backup
         })
     }
 }

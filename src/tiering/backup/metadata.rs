@@ -148,13 +148,10 @@ impl SavedMetadata {
             .filter(|record| matches!(record, SecurityRecord::Acl(_) | SecurityRecord::Quota(_)));
         saved.records.extend(public.map(Record::Security));
         saved.records.extend(image.stored_service_records());
-<<<<<<< HEAD
+        saved.records.extend(defaults::derived_records(image));
         saved
             .records
             .retain(|record| !restore::is_transient(record));
-=======
-        saved.records.extend(defaults::derived_records(image));
->>>>>>> w-configs
         for (user, ..) in security.scram_users() {
             saved.omitted.push(format!("{OMITTED_USER}{user}"));
         }
