@@ -3,6 +3,7 @@
 pub mod proxy;
 
 use std::fs::{self, File};
+use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
 
@@ -78,7 +79,18 @@ impl Store {
         self.options(self.proxy.port)
     }
 
-    fn options(&self, port: u16) -> Vec<(String, String)> {
+    /// A second route to the server, with its own faults and counts.
+    pub fn another_proxy(&self) -> Result<Proxy> {
+        Ok(Proxy::start(self.port)?)
+    }
+
+    /// The directory in which MinIO keeps the objects of the prefix. Each object is a directory, at the path of its key.
+    pub fn minio_dir(&self) -> PathBuf {
+        self.dir.path().join("data/tiered/prefix")
+    }
+
+    /// The options of a broker that reaches the server at `port`.
+    pub fn options(&self, port: u16) -> Vec<(String, String)> {
         let folder = format!("file://{}/data", self.dir.path().display());
         let (s3, azure) = (
             format!("http://127.0.0.1:{port}"),

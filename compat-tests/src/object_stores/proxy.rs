@@ -1,10 +1,10 @@
-//! A TCP proxy on loopback that delays, counts and fails HTTP requests.
+//! A TCP proxy on loopback that delays, throttles, counts and fails HTTP requests.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const SLOW_DOWN: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 36\r\n\r\n<Error><Code>SlowDown</Code></Error>";
 /// A longer read ends in the body of its response.
@@ -16,6 +16,8 @@ pub enum Mode {
     Forward,
     /// Holds requests, and forwards them when the mode changes.
     Hang,
+    /// Like `Hang`, but only for downloads of segments and of the backup's packs.
+    HangRecordDownloads,
     /// Closes each connection when a request arrives.
     Refuse,
     SlowDown,
@@ -28,6 +30,7 @@ pub enum Mode {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counts {
     pub requests: u64,
+    pub record_downloads: u64,
     pub uploaded_bytes: u64,
     pub downloaded_bytes: u64,
 }
@@ -36,6 +39,9 @@ pub struct Counts {
 struct State {
     mode: Mode,
     delay: Duration,
+    bytes_per_second: Option<u64>,
+    /// When the bytes that are queued for the link will have been sent.
+    busy_until: Option<Instant>,
     counts: Counts,
     is_closed: bool,
 }
@@ -79,6 +85,11 @@ impl Proxy {
         lock(&self.state).delay = delay;
     }
 
+    /// Limits the sum of all connections and both directions.
+    pub fn set_bandwidth(&self, bytes_per_second: u64) {
+        lock(&self.state).bytes_per_second = Some(bytes_per_second);
+    }
+
     pub fn counts(&self) -> Counts {
         lock(&self.state).counts
     }
@@ -96,6 +107,25 @@ impl Drop for Proxy {
     }
 }
 
+fn throttle(state: &Mutex<State>, bytes: usize) {
+    let (mut state, now) = (lock(state), Instant::now());
+    let Some(rate) = state.bytes_per_second else {
+        return;
+    };
+    let start = state.busy_until.map_or(now, |until| until.max(now));
+    let end = start + Duration::from_secs_f64(bytes as f64 / rate as f64);
+    state.busy_until = Some(end);
+    drop(state);
+    thread::sleep(end - now);
+}
+
+fn is_record_download(request: &[u8]) -> bool {
+    let path = request
+        .strip_prefix(b"GET ")
+        .and_then(|rest| rest.split(|byte| *byte == b' ').next());
+    path.is_some_and(|path| path.ends_with(b".pack") || path.ends_with(b".log"))
+}
+
 fn serve(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> {
     let server = TcpStream::connect(("127.0.0.1", port))?;
     server.set_nodelay(true)?;
@@ -104,6 +134,7 @@ fn serve(client: &TcpStream, port: u16, state: &Mutex<State>) -> io::Result<()> 
         scope.spawn(|| {
             let _ = copy(&server, client, |data| {
                 lock(state).counts.downloaded_bytes += data.len() as u64;
+                throttle(state, data.len());
                 if lock(state).mode == Mode::Damage && data.len() > MAX_HEADER_BYTES {
                     data[data.len() - 1] ^= 1;
                 }
@@ -136,6 +167,7 @@ fn copy(
 /// Whether to forward `data`. The client does not pipeline, so a request starts at the start of a read.
 fn admit(mut client: &TcpStream, data: &[u8], state: &Mutex<State>) -> bool {
     lock(state).counts.uploaded_bytes += data.len() as u64;
+    throttle(state, data.len());
     let methods = ["GET /", "PUT /", "POST /", "HEAD /", "DELETE /"];
     if !methods
         .iter()
@@ -146,7 +178,10 @@ fn admit(mut client: &TcpStream, data: &[u8], state: &Mutex<State>) -> bool {
     lock(state).counts.requests += 1;
     let delay = lock(state).delay;
     thread::sleep(delay);
-    while lock(state).mode == Mode::Hang {
+    let has_records = is_record_download(data);
+    lock(state).counts.record_downloads += u64::from(has_records);
+    let is_held = |mode| mode == Mode::Hang || mode == Mode::HangRecordDownloads && has_records;
+    while is_held(lock(state).mode) {
         thread::sleep(Duration::from_millis(20));
     }
     let mode = lock(state).mode;
@@ -155,7 +190,7 @@ fn admit(mut client: &TcpStream, data: &[u8], state: &Mutex<State>) -> bool {
         let _ = io::copy(&mut client, &mut io::sink());
     }
     match mode {
-        Mode::Forward | Mode::Damage => true,
+        Mode::Forward | Mode::Damage | Mode::HangRecordDownloads => true,
         Mode::RefuseDeletions => !data.starts_with(b"DELETE") && !data.starts_with(b"POST"),
         Mode::Hang | Mode::Refuse | Mode::SlowDown => false,
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use rand::{SeedableRng as _, rngs::StdRng};
@@ -16,7 +16,7 @@ use super::model::{Contents, Model, Place, Violation};
 use super::node::files;
 use super::now_ms;
 use super::plan::Feature;
-use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, Topic, VALIDATED};
+use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, TOMBSTONE_RETENTION, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
 use super::workloads::{GROUPS, Producer, Shared, tables, zones};
 use crate::ensemble::Nodes as _;
@@ -26,8 +26,6 @@ use crate::wait;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_RESIDENT_KIB: u64 = 400 << 10;
 const MAX_OPEN_FILES: usize = 3000;
-/// More than the largest record with its share of batch headers, markers and indexes.
-const BYTES_PER_RECORD: u64 = 1000;
 
 /// Retries until `attempt` succeeds. Fails at once on a `Violation`, and with the last error once the deadline has passed.
 pub fn eventually<T>(
@@ -164,8 +162,33 @@ pub fn safety(shared: &Shared, client: &mut Client) -> Result<()> {
     tables::check_rows(shared, &model, client)
 }
 
-/// `slot` is a node of the cluster that `client` is connected to.
-pub fn compare(shared: &Shared, model: &Model, client: &mut Client, slot: u16) -> Result<()> {
+/// Completes a rollback of `model` with the logs of the cluster that `client` is connected to. No client may have written to them since.
+pub fn settled(shared: &Shared, mut model: Model, client: &mut Client) -> Result<Model> {
+    for (&place, partition) in &mut model.partitions {
+        let Some(topic) = shared
+            .topic(place.0)
+            .filter(|_| !partition.unsettled.is_empty())
+        else {
+            continue;
+        };
+        eventually(shared, "records unreadable", || {
+            client.refresh();
+            let (leader, stable) = (client.leader(place)?, client.offset(place, LATEST, true)?);
+            let contents = client.read(&leader, topic, place.1, stable)?;
+            partition.settle(&contents, client.offset(place, LATEST, false)?);
+            Ok(())
+        })?;
+    }
+    Ok(model)
+}
+
+/// Returns one replica of each partition. `slot` is a node of the cluster that `client` is connected to.
+pub fn compare(
+    shared: &Shared,
+    model: &Model,
+    client: &mut Client,
+    slot: u16,
+) -> Result<BTreeMap<Place, Contents>> {
     wait_for_transactions(shared, client)?;
     let mut all = BTreeMap::new();
     for topic in &shared.topics {
@@ -188,11 +211,11 @@ pub fn compare(shared: &Shared, model: &Model, client: &mut Client, slot: u16) -
         })?;
         model.registers.check(name, found)?;
     }
-    Ok(())
+    Ok(all)
 }
 
 /// Reads each replica of a partition, and compares it with the model.
-fn checked_replicas(
+pub fn checked_replicas(
     shared: &Shared,
     model: &Model,
     client: &mut Client,
@@ -229,8 +252,9 @@ fn checked_replicas(
         checked.collect::<Result<Vec<_>>>()
     };
     // Retry once for the compacted topic. A slow reader can see a value, and then miss its tombstone because that has expired in the meantime.
+    let started = Instant::now();
     read().or_else(|error| {
-        if topic.name == COMPACTED {
+        if topic.name == COMPACTED && started.elapsed() > TOMBSTONE_RETENTION / 2 {
             read()
         } else {
             Err(error)
@@ -239,7 +263,7 @@ fn checked_replicas(
 }
 
 /// The findings that `dohle explain --json` has printed, except that other programs have filled the machine's disk, and that a table has a gap.
-/// Deleted records and disabled tables cause gaps, and the model checks which rows may be missing.
+/// `tables::check_rows` checks each gap and its cause.
 pub fn findings(output: &str) -> Vec<Value> {
     output
         .lines()
@@ -444,10 +468,7 @@ pub fn cost(shared: &Shared, elapsed: Duration) -> Result<()> {
             Ok(())
         })?;
     }
-    let (data, seconds) = (
-        shared.model().new_id() * BYTES_PER_RECORD,
-        elapsed.as_secs(),
-    );
+    let (data, seconds) = (shared.written_bytes(), elapsed.as_secs());
     // Each restore and each new replica can copy all data once more. Segments and backups also have a fixed cost per second.
     let copies = 3 + cluster.plan.steps.len() as u64;
     let mut objects = files(&cluster.bucket());

@@ -19,6 +19,7 @@ use super::client::Client;
 use super::network::Network;
 use super::node::{self, Node, Output, Port};
 use super::plan::{Feature, Plan};
+use super::store::ObjectStore;
 use super::workloads::{tables, zones};
 use super::{declared_access, lock, now_ms};
 use crate::ensemble::{Nodes, log_tail};
@@ -56,6 +57,7 @@ pub struct Cluster {
     pub access_revision: AtomicU16,
     host: Ipv4Addr,
     nodes: Mutex<BTreeMap<u16, Node>>,
+    pub store: ObjectStore,
 }
 
 impl Cluster {
@@ -69,6 +71,7 @@ impl Cluster {
         let [b, c, d] = std::array::from_fn(|_| rand::random_range(1..255));
         let cluster = Self {
             plan: plan.clone(),
+            store: ObjectStore::start(plan, &dir)?,
             dir,
             network: Network::default(),
             voters: voters.into(),
@@ -112,7 +115,7 @@ impl Cluster {
     }
 
     pub fn bucket(&self) -> PathBuf {
-        self.dir.join("bucket")
+        self.store.dir()
     }
 
     pub fn observer_broker(&self) -> Option<u16> {
@@ -206,6 +209,11 @@ impl Cluster {
             "log.durable.journal.bytes=8192",
         );
         add(has(Feature::SmallLimits), SMALL_LIMITS);
+        add(has(Feature::NoScrubber), "log.scrub.max.bytes.per.second=0");
+        add(
+            has(Feature::InternalTopics),
+            "auto.create.topics.enable=true",
+        );
         add(has(Feature::MemoryLimit), "memory.budget.bytes=16777216");
         add(
             has(Feature::Acls),
@@ -269,10 +277,7 @@ impl Cluster {
             ]);
         }
         if has(Feature::Tiered) && slot != LINK_SOURCE {
-            options.push(format!(
-                "remote.log.storage.url=file://{}",
-                self.bucket().display()
-            ));
+            options.extend(self.store.options(slot == REHEARSAL));
         }
         if has(Feature::DeclaredAccess) && slot != LINK_SOURCE {
             options.extend(declared_access::options(self));

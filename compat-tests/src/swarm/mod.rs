@@ -13,7 +13,9 @@ mod network;
 mod node;
 pub mod plan;
 mod steps;
+mod store;
 mod topics;
+mod traffic;
 mod workloads;
 
 use std::collections::BTreeSet;

@@ -9,6 +9,9 @@ use anyhow::{Result, bail};
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
+use crate::object_stores::S3_NEEDS;
+use crate::prepare;
+
 macro_rules! named {
     ($(#[$doc:meta])* $kind:ident { $($(#[$about:meta])* $variant:ident = $name:literal,)* }) => {
         $(#[$doc])*
@@ -64,6 +67,24 @@ named! {
         Zones = "zones",
         /// Iceberg tables that are turned off and on.
         Tables = "tables",
+        /// The bucket is in MinIO, behind a slow link.
+        S3 = "s3",
+        /// A compacted topic with megabytes of data and many keys.
+        Bulk = "bulk",
+        /// Damage stays unnoticed until something reads it, as on a large broker.
+        NoScrubber = "no-scrubber",
+        /// Undeclared topic configs are removed. The mirror topic inherits its retention from the link's source.
+        Reconciler = "reconciler",
+        /// Topics are created automatically, and a client looks up, reads and writes internal topics.
+        InternalTopics = "internal-topics",
+        LeakedIds = "leaked-ids",
+        SlowSenders = "slow-senders",
+        /// Processes are killed during restores, moves and repairs.
+        Interruptions = "interruptions",
+        /// Each procedure is performed twice in a row.
+        Twice = "twice",
+        /// A fault lasts until `dohle explain` reports it.
+        LastingFaults = "lasting-faults",
     }
 }
 
@@ -91,6 +112,10 @@ named! {
         RestoreBucket = "restore-bucket",
         Rehearse = "rehearse",
         Clone = "clone",
+        UncleanElection = "unclean-election",
+        Adopt = "adopt",
+        ChangePolicy = "change-policy",
+        /// The first fault. All earlier actions are procedures.
         Kill = "kill",
         KillAll = "kill-all",
         Pause = "pause",
@@ -107,12 +132,26 @@ named! {
 }
 
 impl Feature {
+    /// What this machine lacks for the feature.
+    pub fn missing(self) -> Option<String> {
+        let programs = match self {
+            Self::S3 => S3_NEEDS,
+            _ => &[],
+        };
+        let program = programs
+            .iter()
+            .find(|program| !prepare::installed(program))?;
+        Some(format!("{program} is not installed"))
+    }
+
     fn probability(self) -> f64 {
         match self {
             Self::FiveNodes | Self::ObserverBroker => 0.12,
             Self::SingleNode | Self::Tls | Self::Mirrored | Self::Validated => 0.25,
             Self::ClassicGroup | Self::ConsumerGroup | Self::PreviousRelease => 0.3,
             Self::Tiered | Self::Compacted | Self::Tombstones | Self::Zones => 0.7,
+            Self::Twice | Self::SlowSenders => 0.15,
+            Self::InternalTopics | Self::LeakedIds | Self::LastingFaults => 0.25,
             _ => 0.5,
         }
     }
@@ -122,6 +161,7 @@ impl Feature {
             Self::Tombstones | Self::LateCleaners => &[Self::Compacted],
             Self::DeclaredAccess => &[Self::Acls],
             Self::Zones => &[Self::Racks],
+            Self::S3 => &[Self::Tiered],
             _ => &[],
         }
     }
@@ -134,6 +174,8 @@ impl Feature {
             Self::PreviousRelease => &[Self::SmallLimits],
             // The previous release has no memory budget, no bucket transport and no tables.
             Self::MemoryLimit | Self::Zones | Self::Tables => &[Self::PreviousRelease],
+            // The previous release keeps its own state in topic configs, and creates `_schemas` as an ordinary topic.
+            Self::Reconciler | Self::InternalTopics => &[Self::PreviousRelease],
             _ => &[],
         }
     }
@@ -144,6 +186,7 @@ impl Action {
         match self {
             Self::MoveLogDirs | Self::FailedDisk => &[Feature::TwoLogDirs],
             Self::Promote => &[Feature::Mirrored],
+            Self::ChangePolicy => &[Feature::Compacted],
             Self::RestoreSavedBackup
             | Self::RestoreBucket
             | Self::Rehearse
@@ -182,6 +225,8 @@ impl Action {
                 | Self::RestoreBucket
                 | Self::Rehearse
                 | Self::Clone
+                | Self::UncleanElection
+                | Self::Adopt
                 | Self::DamageReplica
                 | Self::DamageAllReplicas
         )
@@ -333,6 +378,11 @@ impl Plan {
             .collect();
         actions.extend(repeated);
         actions.shuffle(&mut random);
+        if features.contains(&Feature::Twice) {
+            let repeat =
+                |action| std::iter::repeat_n(action, if action < Action::Kill { 2 } else { 1 });
+            actions = actions.into_iter().flat_map(repeat).collect();
+        }
         let steps = actions
             .into_iter()
             .enumerate()

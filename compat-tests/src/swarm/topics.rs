@@ -1,6 +1,7 @@
 //! The topics of a run, and the format of their records.
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::model::Place;
@@ -13,6 +14,10 @@ pub const TIERED: &str = "tiered";
 pub const EXPIRING: &str = "expiring";
 pub const VALIDATED: &str = "validated";
 pub const MIRRORED: &str = "mirrored";
+pub const BULK: &str = "bulk";
+
+pub const BULK_KEYS: u64 = 1024;
+pub const BULK_VALUE_BYTES: usize = 4096;
 
 pub const RETENTION: Duration = Duration::from_secs(5);
 pub const TOMBSTONE_RETENTION: Duration = Duration::from_secs(8);
@@ -24,6 +29,10 @@ pub struct Topic {
     pub name: &'static str,
     pub partitions: i32,
     pub is_tiered: bool,
+    /// Whether the topic is created with `cleanup.policy=compact`.
+    pub is_compacted: bool,
+    /// Whether the topic was last created with `retention.ms=-1`, in addition to `configs`.
+    pub declares_retention: AtomicBool,
     pub has_table: bool,
     pub configs: Vec<String>,
     /// The schema id that the values of a validated topic carry.
@@ -89,6 +98,14 @@ impl Topic {
         if plan.has(Feature::Mirrored) {
             topics.push(Topic::new(MIRRORED, 2, &[]));
         }
+        if plan.has(Feature::Bulk) {
+            let configs = [
+                "cleanup.policy=compact",
+                "min.cleanable.dirty.ratio=0.15",
+                "segment.bytes=1048576",
+            ];
+            topics.push(Topic::new(BULK, 1, &configs));
+        }
         topics
     }
 
@@ -97,6 +114,8 @@ impl Topic {
             name,
             partitions,
             is_tiered: configs.contains(&"remote.storage.enable=true"),
+            is_compacted: configs.contains(&"cleanup.policy=compact"),
+            declares_retention: false.into(),
             has_table: false,
             configs: ["segment.ms=1000"]
                 .iter()
@@ -124,6 +143,7 @@ impl Topic {
                 text.as_bytes(),
             ]
             .concat(),
+            None if self.name == BULK => text.repeat(BULK_VALUE_BYTES / text.len()).into_bytes(),
             None => text.repeat(1 + (id % 40) as usize).into_bytes(),
         }
     }

@@ -3,6 +3,7 @@
 //! A request is recorded in the model before it is sent. Until its response arrives, the model accepts both outcomes.
 
 mod registers;
+mod rollback;
 #[cfg(test)]
 mod tests;
 
@@ -74,9 +75,21 @@ pub struct Partition {
     pub retention_ms: Option<i64>,
     /// The highest offset of any DeleteRecords request.
     pub deleted_below: i64,
+    /// The highest offset of an acknowledged DeleteRecords request.
+    pub confirmed_start: i64,
     /// The offsets whose loss `dohle log skip` has announced.
     pub skipped: Vec<RangeInclusive<i64>>,
     pub writes: BTreeMap<u64, Write>,
+    /// The acknowledgments that a rollback has withdrawn, until the new end of the log is known.
+    pub unsettled: BTreeMap<u64, (i64, Instant)>,
+    /// The records that were beyond the end of the log after a rollback.
+    discarded: BTreeSet<u64>,
+}
+
+impl Partition {
+    pub fn is_skipped(&self, offset: i64) -> bool {
+        self.skipped.iter().any(|range| range.contains(&offset))
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -152,25 +165,6 @@ impl Model {
         }
     }
 
-    /// Accepts the loss of everything that was acknowledged after a backup. `is_backed_up` returns whether the backup includes a topic's records.
-    pub fn roll_back(&mut self, backup: Instant, is_backed_up: impl Fn(&str) -> bool) {
-        for ((topic, _), partition) in &mut self.partitions {
-            for write in partition.writes.values_mut() {
-                write
-                    .acknowledged
-                    .take_if(|(_, at)| *at > backup || !is_backed_up(topic));
-            }
-        }
-        for outcome in self.transactions.values_mut() {
-            if *outcome == Outcome::Committing
-                || matches!(*outcome, Outcome::Committed(at) if at > backup)
-            {
-                *outcome = Outcome::RolledBack;
-            }
-        }
-        self.registers.roll_back(backup);
-    }
-
     fn outcome(&self, write: &Write) -> Option<Outcome> {
         write.transaction.map(|id| self.transactions[&id])
     }
@@ -211,6 +205,13 @@ impl Model {
     /// Compares one replica with the model.
     pub fn check(&self, place: Place, contents: &Contents, now_ms: i64) -> Result<(), Violation> {
         let partition = &self.partitions[&place];
+        if contents.start < partition.confirmed_start {
+            let detail = format!(
+                "{place:?} starts at {} instead of {}",
+                contents.start, partition.confirmed_start
+            );
+            return Err(Violation::new("deleted records returned", detail));
+        }
         let mut present = BTreeMap::new();
         for (&offset, &id) in &contents.records {
             let write = partition
@@ -235,12 +236,7 @@ impl Model {
                 .is_some_and(|retention| write.timestamp_ms + retention <= now_ms);
             let is_deleted =
                 offset < contents.start && (has_expired || offset < partition.deleted_below);
-            if !is_deleted
-                && !partition
-                    .skipped
-                    .iter()
-                    .any(|range| range.contains(&offset))
-            {
+            if !is_deleted && !partition.is_skipped(offset) {
                 missing.push((offset, write));
             }
         }
@@ -268,7 +264,9 @@ impl Model {
         contents: &Contents,
         mut missing: Vec<(i64, &'a Write)>,
     ) -> Result<Vec<(i64, &'a Write)>, Violation> {
-        let writes = &self.partitions[&place].writes;
+        let Partition {
+            writes, discarded, ..
+        } = &self.partitions[&place];
         let newest: BTreeMap<_, _> = contents
             .records
             .iter()
@@ -276,8 +274,11 @@ impl Model {
             .collect();
         // A tombstone without a response may be at any offset.
         let mut deleted_at = BTreeMap::new();
-        for write in writes.values() {
-            if write.is_tombstone && self.outcome(write) != Some(Outcome::Uncommitted) {
+        for (id, write) in writes {
+            if write.is_tombstone
+                && !discarded.contains(id)
+                && self.outcome(write) != Some(Outcome::Uncommitted)
+            {
                 let offset = write.acknowledged.map_or(i64::MAX, |(offset, _)| offset);
                 let latest = deleted_at.entry(write.key).or_insert(offset);
                 *latest = offset.max(*latest);
@@ -316,12 +317,7 @@ impl Model {
                 else {
                     continue;
                 };
-                if offset < contents.start
-                    || partition
-                        .skipped
-                        .iter()
-                        .any(|range| range.contains(&offset))
-                {
+                if offset < contents.start || partition.is_skipped(offset) {
                     continue;
                 }
                 let is_present = contents.records.get(&offset) == Some(id);

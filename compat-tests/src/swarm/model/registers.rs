@@ -10,6 +10,7 @@ struct Update {
     /// `None` deletes the value.
     value: Option<i64>,
     acknowledged: Option<Instant>,
+    is_rolled_back: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -20,6 +21,7 @@ impl Registers {
         let update = Update {
             value,
             acknowledged: None,
+            is_rolled_back: false,
         };
         self.0.entry(name.to_owned()).or_default().push(update);
     }
@@ -34,6 +36,7 @@ impl Registers {
     pub(super) fn roll_back(&mut self, backup: Instant) {
         for update in self.0.values_mut().flatten() {
             update.acknowledged.take_if(|at| *at > backup);
+            update.is_rolled_back = update.acknowledged.is_none();
         }
     }
 
@@ -41,13 +44,17 @@ impl Registers {
         self.0.keys().map(String::as_str)
     }
 
-    /// The value must be the last acknowledged one. An update without a response may have taken effect at any later time.
+    /// The value must be the last acknowledged one. An update without a response may have taken effect at any later time, but not after a restore.
     pub fn check(&self, name: &str, found: Option<i64>) -> Result<(), Violation> {
-        let (acknowledged, unknown): (Vec<_>, Vec<_>) = self.0[name]
+        let updates = &self.0[name];
+        let last = updates
             .iter()
-            .partition(|update| update.acknowledged.is_some());
-        let expected = acknowledged.last().and_then(|update| update.value);
-        if found == expected || unknown.iter().any(|update| update.value == found) {
+            .rposition(|update| update.acknowledged.is_some());
+        let expected = last.and_then(|last| updates[last].value);
+        let mut possible = updates.iter().enumerate().filter(|(index, update)| {
+            Some(*index) > last || update.acknowledged.is_none() && !update.is_rolled_back
+        });
+        if found == expected || possible.any(|(_, update)| update.value == found) {
             return Ok(());
         }
         Err(Violation::new(

@@ -142,3 +142,59 @@ fn a_register_has_its_last_acknowledged_value_or_one_without_a_response() {
         [None, Some(1), Some(2), Some(3)].map(|found| registers.check("offset", found).is_ok());
     assert_eq!(accepted, [false, false, true, true]);
 }
+
+#[test]
+fn a_rollback_loses_only_the_end_of_a_log() {
+    let start = Instant::now();
+    let mut model = written(
+        start,
+        &[(1, false), (2, false), (3, false), (1, true), (4, false)],
+    );
+    model.partition(PLACE).is_compacted = true;
+    model.roll_back(start, |_| true);
+    let restored = |ids: &[u64], end| {
+        let mut model = model.clone();
+        model.partition(PLACE).settle(&contents(0, ids), end);
+        verdict(&model, 0, ids)
+    };
+    assert_eq!(restored(&[0], 1), "ok");
+    assert_eq!(restored(&[0, 2], 3), "acknowledged records lost");
+    // The tombstone explains the missing key only if the restored log reaches it.
+    assert_eq!(restored(&[1, 2], 3), "acknowledged records lost");
+    assert_eq!(restored(&[1, 2, 4], 5), "ok");
+}
+
+#[test]
+fn a_backup_may_have_compacted_records_but_no_discarded_ones() {
+    let start = Instant::now();
+    let mut model = written(start, &[(1, false); 3]);
+    let (partition, original) = (model.partition(PLACE), contents(0, &[1]));
+    partition.is_compacted = true;
+    partition.roll_back(Some(start));
+    partition.settle(&original, 2);
+    let is_accepted = |ids: &[u64]| {
+        model
+            .check_copy(PLACE, &original, &contents(0, ids))
+            .is_ok()
+    };
+    assert!(is_accepted(&[0, 1]) && !is_accepted(&[1, 2]));
+}
+
+#[test]
+fn deleted_records_must_not_return() {
+    let mut model = written(Instant::now(), &[(0, false); 2]);
+    model.partition(PLACE).confirmed_start = 1;
+    assert_eq!(verdict(&model, 0, &[0, 1]), "deleted records returned");
+}
+
+#[test]
+fn a_rolled_back_value_is_accepted_only_until_the_next_update() {
+    let (mut registers, backup) = (Registers::default(), Instant::now());
+    registers.send("offset", Some(1));
+    registers.acknowledge("offset", backup + Duration::from_secs(1));
+    registers.roll_back(backup);
+    assert!(registers.check("offset", Some(1)).is_ok());
+    registers.send("offset", Some(2));
+    registers.acknowledge("offset", backup + Duration::from_secs(2));
+    assert!(registers.check("offset", Some(1)).is_err());
+}

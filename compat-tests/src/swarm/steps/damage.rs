@@ -19,7 +19,9 @@ use crate::swarm::checks::{self, eventually};
 use crate::swarm::client::LAST_TIERED;
 use crate::swarm::model::{Place, Violation};
 use crate::swarm::node::files;
-use crate::swarm::topics::{COMPACTED, EXPIRING, MIRRORED};
+use crate::swarm::plan::Feature;
+use crate::swarm::topics::{BULK, EXPIRING, MIRRORED};
+use crate::swarm::traffic::RepairMeter;
 
 /// The checksum of a batch covers the bytes from here on.
 const CHECKSUMMED_FROM: u64 = 21;
@@ -56,7 +58,11 @@ fn batches(file: &Path) -> Vec<StoredBatch> {
 
 impl Operator<'_> {
     /// A replica's segments that have records, without the last one: damage at the end of a log looks like an interrupted write.
-    fn closed_segments(&self, node: u16, (topic, partition): (&str, i32)) -> Vec<PathBuf> {
+    pub(super) fn closed_segments(
+        &self,
+        node: u16,
+        (topic, partition): (&str, i32),
+    ) -> Vec<PathBuf> {
         let dirs = self
             .cluster
             .log_dirs(node)
@@ -122,7 +128,13 @@ impl Operator<'_> {
             };
             repairable.push((topic, partition, copied_to));
         }
-        let is_stopped = self.random.random_bool(0.4);
+        let meter = RepairMeter::start(self.shared, node);
+        // Only a stopped broker gets damage that needs a large repair.
+        let is_stopped = self.random.random_bool(if self.shared.has(Feature::Bulk) {
+            0.8
+        } else {
+            0.4
+        });
         if is_stopped {
             let signal = self.pick(&[Signal::TERM, Signal::KILL])?;
             self.cluster.stop(node, signal)?;
@@ -137,7 +149,7 @@ impl Operator<'_> {
             });
             let mut all: Vec<_> = segments.iter().flat_map(|file| batches(file)).collect();
             // Prefer the newest segments, on which compaction and uploads are still working.
-            if self.random.random_bool(0.7) {
+            if self.random.random_bool(0.7) && topic != BULK {
                 all.drain(..all.len().saturating_sub(12));
             }
             let Some(batch) = all.choose(&mut self.random) else {
@@ -174,7 +186,20 @@ impl Operator<'_> {
             }
         }
         self.cluster.restart(node)?;
+        if self.shared.has(Feature::NoScrubber) && self.shared.has(Feature::TwoLogDirs) {
+            // The operator empties the failing disk, so a move is the first to read most of the damage.
+            self.swap_log_dirs(node)?;
+        } else if self.shared.has(Feature::Interruptions) {
+            self.cluster.wait_until_ready(node)?;
+            let cluster = self.cluster;
+            std::thread::scope(|scope| {
+                // The verification finds the damage, and starts the repairs.
+                scope.spawn(|| cluster.node_command(node, "log verify"));
+                self.interrupt(node)
+            })?;
+        }
         self.wait_until_repaired(node)?;
+        meter.check(self.shared)?;
         Ok(is_damaged)
     }
 
@@ -197,7 +222,7 @@ impl Operator<'_> {
             .shared
             .topics
             .iter()
-            .filter(|topic| ![COMPACTED, EXPIRING, MIRRORED].contains(&topic.name));
+            .filter(|topic| !topic.is_compacted && ![EXPIRING, MIRRORED].contains(&topic.name));
         let place = self.pick(&topics.flat_map(|topic| topic.places()).collect::<Vec<_>>())?;
         let last_tiered = self.client.offset(place, LAST_TIERED, false)?;
         let replicas = self.client.metadata()?.partition(place)?.replicas.clone();

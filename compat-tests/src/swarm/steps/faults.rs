@@ -36,7 +36,7 @@ impl Operator<'_> {
             match *fault {
                 Fault::Paused(node) => cluster.signal(node, Signal::CONT)?,
                 Fault::Isolated(node) => cluster.network.reconnect(node),
-                Fault::StoreOutage => fs::rename(moved_away(&cluster.bucket()), cluster.bucket())?,
+                Fault::StoreOutage => cluster.store.end_outage()?,
                 Fault::FailedDisk(node) => {
                     cluster.kill(node)?;
                     let dir = cluster.log_dirs(node).swap_remove(1);
@@ -130,8 +130,7 @@ impl Operator<'_> {
         if self.faults.contains(&Fault::StoreOutage) {
             return Ok(false);
         }
-        let bucket = self.cluster.bucket();
-        fs::rename(&bucket, moved_away(&bucket))?;
+        self.cluster.store.begin_outage()?;
         self.begin(Fault::StoreOutage)
     }
 }

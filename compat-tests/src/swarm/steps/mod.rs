@@ -4,9 +4,12 @@
 //! removes the last copy of a record unless it records that loss in the model.
 
 mod damage;
+mod diagnosis;
 mod faults;
 mod operations;
+mod overlap;
 mod restores;
+mod salvage;
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -22,8 +25,9 @@ use super::client::{Client, TIMEOUT};
 use super::cluster::{Cluster, LINK_SOURCE};
 use super::plan::{Action, Feature, Step};
 use super::topics::{EXPIRING, MIRRORED, Topic, VALIDATED};
-use super::workloads::Shared;
+use super::traffic;
 use super::workloads::registers::register_schema;
+use super::workloads::{Shared, fill_bulk_topic, neighbors};
 use crate::ensemble::Nodes as _;
 use crate::wait;
 
@@ -65,6 +69,11 @@ impl<'a> Operator<'a> {
         cluster.restart_all()?;
         cluster.wait_until_ready(1)?;
         cluster.wait_until_whole()?;
+        if shared.has(Feature::InternalTopics) {
+            checks::eventually(shared, "metadata unreadable", || {
+                neighbors::look_up_internal_topics(&mut operator.client)
+            })?;
+        }
         if let Some(topic) = shared.topic(VALIDATED) {
             let register = || {
                 register_schema(
@@ -85,6 +94,12 @@ impl<'a> Operator<'a> {
             cluster.configure(LINK_SOURCE, 1)?;
             cluster.start(LINK_SOURCE)?;
             cluster.wait_until_ready(LINK_SOURCE)?;
+            if shared.has(Feature::Reconciler) {
+                let line = "configs set broker log.retention.ms=-1";
+                cluster
+                    .client_command(&cluster.address(LINK_SOURCE), line, wait::SOON)?
+                    .required()?;
+            }
         }
         for topic in &shared.topics {
             operator.create_topic(topic)?;
@@ -104,6 +119,9 @@ impl<'a> Operator<'a> {
         if operator.previous_release.is_none() {
             checks::wait_for_journal(shared, &mut operator.client)?;
         }
+        if shared.has(Feature::Bulk) {
+            fill_bulk_topic(shared, &mut operator.random)?;
+        }
         Ok(operator)
     }
 
@@ -112,8 +130,10 @@ impl<'a> Operator<'a> {
             "topics create {} --partitions {}",
             topic.name, topic.partitions
         );
-        let keeps_all =
-            topic.name != EXPIRING && !self.cluster.has_broker_retention.load(Ordering::Relaxed);
+        let inherits_retention = self.cluster.has_broker_retention.load(Ordering::Relaxed)
+            || topic.name == MIRRORED && self.shared.has(Feature::Reconciler);
+        let keeps_all = topic.name != EXPIRING && !inherits_retention;
+        topic.declares_retention.store(keeps_all, Ordering::Relaxed);
         for config in topic
             .configs
             .iter()
@@ -143,7 +163,11 @@ impl<'a> Operator<'a> {
         if step.action.needs_current_release() {
             self.upgrade()?;
         }
+        let lasts = self.shared.has(Feature::LastingFaults) && self.faults.is_empty();
         let applied = self.apply(step.action)?;
+        if applied && lasts {
+            self.expect_report_of(step.action)?;
+        }
         self.fault_age += usize::from(!self.faults.is_empty());
         if applied && self.faults.is_empty() && !step.action.overlaps_faults() {
             self.recover()?;
@@ -174,6 +198,9 @@ impl<'a> Operator<'a> {
             Action::RestoreSavedBackup => self.restore_saved_backup(),
             Action::Rehearse => self.rehearse(),
             Action::Clone => self.start_clone(),
+            Action::UncleanElection => self.elect_unclean(),
+            Action::Adopt => self.adopt(),
+            Action::ChangePolicy => self.change_policy(),
             Action::Kill => self.kill(),
             Action::KillAll => self.kill_all(),
             Action::Pause => self.pause(),
@@ -188,11 +215,12 @@ impl<'a> Operator<'a> {
         }
     }
 
-    /// Ends all faults, and checks the cluster's safety, liveness and cost.
+    /// Ends all faults, and checks the cluster's safety, liveness, backup, cost and diagnosis.
     pub fn finish(&mut self, started: Instant) -> Result<()> {
         self.wait(Duration::from_secs(2))?;
         self.recover()?;
         self.upgrade()?;
+        self.resume_compaction()?;
         let recovered = Instant::now();
         checks::eventually(self.shared, "clients do not recover", || {
             self.shared.ensure_all_succeeded_since(recovered)
@@ -201,7 +229,12 @@ impl<'a> Operator<'a> {
         checks::safety(self.shared, &mut self.client)?;
         checks::liveness(self.shared, &mut self.client)?;
         checks::safety(self.shared, &mut self.client)?;
-        checks::cost(self.shared, started.elapsed())
+        checks::cost(self.shared, started.elapsed())?;
+        if self.shared.has(Feature::Tiered) {
+            self.check_final_backup()?;
+        }
+        traffic::check_store(self.shared, started.elapsed())?;
+        self.check_diagnosis()
     }
 
     /// Lets the workloads run.

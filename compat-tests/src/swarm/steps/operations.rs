@@ -19,7 +19,7 @@ use crate::swarm::cluster::{LINK_SOURCE, MAX_NODES};
 use crate::swarm::model::Violation;
 use crate::swarm::node;
 use crate::swarm::plan::Feature;
-use crate::swarm::topics::{COMPACTED, MIRRORED, PLAIN};
+use crate::swarm::topics::{MIRRORED, PLAIN};
 use crate::swarm::workloads::registers::request;
 use crate::swarm::workloads::tables;
 use crate::{binary, wait};
@@ -65,7 +65,11 @@ impl Operator<'_> {
         Ok(true)
     }
 
-    fn assign(&mut self, (topic, partition): (&str, i32), replicas: &[u16]) -> Result<()> {
+    pub(super) fn assign(
+        &mut self,
+        (topic, partition): (&str, i32),
+        replicas: &[u16],
+    ) -> Result<()> {
         let topics = json!([{"name": topic, "partitions": [{"partition_index": partition, "replicas": replicas}]}]);
         self.client.refresh();
         request(
@@ -171,6 +175,9 @@ impl Operator<'_> {
             self.wait(Duration::from_millis(pause))?;
         }
         self.shared.is_busy.store(false, Ordering::Relaxed);
+        if self.faults.is_empty() {
+            self.swap_log_dirs(node)?;
+        }
         Ok(is_accepted)
     }
 
@@ -229,7 +236,7 @@ impl Operator<'_> {
     pub(super) fn change_config(&mut self) -> Result<Applied> {
         let topic = self.any_writable_topic()?;
         let is_tierable =
-            self.shared.has(Feature::Tiered) && topic.name != COMPACTED && self.random.random();
+            self.shared.has(Feature::Tiered) && !topic.is_compacted && self.random.random();
         let change = self.pick(if is_tierable {
             &TIER_CHANGES
         } else {
@@ -246,7 +253,7 @@ impl Operator<'_> {
             .client
             .offset(place, LATEST, false)
             .ok()
-            .filter(|_| topic.name != COMPACTED)
+            .filter(|_| !topic.is_compacted)
         else {
             return Ok(false);
         };
@@ -255,17 +262,27 @@ impl Operator<'_> {
         model.partition(place).deleted_below = offset.max(model.partition(place).deleted_below);
         drop(model);
         let topics = json!([{"name": place.0, "partitions": [{"partition_index": place.1, "offset": offset}]}]);
-        Ok(request(
+        let is_confirmed = request(
             &self.client.leader(place)?,
             "DeleteRecords",
             2,
             &json!({"topics": topics, "timeout_ms": 3000}),
         )
-        .is_ok())
+        .is_ok();
+        if is_confirmed {
+            let mut model = self.shared.model();
+            let start = &mut model.partition(place).confirmed_start;
+            *start = offset.max(*start);
+        }
+        Ok(is_confirmed)
     }
 
     /// Deletes a topic, and creates an empty one with the same name.
     pub(super) fn recreate_topic(&mut self) -> Result<Applied> {
+        // A client library could create the deleted topic automatically.
+        if self.shared.has(Feature::InternalTopics) {
+            return Ok(false);
+        }
         // Exclude the plain topic, because the committed offsets refer to it.
         let topics: Vec<_> = self
             .shared
@@ -284,6 +301,7 @@ impl Operator<'_> {
             let mut model = self.shared.model();
             let partition = model.partition(place);
             (partition.writes, partition.skipped, partition.deleted_below) = Default::default();
+            partition.confirmed_start = 0;
         }
         self.shared.generation.fetch_add(1, Ordering::Relaxed);
         checks::wait_until_in_sync(self.shared, &mut self.client)?;

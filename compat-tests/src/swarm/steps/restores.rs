@@ -1,6 +1,6 @@
 //! Backups, restores after the loss of all nodes, and copies of the cluster that run beside it and share its bucket.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,10 +14,10 @@ use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{self, eventually};
 use crate::swarm::client::{Client, TIMEOUT};
 use crate::swarm::cluster::{CLONE, Cluster, REHEARSAL};
-use crate::swarm::model::Model;
+use crate::swarm::model::{Contents, Model, Place};
 use crate::swarm::node::copy_dir;
 use crate::swarm::plan::Feature;
-use crate::swarm::topics::{COMPACTED, TIERED};
+use crate::swarm::topics::TIERED;
 use crate::swarm::workloads::{Shared, tables};
 use crate::wait;
 
@@ -39,7 +39,9 @@ pub struct Snapshot {
 }
 
 fn is_backed_up(shared: &Shared, topic: &str) -> bool {
-    topic == COMPACTED || shared.topic(topic).is_some_and(|topic| topic.is_tiered)
+    shared
+        .topic(topic)
+        .is_some_and(|topic| topic.is_tiered || topic.is_compacted)
 }
 
 impl Operator<'_> {
@@ -126,6 +128,8 @@ impl Operator<'_> {
     /// Starts the other nodes, lets records expire again, and replaces the tables.
     fn complete_restore(&mut self) -> Result<Applied> {
         self.recover()?;
+        let model = self.shared.model().clone();
+        *self.shared.model() = checks::settled(self.shared, model, &mut self.client)?;
         let output = self.cluster.client_command(
             &self.cluster.address(1),
             "retention resume --yes",
@@ -140,15 +144,20 @@ impl Operator<'_> {
         Ok(true)
     }
 
-    /// Waits until the bucket has everything that was acknowledged before the returned time.
-    fn wait_for_backup(&mut self) -> Result<Instant> {
-        self.promote()?;
-        let paused = self.shared.pause();
+    /// Returns a time at which every transaction had its markers.
+    pub(super) fn time_without_transactions(&mut self) -> Result<Instant> {
+        let _paused = self.shared.pause();
         checks::wait_for_transactions(self.shared, &mut self.client)?;
-        let time = Instant::now();
-        drop(paused);
+        Ok(Instant::now())
+    }
+
+    /// Waits until the bucket has everything that was acknowledged before the returned time.
+    pub(super) fn wait_for_backup(&mut self) -> Result<Instant> {
+        self.promote()?;
+        self.resume_compaction()?;
+        let time = self.time_without_transactions()?;
         eventually(self.shared, "the backup is stale", || {
-            for node in 1..=self.cluster.nodes() {
+            for node in (1..=self.cluster.nodes()).filter(|node| self.cluster.is_running(*node)) {
                 // The gauge may be a second old.
                 let limit = time.elapsed().as_secs_f64() - 2.0;
                 let metrics = self.cluster.http_get(node, "/metrics")?;
@@ -174,7 +183,7 @@ impl Operator<'_> {
             .collect())
     }
 
-    fn running_cluster(&self) -> Result<String> {
+    pub(super) fn running_cluster(&self) -> Result<String> {
         let mut names = self.running_clusters()?;
         names.pop().context("the bucket has no backup")
     }
@@ -182,9 +191,7 @@ impl Operator<'_> {
     /// Runs `dohle restore` in a slot, and starts the restored node.
     fn restore(&mut self, slot: u16, backup: &str, flags: &str) -> Result<()> {
         self.cluster.configure(slot, 1)?;
-        self.cluster
-            .node_command(slot, &format!("restore --cluster={backup} {flags}"))?
-            .required()?;
+        self.run_restore(slot, &format!("restore --cluster={backup} {flags}"))?;
         self.cluster.start(slot)?;
         self.cluster.wait_until_ready(slot)
     }
@@ -209,7 +216,23 @@ impl Operator<'_> {
     /// Restores the backup beside the running cluster, and checks the result.
     pub(super) fn rehearse(&mut self) -> Result<Applied> {
         let (shared, time) = (self.shared, self.wait_for_backup()?);
-        self.check_backup(&self.running_cluster()?, || shared.model().clone(), time)
+        self.check_backup(&self.running_cluster()?, || shared.model().clone(), time)?;
+        Ok(true)
+    }
+
+    /// Restores the backup of the idle cluster, and compares it with both the model and the cluster.
+    pub(super) fn check_final_backup(&mut self) -> Result<()> {
+        let (shared, time) = (self.shared, self.wait_for_backup()?);
+        let model = shared.model().clone();
+        for (place, copy) in self.check_backup(&self.running_cluster()?, || model.clone(), time)? {
+            let topic = shared.topic(place.0).context("no such topic")?;
+            for original in
+                checks::checked_replicas(shared, &model, &mut self.client, topic, place.1)?
+            {
+                model.check_copy(place, &original, &copy)?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn restore_saved_backup(&mut self) -> Result<Applied> {
@@ -234,7 +257,8 @@ impl Operator<'_> {
         let Some(saved) = all.difference(&earlier).next() else {
             return Ok(false);
         };
-        self.check_backup(&format!("{name}/{saved}"), || model, time)
+        self.check_backup(&format!("{name}/{saved}"), || model, time)?;
+        Ok(true)
     }
 
     /// Restores a backup beside the cluster. It must have what `model` had acknowledged at `time`.
@@ -243,15 +267,23 @@ impl Operator<'_> {
         backup: &str,
         model: impl FnOnce() -> Model,
         time: Instant,
-    ) -> Result<Applied> {
+    ) -> Result<BTreeMap<Place, Contents>> {
         let (shared, name) = (self.shared, self.running_cluster()?);
         self.cluster.add(REHEARSAL)?;
         self.restore(REHEARSAL, backup, "")?;
         let mut model = model();
         model.roll_back(time, |topic| is_backed_up(shared, topic));
         let mut client = Client::new(vec![self.cluster.address(REHEARSAL)]);
-        checks::compare(shared, &model, &mut client, REHEARSAL).context("in the rehearsal")?;
+        let model = checks::settled(shared, model, &mut client).context("in the rehearsal")?;
+        let restored =
+            checks::compare(shared, &model, &mut client, REHEARSAL).context("in the rehearsal")?;
         self.cluster.remove(REHEARSAL);
+        self.delete_rehearsal_objects(&name)?;
+        Ok(restored)
+    }
+
+    /// `name` is the running cluster's directory in the bucket.
+    pub(super) fn delete_rehearsal_objects(&self, name: &str) -> Result<()> {
         for entry in fs::read_dir(self.cluster.bucket())?.flatten() {
             let other = entry.file_name().to_string_lossy().into_owned();
             if other != name
@@ -259,10 +291,13 @@ impl Operator<'_> {
                 && !self.former_clusters.contains(&other)
                 && entry.path().is_dir()
             {
-                fs::remove_dir_all(entry.path())?;
+                // The server may still be completing an upload.
+                eventually(self.shared, "the test itself failed", || {
+                    Ok(fs::remove_dir_all(entry.path())?)
+                })?;
             }
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Starts a copy of the cluster with the same bucket options. The copy cannot reach the nodes, and runs during the later steps.

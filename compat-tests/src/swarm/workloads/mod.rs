@@ -1,6 +1,7 @@
 //! The clients that run during all steps. Each has a thread, records its requests in the model, and continues after errors.
 
 mod consumer;
+pub mod neighbors;
 mod producer;
 pub mod registers;
 mod slow_senders;
@@ -19,13 +20,16 @@ use anyhow::{Result, ensure};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 pub use self::consumer::GROUPS;
-pub use self::producer::Producer;
+pub use self::producer::{Producer, fill_bulk_topic};
 use super::client::Client;
 use super::cluster::Cluster;
 use super::lock;
 use super::model::{Model, Violation};
 use super::plan::Feature;
-use super::topics::{COMPACTED, EXPIRING, RETENTION, Topic};
+use super::topics::{EXPIRING, RETENTION, Topic};
+
+/// More than the largest ordinary record with its share of batch headers, markers and indexes.
+const BYTES_PER_RECORD: u64 = 1000;
 
 /// The state that the workloads share with the steps.
 pub struct Shared {
@@ -39,6 +43,9 @@ pub struct Shared {
     pub is_promoted: AtomicBool,
     /// Whether producers write as fast as they can.
     pub is_busy: AtomicBool,
+    /// Whether the bulk topic's keys are overwritten within seconds.
+    pub has_bulk_burst: AtomicBool,
+    bulk_bytes: AtomicU64,
     pub has_previous_release: AtomicBool,
     /// Ends the workloads that write. Consumers continue until `is_finished`.
     pub is_draining: AtomicBool,
@@ -55,7 +62,9 @@ impl Shared {
         let (topics, mut model) = (Topic::all(&cluster.plan), Model::default());
         for place in topics.iter().flat_map(Topic::places) {
             let partition = model.partition(place);
-            partition.is_compacted = place.0 == COMPACTED;
+            partition.is_compacted = topics
+                .iter()
+                .any(|topic| topic.name == place.0 && topic.is_compacted);
             partition.retention_ms = (place.0 == EXPIRING).then_some(RETENTION.as_millis() as i64);
         }
         Self {
@@ -66,6 +75,8 @@ impl Shared {
             damage_count: 0.into(),
             is_promoted: false.into(),
             is_busy: false.into(),
+            has_bulk_burst: false.into(),
+            bulk_bytes: 0.into(),
             is_draining: false.into(),
             is_finished: false.into(),
             model: model.into(),
@@ -85,6 +96,11 @@ impl Shared {
 
     pub fn model(&self) -> MutexGuard<'_, Model> {
         lock(&self.model)
+    }
+
+    /// An upper bound for the size of all records so far.
+    pub fn written_bytes(&self) -> u64 {
+        self.model().new_id() * BYTES_PER_RECORD + self.bulk_bytes.load(Ordering::Relaxed)
     }
 
     /// Waits for the operations in progress, and blocks new ones until the guard is dropped.
@@ -149,7 +165,16 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
             all.push((feature.name(), Box::new(registers::Updater::new(feature))));
         }
     }
-    if shared.has(Feature::MemoryLimit) {
+    if shared.has(Feature::Reconciler) {
+        all.push(("reconciler", Box::new(neighbors::Reconciler)));
+    }
+    if shared.has(Feature::InternalTopics) {
+        all.push(("internal-topics", Box::new(neighbors::Inspector)));
+    }
+    if shared.has(Feature::LeakedIds) {
+        all.push(("leaked-ids", Box::<neighbors::Leaker>::default()));
+    }
+    if shared.has(Feature::MemoryLimit) || shared.has(Feature::SlowSenders) {
         all.push(("slow-senders", Box::<slow_senders::SlowSenders>::default()));
     }
     if shared.has(Feature::Zones) {

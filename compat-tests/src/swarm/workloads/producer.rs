@@ -16,17 +16,21 @@ use rand::{RngExt as _, rngs::StdRng};
 
 use super::{Shared, Workload};
 use crate::ensemble::Nodes as _;
+use crate::swarm::checks::eventually;
 use crate::swarm::client::{Client, succeeded, text};
 use crate::swarm::cluster::LINK_SOURCE;
 use crate::swarm::model::{Place, Violation, Write};
 use crate::swarm::now_ms;
 use crate::swarm::plan::Feature;
-use crate::swarm::topics::{COMPACTED, EXPIRING, ID_HEADER, MIRRORED};
+use crate::swarm::topics::{
+    BULK, BULK_KEYS, BULK_VALUE_BYTES, COMPACTED, EXPIRING, ID_HEADER, MIRRORED,
+};
 
 const OLD_MS: i64 = 30 * 24 * 3600 * 1000;
 /// The set of keys in use changes at this interval. Writing a key again would hide a bug that brings back its deleted value.
 const KEY_LIFETIME_MS: i64 = 700;
 const KEYS_IN_USE: u64 = 6;
+const BULK_BATCH_RECORDS: i32 = 8;
 const TRANSACTION_TIMEOUT_MS: i32 = 6000;
 
 pub struct Batch {
@@ -92,22 +96,44 @@ impl Producer {
             Compression::Lz4,
             Compression::Snappy,
         ]
-        .choose(random);
+        .choose(random)
+        .filter(|_| place.0 != BULK);
         let mut builder = BatchBuilder::new(Offset(0), codec.copied().unwrap_or_default())
             .transactional(transaction.is_some())
             .producer(ProducerId(self.id), ProducerEpoch(self.epoch), *sequence);
         // Do not use old timestamps while draining. The final compaction needs a segment roll, and a record with an old timestamp never rolls a
         // segment that begins with a transaction marker.
         let is_draining = shared.is_draining.load(Ordering::Relaxed);
-        let is_old = shared.has(Feature::OldTimestamps) && place.0 != EXPIRING && !is_draining;
+        let inherits_retention = place.0 == MIRRORED && shared.has(Feature::Reconciler);
+        let is_old = (shared.has(Feature::OldTimestamps) || inherits_retention)
+            && place.0 != EXPIRING
+            && !is_draining;
         let timestamp_ms = now_ms() - if is_old { OLD_MS } else { 0 };
         let (mut model, mut ids) = (shared.model(), Vec::new());
-        for _ in 0..random.random_range(1..=4) {
+        let count = match place.0 {
+            // Every second batch has only the hot key, so compaction leaves many gaps between batches.
+            BULK if *sequence % (BULK_BATCH_RECORDS + 1) == 0 => 1,
+            BULK => BULK_BATCH_RECORDS,
+            _ => random.random_range(1..=4),
+        };
+        for _ in 0..count {
             let id = model.new_id();
             let first_key = (now_ms() / KEY_LIFETIME_MS) as u64 % 100_000 * KEYS_IN_USE / 2;
-            let key =
-                (place.0 == COMPACTED).then(|| first_key + random.random_range(0..KEYS_IN_USE));
-            let is_tombstone = key.is_some()
+            let key = match place.0 {
+                COMPACTED => Some(first_key + random.random_range(0..KEYS_IN_USE)),
+                BULK => {
+                    shared
+                        .bulk_bytes
+                        .fetch_add(BULK_VALUE_BYTES as u64, Ordering::Relaxed);
+                    Some(if count == 1 {
+                        BULK_KEYS
+                    } else {
+                        id % BULK_KEYS
+                    })
+                }
+                _ => None,
+            };
+            let is_tombstone = place.0 == COMPACTED
                 && shared.has(Feature::Tombstones)
                 && !is_draining
                 && random.random_bool(0.35);
@@ -183,6 +209,19 @@ impl Producer {
     }
 }
 
+/// Writes most keys of the bulk topic once.
+pub fn fill_bulk_topic(shared: &Shared, random: &mut StdRng) -> Result<()> {
+    let (mut producer, mut client) = (Idempotent::new(BULK), shared.cluster.client());
+    for _ in 0..2 * BULK_KEYS / BULK_BATCH_RECORDS as u64 {
+        eventually(shared, "records rejected", || {
+            producer
+                .operate(shared, &mut client, random)
+                .inspect_err(|_| client.refresh())
+        })?;
+    }
+    Ok(())
+}
+
 /// Retries each batch until it is acknowledged.
 pub struct Idempotent {
     topic: &'static str,
@@ -241,6 +280,8 @@ impl Workload for Idempotent {
 
     fn interval(&self, shared: &Shared) -> Duration {
         match (shared.is_busy.load(Ordering::Relaxed), self.topic) {
+            (_, BULK) if shared.has_bulk_burst.load(Ordering::Relaxed) => Duration::from_millis(20),
+            (_, BULK) => Duration::from_millis(500),
             (true, _) => Duration::ZERO,
             (false, COMPACTED) => Duration::from_millis(60),
             (false, _) => Duration::from_millis(150),

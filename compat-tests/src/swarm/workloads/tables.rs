@@ -1,6 +1,7 @@
 //! Turns Iceberg tables off and on, and compares them with the model. The compacted topic has an upsert table, and the others have append tables.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::swarm::client::{Client, EARLIEST, LATEST, TIMEOUT, record_id, succeed
 use crate::swarm::cluster::{Cluster, HTTP_TOKEN};
 use crate::swarm::model::{Contents, Model, Place, Violation};
 use crate::swarm::now_ms;
-use crate::swarm::plan::Feature;
+use crate::swarm::plan::{Action, Feature};
 use crate::swarm::topics::{ID_HEADER, Topic};
 use crate::table_scanner::{Catalog, Row, Table};
 
@@ -29,13 +30,15 @@ pub const CONFIGS: [&str; 3] = [
 ];
 const MAX_SNAPSHOTS: usize = 4;
 const MAX_FILES: usize = 50;
+/// The status of a table lists only its latest gaps.
+const MAX_LISTED_GAPS: usize = 10;
 /// The default warehouse's directory in the bucket.
 pub const DIRECTORY: &str = "tables";
 
-/// With tiered storage, the tables are in the bucket, and share its outages.
+/// If the bucket is a directory, the tables are in it, and share its outages. The checks read tables only from files.
 pub fn options(cluster: &Cluster) -> Vec<String> {
     let mut options = vec!["iceberg.cleanup.interval.ms=1000".to_owned()];
-    if !cluster.plan.has(Feature::Tiered) {
+    if !cluster.plan.has(Feature::Tiered) || cluster.plan.has(Feature::S3) {
         options.push(format!(
             "iceberg.warehouse.url=file://{}/{DIRECTORY}",
             cluster.dir.display()
@@ -81,6 +84,11 @@ fn enable(shared: &Shared, client: &mut Client, topic: &Topic) -> Result<Value> 
     })
 }
 
+/// In the other runs, retention and compaction must always wait for the tables.
+fn disables_tables(shared: &Shared) -> bool {
+    shared.cluster.plan.seed % 3 != 2
+}
+
 pub struct Toggler;
 
 impl Workload for Toggler {
@@ -88,7 +96,7 @@ impl Workload for Toggler {
         let topic = *topics(shared)
             .choose(random)
             .context("no topic has a table")?;
-        if random.random_bool(0.3) {
+        if random.random_bool(0.3) && disables_tables(shared) {
             set(client, topic, "iceberg.enable", "false")?;
             thread::sleep(Duration::from_millis(random.random_range(0..1000)));
         }
@@ -184,6 +192,7 @@ pub fn check_rows(shared: &Shared, model: &Model, client: &mut Client) -> Result
                         Violation::new("duplicate row", format!("{row:?}"))
                     );
                 }
+                check_gaps(shared, model, place, &status, &contents)?;
                 if model.partitions[&place].is_compacted {
                     check_keys(model, place, &contents)?;
                     apply_missed_tombstones(model, place, &status, &mut contents);
@@ -232,6 +241,64 @@ fn check_keys(model: &Model, place: Place, contents: &Contents) -> Result<()> {
             Violation::new(
                 "a key has several rows",
                 format!("offset {offset} of {place:?}")
+            )
+        );
+    }
+    Ok(())
+}
+
+/// Each reported gap must have a cause in the run, and each missing row of an append table must be in a reported gap.
+fn check_gaps(
+    shared: &Shared,
+    model: &Model,
+    place: Place,
+    status: &Value,
+    rows: &Contents,
+) -> Result<()> {
+    let partition = &model.partitions[&place];
+    let may_not_wait = disables_tables(shared)
+        || shared.generation.load(Ordering::Relaxed) > 0
+        || shared
+            .cluster
+            .plan
+            .steps
+            .iter()
+            .any(|step| step.action == Action::FullDisk);
+    let mut reported = Vec::new();
+    for gap in each(&status["gaps"]).filter(|gap| gap["partition"] == place.1) {
+        let offsets = number(&gap["from"])..number(&gap["to"]);
+        let has_cause = match gap["cause"].as_str() {
+            Some("deleted") => {
+                offsets.end <= partition.deleted_below
+                    || partition.retention_ms.is_some() && may_not_wait
+            }
+            Some("compacted") => {
+                partition.is_compacted && may_not_wait
+                    || offsets.clone().any(|offset| partition.is_skipped(offset))
+            }
+            _ => false,
+        };
+        ensure!(has_cause, Violation::new("needless gap in a table", gap));
+        reported.push(offsets);
+    }
+    let is_complete = !partition.is_compacted && each(&status["gaps"]).count() < MAX_LISTED_GAPS;
+    let Some(first) = rows.records.keys().next().filter(|_| is_complete) else {
+        return Ok(());
+    };
+    for offset in partition
+        .writes
+        .values()
+        .filter_map(|write| model.promised(write))
+    {
+        let is_explained = offset < *first
+            || rows.records.contains_key(&offset)
+            || partition.is_skipped(offset)
+            || reported.iter().any(|gap| gap.contains(&offset));
+        ensure!(
+            is_explained,
+            Violation::new(
+                "unreported gap in a table",
+                format!("offset {offset} of {place:?}: {status}")
             )
         );
     }
