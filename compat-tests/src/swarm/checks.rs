@@ -15,7 +15,7 @@ use super::declared_access;
 use super::model::{Contents, Model, Place, Violation};
 use super::node::files;
 use super::now_ms;
-use super::plan::Feature;
+use super::plan::{Action, Feature};
 use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, TOMBSTONE_RETENTION, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
 use super::workloads::{GROUPS, Producer, Shared, tables, zones};
@@ -275,6 +275,17 @@ pub fn findings(output: &str) -> Vec<Value> {
         .collect()
 }
 
+/// The causes of the findings. After an unclean election, they omit the reminder that the backup has the lost records, which stays for a day.
+pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
+    let has_loss = shared.cluster.plan.includes(Action::UncleanElection);
+    findings(output)
+        .iter()
+        .filter_map(|finding| finding["cause"].as_str())
+        .filter(|cause| !(has_loss && cause.contains("the backup has records that were lost")))
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Checks that all background work completes once the writers have stopped.
 pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
     let cluster = &shared.cluster;
@@ -341,7 +352,7 @@ pub fn liveness(shared: &Shared, client: &mut Client) -> Result<()> {
     eventually(shared, "dohle explain reports a problem", || {
         let output = cluster.client_command(&bootstrap, "explain --json", wait::SOON)?;
         ensure!(
-            output.succeeded && findings(&output.text).is_empty(),
+            output.succeeded && problems(shared, &output.text).is_empty(),
             output.text
         );
         Ok(())

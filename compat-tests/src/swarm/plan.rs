@@ -399,6 +399,10 @@ impl Plan {
         }
     }
 
+    pub fn includes(&self, action: Action) -> bool {
+        self.steps.iter().any(|step| step.action == action)
+    }
+
     pub fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }

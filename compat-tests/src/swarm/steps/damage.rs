@@ -157,7 +157,13 @@ impl Operator<'_> {
             };
             is_damaged = true;
             // A running broker trusts the page cache, so at first only a consumer's checksum reveals the damage.
-            match self.random.random_range(0..if is_stopped { 6 } else { 1 }) {
+            let kinds = match is_stopped {
+                false => 0..1,
+                // Mostly lose the whole segment, so that the repair is large.
+                true if topic == BULK => 1..9,
+                true => 0..6,
+            };
+            match self.random.random_range(kinds) {
                 0 | 1 => self.flip_bit(
                     &batch.file,
                     batch.bytes.start + CHECKSUMMED_FROM..batch.bytes.end,

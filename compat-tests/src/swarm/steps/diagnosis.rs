@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::Operator;
 use crate::ensemble::Nodes as _;
-use crate::swarm::checks::{eventually, findings};
+use crate::swarm::checks::{eventually, problems};
 use crate::swarm::plan::{Action, Feature};
 use crate::swarm::topics::PLAIN;
 use crate::wait;
@@ -19,10 +19,7 @@ impl Operator<'_> {
                 "explain --json",
                 wait::SOON,
             )?;
-            let findings = findings(&output.text);
-            let mut causes = findings
-                .iter()
-                .filter_map(|finding| finding["cause"].as_str());
+            let mut causes = problems(self.shared, &output.text).into_iter();
             ensure!(
                 causes.any(|cause| words.iter().any(|word| cause.contains(word))),
                 "no finding contains any of {words:?}: {}",
@@ -40,9 +37,7 @@ impl Operator<'_> {
             }
             Action::FullDisk => self.expect_finding(&["free space"]),
             Action::FailedDisk => self.expect_finding(&["cannot use"]),
-            Action::StoreOutage => {
-                self.expect_finding(&["backup", "back up", "store", "upload", "tier"])
-            }
+            Action::StoreOutage => self.expect_finding(&["back up", "store", "upload", "tier"]),
             _ => Ok(()),
         }
     }

@@ -125,8 +125,7 @@ impl Operator<'_> {
 
     /// The backup and the final compaction include only topics that are compacted at that time.
     pub(super) fn resume_compaction(&mut self) -> Result<()> {
-        let steps = &self.cluster.plan.steps;
-        if steps.iter().any(|step| step.action == Action::ChangePolicy) {
+        if self.cluster.plan.includes(Action::ChangePolicy) {
             self.set_policy("compact").context("resuming compaction")?;
         }
         Ok(())

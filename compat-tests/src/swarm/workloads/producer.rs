@@ -30,7 +30,7 @@ const OLD_MS: i64 = 30 * 24 * 3600 * 1000;
 /// The set of keys in use changes at this interval. Writing a key again would hide a bug that brings back its deleted value.
 const KEY_LIFETIME_MS: i64 = 700;
 const KEYS_IN_USE: u64 = 6;
-const BULK_BATCH_RECORDS: i32 = 8;
+const BULK_BATCH_RECORDS: i32 = 4;
 const TRANSACTION_TIMEOUT_MS: i32 = 6000;
 
 pub struct Batch {
@@ -280,8 +280,8 @@ impl Workload for Idempotent {
 
     fn interval(&self, shared: &Shared) -> Duration {
         match (shared.is_busy.load(Ordering::Relaxed), self.topic) {
-            (_, BULK) if shared.has_bulk_burst.load(Ordering::Relaxed) => Duration::from_millis(20),
-            (_, BULK) => Duration::from_millis(500),
+            (_, BULK) if shared.has_bulk_burst.load(Ordering::Relaxed) => Duration::from_millis(5),
+            (_, BULK) => Duration::from_millis(300),
             (true, _) => Duration::ZERO,
             (false, COMPACTED) => Duration::from_millis(60),
             (false, _) => Duration::from_millis(150),

@@ -258,12 +258,7 @@ fn check_gaps(
     let partition = &model.partitions[&place];
     let may_not_wait = disables_tables(shared)
         || shared.generation.load(Ordering::Relaxed) > 0
-        || shared
-            .cluster
-            .plan
-            .steps
-            .iter()
-            .any(|step| step.action == Action::FullDisk);
+        || shared.cluster.plan.includes(Action::FullDisk);
     let mut reported = Vec::new();
     for gap in each(&status["gaps"]).filter(|gap| gap["partition"] == place.1) {
         let offsets = number(&gap["from"])..number(&gap["to"]);
