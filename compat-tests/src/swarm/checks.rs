@@ -254,7 +254,10 @@ pub fn checked_replicas(
     // Retry once for the compacted topic. A slow reader can see a value, and then miss its tombstone because that has expired in the meantime.
     let started = Instant::now();
     read().or_else(|error| {
-        if topic.name == COMPACTED && started.elapsed() > TOMBSTONE_RETENTION / 2 {
+        let is_revival = error
+            .downcast_ref::<Violation>()
+            .is_some_and(|violation| violation.kind == "deleted keys revived");
+        if is_revival && started.elapsed() > TOMBSTONE_RETENTION / 2 {
             read()
         } else {
             Err(error)

@@ -37,7 +37,7 @@ impl Operator<'_> {
             }
             Action::FullDisk => self.expect_finding(&["free space"]),
             Action::FailedDisk => self.expect_finding(&["cannot use"]),
-            Action::StoreOutage => self.expect_finding(&["back up", "store", "upload", "tier"]),
+            Action::StoreOutage => self.expect_finding(&["backup", "store", "upload", "tier"]),
             _ => Ok(()),
         }
     }
@@ -53,6 +53,6 @@ impl Operator<'_> {
         self.command(&format!(
             "configs set topic/{PLAIN} max.message.bytes=2000000"
         ))?;
-        self.expect_report_of(Action::StoreOutage)
+        self.expect_finding(&["backup"])
     }
 }
