@@ -12,13 +12,10 @@ use crate::scenarios::Test;
 /// The name prefixes of tests that are in the extended suite only because they are slow, or need root.
 const SLOW: &[&str] = &[
     "cluster::a_loop_of_three_workers_is_exactly_once",
-    "cluster::five_nodes_are_killed_again_and_again",
-    "cluster::nodes_are_killed_again_and_again",
     "cluster::what_one_node_has_told_every_other_knows",
     "damage::files_of_partitions",
     "dohle::a_loop_of_three_workers_is_exactly_once",
     "dohle::compaction_keeps_the_last_of_each_key",
-    "dohle::kill_9_again_and_again",
     "dohle::spoiled_frames_are_answered_or_shut_out",
     "founding::",
     "kafka-tools::",

@@ -1,6 +1,7 @@
 //! Runs the swarm test; see `compat_tests::swarm`. Prints a JSON summary, and fails if any run failed.
 
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -51,10 +52,32 @@ fn options() -> Result<Options> {
     if options.previous_release.is_none() {
         options.choice.exclude(Feature::PreviousRelease.name())?;
     }
+    for feature in Feature::ALL {
+        if let Some(reason) = feature.missing() {
+            eprintln!("running without {}: {reason}", feature.name());
+            options.choice.exclude(feature.name())?;
+        }
+    }
     Ok(options)
 }
 
+/// Continues in a mount namespace if that is permitted, so that an interrupted run leaves no mounts behind.
+fn enter_mount_namespace() -> Result<()> {
+    const ENTERED: &str = "DOHLE_SWARM_NAMESPACE";
+    let is_permitted = || {
+        let output = Command::new("unshare").args(["--mount", "true"]).output();
+        output.is_ok_and(|output| output.status.success())
+    };
+    if std::env::var_os(ENTERED).is_some() || !is_permitted() {
+        return Ok(());
+    }
+    let mut command = Command::new("unshare");
+    command.arg("--mount").args(std::env::args_os());
+    Err(command.env(ENTERED, "1").exec().into())
+}
+
 fn main() -> Result<ExitCode> {
+    enter_mount_namespace()?;
     let summary = run_all(&options()?);
     let found = match summary.failures.len() {
         0 => Ok(()),

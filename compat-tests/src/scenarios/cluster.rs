@@ -17,20 +17,17 @@ use rdkafka::{Offset, TopicPartitionList};
 use super::Test;
 use super::tools::NEEDS;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ensemble_loop::{Options, run};
 use crate::ports::free_port;
-use crate::{netns, requests, tools, wait};
+use crate::{requests, tools, wait};
 
 type Scenario = fn(&str) -> Result<()>;
 
 pub fn listed() -> Vec<Test> {
-    let scenarios: [(&str, Scenario); 6] = [
+    let scenarios: [(&str, Scenario); 4] = [
         ("without_a_quorum_no_client_is_held_up", without_a_quorum),
         ("any_node_takes_any_request", any_node),
         ("what_one_node_has_told_every_other_knows", told_anywhere),
         ("a_broker_that_dies_is_fenced_and_comes_back", fenced),
-        ("nodes_are_killed_again_and_again", again_and_again),
-        ("five_nodes_are_killed_again_and_again", five),
     ];
     let ours = |(name, scenario)| Test::new(format!("cluster::{name}"), scenario).ours_only();
     let mut tests: Vec<Test> = scenarios.into_iter().map(ours).collect();
@@ -42,19 +39,7 @@ pub fn listed() -> Vec<Test> {
         .needs(NEEDS)
         .ours_only(),
     );
-    tests.push(on_a_network(
-        "five_nodes_on_a_network_that_fails",
-        five_on_a_network,
-    ));
     tests
-}
-
-fn on_a_network(name: &str, scenario: Scenario) -> Test {
-    let test = Test::new(format!("cluster::{name}"), scenario)
-        .needs(&["ip"])
-        .ours_only();
-    let forbidden = test.missing.is_none().then(netns::forbidden).flatten();
-    Test { forbidden, ..test }
 }
 
 fn consumer(address: &str) -> Result<BaseConsumer> {
@@ -235,51 +220,6 @@ fn without_a_quorum(_shared: &str) -> Result<()> {
         let errors = requests::look_up(&cluster.address(1), &["missing"], wait::SOON)?;
         Ok((error == 0 && errors["missing"] == 0).then_some(()))
     })
-}
-
-fn again_and_again(_shared: &str) -> Result<()> {
-    let options = Options {
-        faults: 6,
-        longest_calm_ms: 800,
-        records: true,
-        ..Options::default()
-    };
-    run(&options)?.check()
-}
-
-fn five(_shared: &str) -> Result<()> {
-    let options = Options {
-        nodes: 5,
-        faults: 4,
-        longest_calm_ms: 800,
-        ..Options::default()
-    };
-    run(&options)?.check()
-}
-
-/// This seed gives six different faults, whichever node leads. One kills the leader, and one isolates it from all but the clients.
-fn five_on_a_network(_shared: &str) -> Result<()> {
-    let options = Options {
-        nodes: 5,
-        faults: 6,
-        seed: 138,
-        longest_calm_ms: 500,
-        network: true,
-        ..Options::default()
-    };
-    let summary = run(&options)?;
-    summary.check()?;
-    ensure!(
-        summary.faults.len() == 6
-            && summary.leaders_lost > 0
-            && summary.gaps_ms.contains_key("leader_killed")
-            && summary.gaps_ms.contains_key("leader_isolated")
-            && summary
-                .frames
-                .is_some_and(|frames| frames.cut > 0 && frames.lost > 0),
-        "what was to happen did not: {summary:?}"
-    );
-    Ok(())
 }
 
 fn quorum(_shared: &str) -> Result<()> {

@@ -26,7 +26,6 @@ pub mod groups;
 pub mod hostile;
 pub mod java;
 pub mod kcat;
-pub mod kill;
 mod links;
 mod links_data;
 mod links_diverging;
@@ -348,7 +347,6 @@ pub fn listed() -> Vec<Test> {
     tests.extend(unfit_brokers::listed());
     tests.extend(hostile::listed());
     tests.extend(memory::listed());
-    tests.extend(kill::listed());
     tests.extend(log_code::listed());
     tests.extend(avro_verdicts::listed());
     tests.extend(log_dirs::listed());

@@ -3,11 +3,11 @@
 use anyhow::{Result, bail, ensure};
 
 use super::Test;
-use crate::swarm::plan::{Choice, Plan};
+use crate::swarm::plan::{Choice, Feature, Plan};
 use crate::swarm::{self, campaign};
 
 /// The name and seed of each run, and its features and actions. Each action is performed once.
-const RUNS: [(&str, u64, &str); 5] = [
+const RUNS: &[(&str, u64, &str)] = &[
     (
         "repairs_under_compaction",
         1,
@@ -29,11 +29,33 @@ const RUNS: [(&str, u64, &str); 5] = [
         "compacted,broker-retention,old-timestamps,schemas,offset-commits,rehearse,restore-bucket",
     ),
     ("zones_and_a_killed_broker", 7, "zones,transactions,kill"),
+    (
+        "crashes_with_real_clients",
+        8,
+        "compacted,offset-commits,topic-churn,librdkafka,old-librdkafka,java-producer,crash,erase-records",
+    ),
+    (
+        "power_cuts_and_write_errors",
+        9,
+        "single-node,compacted,transactions,offset-commits,classic-group,topic-churn,librdkafka,power-cut,write-error",
+    ),
+    (
+        "five_nodes_on_a_failing_network",
+        10,
+        "five-nodes,topic-churn,network-fault",
+    ),
 ];
 
 pub fn listed() -> Vec<Test> {
-    let test = |(name, seed, names)| Test::new(format!("swarm::{name}"), move |_| run(seed, names));
-    RUNS.into_iter().map(test).map(Test::ours_only).collect()
+    let test = |&(name, seed, names): &(&str, u64, &'static str)| {
+        let choice = Choice::exactly(names).expect("the names are valid");
+        let features = Plan::new(seed, &choice).features;
+        Test {
+            forbidden: features.into_iter().find_map(Feature::missing),
+            ..Test::new(format!("swarm::{name}"), move |_| run(seed, names))
+        }
+    };
+    RUNS.iter().map(test).map(Test::ours_only).collect()
 }
 
 fn run(seed: u64, names: &str) -> Result<()> {

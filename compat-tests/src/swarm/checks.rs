@@ -18,7 +18,7 @@ use super::now_ms;
 use super::plan::{Action, Feature};
 use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, TOMBSTONE_RETENTION, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
-use super::workloads::{GROUPS, Producer, Shared, tables, zones};
+use super::workloads::{GROUPS, Producer, Shared, churn, tables, zones};
 use crate::ensemble::Nodes as _;
 use crate::spoken::each;
 use crate::wait;
@@ -159,6 +159,9 @@ pub fn safety(shared: &Shared, client: &mut Client) -> Result<()> {
     let _paused = shared.pause();
     let model = shared.model().clone();
     compare(shared, &model, client, 1)?;
+    if shared.has(Feature::TopicChurn) {
+        churn::check(shared, client)?;
+    }
     tables::check_rows(shared, &model, client)
 }
 

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Mutex;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -20,11 +21,13 @@ use super::network::Network;
 use super::node::{self, Node, Output, Port};
 use super::plan::{Feature, Plan};
 use super::store::ObjectStore;
+use super::volume::{self, Volume};
 use super::workloads::{tables, zones};
 use super::{declared_access, lock, now_ms};
 use crate::ensemble::{Nodes, log_tail};
 use crate::scenarios::security::certificates_for;
-use crate::{binary, wait};
+use crate::switch::Switch;
+use crate::{binary, netns, wait};
 
 /// A slot identifies one process of a run. A cluster node's slot is its id, and these slots are for standalone nodes outside the cluster.
 pub const LINK_SOURCE: u16 = 21;
@@ -41,7 +44,8 @@ const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.d
     transaction.state.log.num.partitions=1 inter.broker.listener.name=REPLICATION";
 const SMALL_LIMITS: &str = "replica.fetch.max.bytes=2048 replica.fetch.response.max.bytes=8192
     metadata.log.max.record.bytes.between.snapshots=4096 ensemble.history.bytes=65536 log.max.open.files=32 log.index.interval.bytes=128
-    max.incremental.fetch.session.cache.slots=2 replica.high.watermark.checkpoint.interval.ms=300";
+    max.incremental.fetch.session.cache.slots=2 replica.high.watermark.checkpoint.interval.ms=300
+    log.flush.offset.checkpoint.interval.ms=300 log.flush.start.offset.checkpoint.interval.ms=300";
 const TIERED: &str = "remote.log.storage.system.enable=true remote.log.manager.task.interval.ms=500 remote.log.backup.interval.ms=1500
     remote.log.owner.heartbeat.interval.ms=1000";
 const ACLS: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer super.users=User:ANONYMOUS";
@@ -58,6 +62,8 @@ pub struct Cluster {
     host: Ipv4Addr,
     nodes: Mutex<BTreeMap<u16, Node>>,
     pub store: ObjectStore,
+    /// With `switch`, this replaces the proxies of `network`. It must outlive every client, or their packets would take the machine's default route.
+    pub namespaces: Option<Arc<netns::Network>>,
 }
 
 impl Cluster {
@@ -79,12 +85,23 @@ impl Cluster {
             access_revision: AtomicU16::new(0),
             host: Ipv4Addr::new(127, b, c, d),
             nodes: Mutex::default(),
+            namespaces: plan
+                .has(Feature::Switch)
+                .then(|| netns::Network::new(MAX_NODES, plan.seed).map(Arc::new))
+                .transpose()?,
         };
         fs::create_dir_all(cluster.bucket())?;
         if plan.has(Feature::Zones) {
             zones::create_store(&cluster)?;
         }
-        certificates_for(&cluster.dir, &[&cluster.host.to_string()])?;
+        let slots = (1..=MAX_NODES).chain([LINK_SOURCE]);
+        let hosts: Vec<_> = slots
+            .map(|slot| cluster.at(Port::Client, slot).ip().to_string())
+            .collect();
+        certificates_for(
+            &cluster.dir,
+            &Vec::from_iter(hosts.iter().map(String::as_str)),
+        )?;
         for id in 1..=voters + u16::from(plan.has(Feature::ObserverBroker)) {
             cluster.add(id)?;
             cluster.with(id, |node| node.binary = first_binary.to_owned());
@@ -95,10 +112,43 @@ impl Cluster {
     /// Puts a stopped node with empty disks into a slot, replacing any earlier one.
     pub fn add(&self, slot: u16) -> Result<()> {
         lock(&self.nodes).remove(&slot);
-        let node = Node::new(self.dir.join(format!("node-{slot}")), binary::dohle()?)?;
+        let mut node = Node::new(self.dir.join(format!("node-{slot}")), binary::dohle()?)?;
+        if self.plan.has(Feature::RealDisks)
+            && slot <= MAX_NODES
+            && let Ok(kinds) = volume::file_systems()
+        {
+            let kind = kinds[(self.plan.seed as usize + usize::from(slot)) % kinds.len()];
+            self.note(&format!("node {slot} has {kind:?}"));
+            node.volume = Some(Volume::new(&node.disks(), kind)?);
+        }
         node.wipe()?;
         lock(&self.nodes).insert(slot, node);
         Ok(())
+    }
+
+    /// Copies the files on the loop devices, which are removed with the nodes.
+    pub fn save_volumes(&self) {
+        for node in lock(&self.nodes)
+            .values()
+            .filter(|node| node.volume.is_some())
+        {
+            let _ = node.signal(Signal::STOP);
+            let _ = node::copy_dir(&node.disks(), &node.dir.join("saved-disks"));
+        }
+    }
+
+    /// With `switch`, standalone nodes share the clients' address.
+    fn at(&self, port: Port, slot: u16) -> SocketAddr {
+        let Some(namespaces) = &self.namespaces else {
+            return port.at(self.host, slot);
+        };
+        let port = match port {
+            Port::EnsembleProxy => Port::Ensemble,
+            Port::ReplicationProxy => Port::Replication,
+            other => other,
+        };
+        let host = namespaces.host(if slot <= MAX_NODES { slot } else { 0 });
+        port.at(host.parse().expect("an IPv4 address"), slot)
     }
 
     /// Kills the process in a slot, if there is one.
@@ -168,7 +218,7 @@ impl Cluster {
     }
 
     fn options(&self, slot: u16, id: u16) -> BTreeMap<String, String> {
-        let at = |port: Port| port.at(self.host, slot);
+        let at = |port| self.at(port, slot);
         let has = |feature| self.plan.has(feature);
         let log_dirs: Vec<_> = self
             .log_dirs(slot)
@@ -208,6 +258,11 @@ impl Cluster {
             !self.plan.seed.is_multiple_of(3),
             "log.durable.journal.bytes=8192",
         );
+        add(
+            has(Feature::ManyPartitions),
+            "log.durable.journal.bytes=1048576",
+        );
+        add(has(Feature::CachedAcks), "log.durable.acks=false");
         add(has(Feature::SmallLimits), SMALL_LIMITS);
         add(has(Feature::NoScrubber), "log.scrub.max.bytes.per.second=0");
         add(
@@ -247,7 +302,7 @@ impl Cluster {
         let voters = self.voters.load(Ordering::Relaxed);
         if slot <= MAX_NODES && voters > 1 {
             let voters: Vec<_> = (1..=voters)
-                .map(|id| format!("{id}@{}", Port::EnsembleProxy.at(self.host, id)))
+                .map(|id| format!("{id}@{}", self.at(Port::EnsembleProxy, id)))
                 .collect();
             add(
                 true,
@@ -310,7 +365,12 @@ impl Cluster {
                 .forward(slot, from.at(self.host, slot), to.at(self.host, slot))?;
         }
         self.note(&format!("starting node {slot}"));
-        self.network.register(slot, self.with(slot, Node::start)?);
+        let command = |binary: &std::path::Path| match &self.namespaces {
+            Some(namespaces) if slot <= MAX_NODES => namespaces.command(slot, binary),
+            _ => Command::new(binary),
+        };
+        self.network
+            .register(slot, self.with(slot, |node| node.start(command))?);
         Ok(())
     }
 
@@ -376,11 +436,17 @@ impl Nodes for Cluster {
     }
 
     fn address(&self, slot: u16) -> String {
-        Port::Client.at(self.host, slot).to_string()
+        self.at(Port::Client, slot).to_string()
     }
 
     fn http(&self, slot: u16) -> String {
-        Port::Http.at(self.host, slot).to_string()
+        self.at(Port::Http, slot).to_string()
+    }
+
+    fn switch(&self) -> Option<&Switch> {
+        self.namespaces
+            .as_ref()
+            .map(|namespaces| &namespaces.switch)
     }
 
     fn kill(&self, slot: u16) -> Result<()> {

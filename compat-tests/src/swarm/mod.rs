@@ -16,6 +16,7 @@ mod steps;
 mod store;
 mod topics;
 mod traffic;
+mod volume;
 mod workloads;
 
 use std::collections::BTreeSet;
@@ -25,7 +26,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 
 use self::cluster::Cluster;
 use self::model::Violation;
@@ -112,6 +113,12 @@ fn run_in(
     previous_release: Option<&Path>,
     report: &mut Report,
 ) -> Result<()> {
+    for &feature in &plan.features {
+        if let Some(reason) = feature.missing() {
+            bail!("cannot run with {}: {reason}", feature.name());
+        }
+        workloads::real_producers::command(feature)?;
+    }
     let (started, current) = (Instant::now(), binary::dohle()?);
     let shared = Shared::new(Cluster::new(
         plan,
@@ -142,5 +149,5 @@ fn run_in(
         .values()
         .map(|partition| partition.writes.len())
         .sum();
-    outcome
+    outcome.inspect_err(|_| shared.cluster.save_volumes())
 }

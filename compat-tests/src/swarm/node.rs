@@ -13,6 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
 use super::model::Violation;
+use super::volume::Volume;
 use crate::ensemble::log_tail;
 use crate::wait;
 
@@ -53,19 +54,14 @@ impl Output {
     }
 }
 
-/// Options that the previous release lacks.
-const NEWER_OPTIONS: [&str; 4] = [
-    "declared.acls",
-    "declared.quotas",
-    "declared.users",
-    "remote.log.owner.heartbeat.interval.ms",
-];
-
 pub struct Node {
     pub dir: PathBuf,
     pub binary: PathBuf,
     options: BTreeMap<String, String>,
     process: Option<Child>,
+    /// Whether the current process has a reason to exit by itself, such as a failed write.
+    pub may_exit: bool,
+    pub volume: Option<Volume>,
 }
 
 impl Node {
@@ -76,6 +72,8 @@ impl Node {
             binary,
             options: BTreeMap::new(),
             process: None,
+            may_exit: false,
+            volume: None,
         })
     }
 
@@ -93,18 +91,10 @@ impl Node {
         self.write_options()
     }
 
-    /// Omits the options that the node's release would reject.
     fn write_options(&self) -> Result<()> {
-        let is_unknown = |name: &str| {
-            let line = format!("check /dev/null --set {name}=1000");
-            NEWER_OPTIONS.contains(&name)
-                && run(&self.binary, &self.dir, &line, wait::SOON)
-                    .is_ok_and(|output| output.text.contains("unknown option"))
-        };
         let lines = self
             .options
             .iter()
-            .filter(|(name, _)| !is_unknown(name))
             .map(|(name, value)| format!("{} = {}\n", json!(name), json!(value)));
         Ok(fs::write(
             self.dir.join("dohle.toml"),
@@ -113,7 +103,7 @@ impl Node {
     }
 
     /// Returns the process id without waiting for the node.
-    pub fn start(&mut self) -> Result<u32> {
+    pub fn start(&mut self, command: impl FnOnce(&Path) -> Command) -> Result<u32> {
         ensure!(
             self.process.is_none(),
             "{} is already running",
@@ -121,7 +111,8 @@ impl Node {
         );
         self.write_options()?;
         let log = File::options().create(true).append(true).open(self.log())?;
-        let mut command = Command::new(&self.binary);
+        self.may_exit = false;
+        let mut command = command(&self.binary);
         command.arg("dohle.toml").current_dir(&self.dir);
         let process = command
             .stdin(Stdio::null())
@@ -159,7 +150,11 @@ impl Node {
         self.check()?;
         self.signal(signal)?;
         if let Some(process) = &mut self.process {
-            wait::until("the node exits", wait::SOON, || Ok(process.try_wait()?))?;
+            let status = wait::until("the node exits", wait::SOON, || Ok(process.try_wait()?))?;
+            ensure!(
+                self.may_exit || status.code().is_none_or(|code| code == 0),
+                Violation::new("clean shutdown failed", log_tail(&self.log()))
+            );
         }
         self.process = None;
         Ok(())
@@ -174,6 +169,10 @@ impl Node {
             .transpose()?
             .flatten()
         {
+            Some(_) if self.may_exit => {
+                self.process = None;
+                Ok(())
+            }
             Some(status) => Err(Violation::new(
                 "node exited",
                 format!(
@@ -188,8 +187,15 @@ impl Node {
     }
 
     pub fn wipe(&self) -> Result<()> {
-        fs::remove_dir_all(self.disks())?;
-        Ok(fs::create_dir(self.disks())?)
+        for entry in fs::read_dir(self.disks())? {
+            fs::remove_dir_all(entry?.path())?;
+        }
+        self.sync_disks()
+    }
+
+    /// Makes the test's own changes to the files survive a power cut.
+    pub fn sync_disks(&self) -> Result<()> {
+        self.volume.as_ref().map_or(Ok(()), Volume::sync)
     }
 }
 

@@ -85,6 +85,17 @@ named! {
         Twice = "twice",
         /// A fault lasts until `dohle explain` reports it.
         LastingFaults = "lasting-faults",
+        /// Each node has a file system of its own, on a loop device.
+        RealDisks = "real-disks",
+        /// The nodes run in network namespaces, connected by a switch.
+        Switch = "switch",
+        /// `log.durable.acks=false`
+        CachedAcks = "cached-acks",
+        TopicChurn = "topic-churn",
+        ManyPartitions = "many-partitions",
+        Librdkafka = "librdkafka",
+        OldLibrdkafka = "old-librdkafka",
+        JavaProducer = "java-producer",
     }
 }
 
@@ -128,20 +139,39 @@ named! {
         /// Damages a batch on every replica, and skips it if dohle advises that.
         DamageAllReplicas = "damage-all-replicas",
         DamageMetadata = "damage-metadata",
+        /// Kills nodes while they serve, recover, stop or truncate.
+        Crash = "crash",
+        PowerCut = "power-cut",
+        WriteError = "write-error",
+        EraseRecords = "erase-records",
+        NetworkFault = "network-fault",
     }
 }
 
 impl Feature {
-    /// What this machine lacks for the feature.
+    /// Why this machine cannot run the feature.
     pub fn missing(self) -> Option<String> {
-        let programs = match self {
+        let programs: &[&str] = match self {
+            Self::RealDisks => return super::volume::file_systems().clone().err(),
+            Self::Switch => return crate::netns::forbidden(),
             Self::S3 => S3_NEEDS,
+            Self::OldLibrdkafka => &["python3"],
+            Self::JavaProducer => &["java", "javac", "mvn"],
             _ => &[],
         };
-        let program = programs
-            .iter()
-            .find(|program| !prepare::installed(program))?;
-        Some(format!("{program} is not installed"))
+        let missing = programs.iter().find(|program| !prepare::installed(program));
+        missing.map(|program| format!("{program} is not installed"))
+    }
+
+    /// The actions that every run with this feature performs.
+    fn actions(self) -> &'static [Action] {
+        match self {
+            // Most actions need several nodes.
+            Self::SingleNode => &[Action::Grow],
+            Self::RealDisks => &[Action::PowerCut, Action::WriteError],
+            Self::Switch => &[Action::NetworkFault],
+            _ => &[],
+        }
     }
 
     fn probability(self) -> f64 {
@@ -152,6 +182,7 @@ impl Feature {
             Self::Tiered | Self::Compacted | Self::Tombstones | Self::Zones => 0.7,
             Self::Twice | Self::SlowSenders => 0.15,
             Self::InternalTopics | Self::LeakedIds | Self::LastingFaults => 0.25,
+            Self::Switch | Self::CachedAcks | Self::JavaProducer => 0.2,
             _ => 0.5,
         }
     }
@@ -162,6 +193,7 @@ impl Feature {
             Self::DeclaredAccess => &[Self::Acls],
             Self::Zones => &[Self::Racks],
             Self::S3 => &[Self::Tiered],
+            Self::ManyPartitions => &[Self::TopicChurn, Self::SingleNode],
             _ => &[],
         }
     }
@@ -170,6 +202,9 @@ impl Feature {
         match self {
             Self::SingleNode => &[Self::FiveNodes, Self::ObserverBroker],
             Self::FiveNodes => &[Self::ObserverBroker],
+            // The S3 server listens on loopback, which the namespaces cannot reach.
+            Self::Switch => &[Self::SingleNode, Self::S3],
+            Self::CachedAcks => &[Self::RealDisks],
             // These exclude each other, because in the previous release a follower without a fetch session falls out of the ISR.
             Self::PreviousRelease => &[Self::SmallLimits],
             // The previous release has no memory budget, no bucket transport and no tables.
@@ -187,6 +222,8 @@ impl Action {
             Self::MoveLogDirs | Self::FailedDisk => &[Feature::TwoLogDirs],
             Self::Promote => &[Feature::Mirrored],
             Self::ChangePolicy => &[Feature::Compacted],
+            Self::PowerCut | Self::WriteError => &[Feature::RealDisks],
+            Self::NetworkFault => &[Feature::Switch],
             Self::RestoreSavedBackup
             | Self::RestoreBucket
             | Self::Rehearse
@@ -366,12 +403,8 @@ impl Plan {
             }));
             actions.shuffle(&mut random);
             actions.truncate(ACTIONS);
-            // Most actions need several nodes.
-            if features.contains(&Feature::SingleNode)
-                && !choice.without.contains(Action::Grow.name())
-            {
-                actions.push(Action::Grow);
-            }
+            let implied = features.iter().flat_map(|feature| feature.actions());
+            actions.extend(implied.filter(|action| !choice.without.contains(action.name())));
         }
         let repeated: Vec<Action> = (actions.len()..STEPS)
             .filter_map(|_| actions.choose(&mut random).copied())

@@ -84,7 +84,8 @@ impl Operator<'_> {
     }
 
     pub(super) fn isolate(&mut self) -> Result<Applied> {
-        if self.cluster.nodes() == 1 {
+        // With a switch, `network-fault` isolates nodes.
+        if self.cluster.nodes() == 1 || self.cluster.switch().is_some() {
             return Ok(false);
         }
         let node = self.any_data_broker()?;

@@ -3,9 +3,11 @@
 //! A fault stays in effect during the next step, if that step can overlap it. Every other step starts on a cluster that has recovered, so no step
 //! removes the last copy of a record unless it records that loss in the model.
 
+mod crashes;
 mod damage;
 mod diagnosis;
 mod faults;
+mod network_faults;
 mod operations;
 mod overlap;
 mod restores;
@@ -18,6 +20,7 @@ use anyhow::{Context as _, Result, ensure};
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
+use self::crashes::Crash;
 use self::faults::Fault;
 use self::restores::Snapshot;
 use super::checks;
@@ -116,7 +119,7 @@ impl<'a> Operator<'a> {
                 .required()?;
         }
         checks::wait_until_in_sync(shared, &mut operator.client)?;
-        if operator.previous_release.is_none() {
+        if !shared.has(Feature::CachedAcks) {
             checks::wait_for_journal(shared, &mut operator.client)?;
         }
         if shared.has(Feature::Bulk) {
@@ -212,6 +215,11 @@ impl<'a> Operator<'a> {
             Action::DamageReplica => self.damage_replica(),
             Action::DamageAllReplicas => self.damage_all_replicas(),
             Action::DamageMetadata => self.damage_metadata(),
+            Action::Crash => self.crash(Crash::Process),
+            Action::PowerCut => self.crash(Crash::Power),
+            Action::WriteError => self.fail_writes(),
+            Action::EraseRecords => self.erase_records(),
+            Action::NetworkFault => self.disturb_network(),
         }
     }
 

@@ -104,6 +104,7 @@ impl Operator<'_> {
             &cluster.dir.join("snapshot"),
             &cluster.with(node, |node| node.disks()),
         )?;
+        cluster.with(node, |node| node.sync_disks())?;
         let takes_over = self.shared.has(Feature::Tiered) || self.shared.has(Feature::Tables);
         let output = cluster.node_command(
             node,
@@ -302,6 +303,10 @@ impl Operator<'_> {
 
     /// Starts a copy of the cluster with the same bucket options. The copy cannot reach the nodes, and runs during the later steps.
     pub(super) fn start_clone(&mut self) -> Result<Applied> {
+        // On the switch, the copy would share the clients' port, which cannot be isolated.
+        if self.shared.has(Feature::Switch) {
+            return Ok(false);
+        }
         self.promote()?;
         // While the original is idle, nothing in the bucket is newer than the copy's metadata.
         let shared = self.shared;

@@ -1,5 +1,6 @@
 //! A consumer group of librdkafka that follows all topics. Each record that it receives is checked against the model.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use rdkafka::message::{Headers as _, Message as _};
 
 use super::{Shared, Workload};
 use crate::ensemble::Nodes as _;
+use crate::netns::Network;
 use crate::swarm::client::{Client, record_id};
 use crate::swarm::model::Violation;
 use crate::swarm::plan::Feature;
@@ -25,13 +27,15 @@ pub const GROUPS: [(Feature, &str); 2] = [
 pub struct Group {
     protocol: &'static str,
     consumer: Option<(u64, BaseConsumer)>,
+    namespaces: Option<Arc<Network>>,
 }
 
 impl Group {
-    pub fn new(protocol: &'static str) -> Self {
+    pub fn new(protocol: &'static str, shared: &Shared) -> Self {
         Self {
             protocol,
             consumer: None,
+            namespaces: shared.cluster.namespaces.clone(),
         }
     }
 
@@ -66,7 +70,8 @@ impl Group {
     /// Closes the consumer on another thread, because that blocks while the coordinator is down.
     fn leave(&mut self) {
         if let Some(consumer) = self.consumer.take() {
-            std::thread::spawn(move || drop(consumer));
+            let namespaces = self.namespaces.clone();
+            std::thread::spawn(move || drop((consumer, namespaces)));
         }
     }
 }

@@ -1,8 +1,10 @@
 //! The clients that run during all steps. Each has a thread, records its requests in the model, and continues after errors.
 
+pub mod churn;
 mod consumer;
 pub mod neighbors;
 mod producer;
+pub mod real_producers;
 pub mod registers;
 mod slow_senders;
 pub mod tables;
@@ -50,6 +52,9 @@ pub struct Shared {
     /// Ends the workloads that write. Consumers continue until `is_finished`.
     pub is_draining: AtomicBool,
     pub is_finished: AtomicBool,
+    /// Whether a step is waiting for the operations in progress.
+    is_pausing: AtomicBool,
+    churn: Mutex<churn::Ledger>,
     model: Mutex<Model>,
     /// Each operation of a workload holds a read lock.
     gate: RwLock<()>,
@@ -79,6 +84,8 @@ impl Shared {
             bulk_bytes: 0.into(),
             is_draining: false.into(),
             is_finished: false.into(),
+            is_pausing: false.into(),
+            churn: Mutex::default(),
             model: model.into(),
             gate: RwLock::default(),
             violation: Mutex::default(),
@@ -105,7 +112,10 @@ impl Shared {
 
     /// Waits for the operations in progress, and blocks new ones until the guard is dropped.
     pub fn pause(&self) -> RwLockWriteGuard<'_, ()> {
-        self.gate.write().unwrap_or_else(PoisonError::into_inner)
+        self.is_pausing.store(true, Ordering::Relaxed);
+        let guard = self.gate.write().unwrap_or_else(PoisonError::into_inner);
+        self.is_pausing.store(false, Ordering::Relaxed);
+        guard
     }
 
     pub fn ensure_all_succeeded_since(&self, since: Instant) -> Result<()> {
@@ -158,7 +168,10 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
         .into_iter()
         .filter(|(feature, _)| shared.has(*feature))
     {
-        all.push((feature.name(), Box::new(consumer::Group::new(protocol))));
+        all.push((
+            feature.name(),
+            Box::new(consumer::Group::new(protocol, shared)),
+        ));
     }
     for feature in [Feature::OffsetCommits, Feature::Acls, Feature::Schemas] {
         if shared.has(feature) {
@@ -182,6 +195,17 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
     }
     if shared.has(Feature::Tables) {
         all.push(("tables", Box::new(tables::Toggler)));
+    }
+    if shared.has(Feature::TopicChurn) {
+        all.push(("topic-churn", Box::new(churn::Churn)));
+    }
+    for feature in real_producers::FEATURES {
+        if shared.has(feature) {
+            all.push((
+                feature.name(),
+                Box::new(real_producers::RealProducer::new(feature)),
+            ));
+        }
     }
     for (number, (name, workload)) in (1..).zip(all) {
         let random = StdRng::seed_from_u64(shared.cluster.plan.seed ^ (number << 48));
