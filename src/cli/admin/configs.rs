@@ -297,7 +297,11 @@ fn rows(configs: &[DescribeConfigsResourceResult], all: bool, output: OutputArgs
                 false => value.map_or(Value::Null, |value| json!(value)),
             },
             match is_topic_default(config) {
-                true => json!("inherited"),
+                true if !output.json && std::io::IsTerminal::is_terminal(&std::io::stdout()) => {
+                    json!("inherited")
+                }
+                // Scripts expect the source that earlier releases print.
+                true => json!("the topic"),
                 false => json!(source(config.config_source).0),
             },
             // The broker flags these options only so that MirrorMaker skips them.

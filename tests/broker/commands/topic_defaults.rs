@@ -43,7 +43,7 @@ fn migrated_topics_keep_the_sources_default_retention() {
         assert_eq!(reconcile(&user, topic), own);
         let describe = || user.text(&format!("configs describe topic/{topic} --json"));
         assert!(
-            describe().contains(r#""value":"7776000000","set_by":"inherited""#),
+            describe().contains(r#""value":"7776000000","set_by":"the topic""#),
             "{topic}"
         );
         user.text(&format!("configs reset topic/{topic} retention.ms"));
