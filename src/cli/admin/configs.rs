@@ -297,7 +297,7 @@ fn rows(configs: &[DescribeConfigsResourceResult], all: bool, output: OutputArgs
                 false => value.map_or(Value::Null, |value| json!(value)),
             },
             match is_topic_default(config) {
-                true if !output.json && std::io::IsTerminal::is_terminal(&std::io::stdout()) => {
+                true if !output.json && crate::terminal::is_attended() => {
                     json!("inherited")
                 }
                 // Scripts expect the source that earlier releases print.
