@@ -38,6 +38,10 @@ if [[ $("$older" config) == *zone.bucket.url* ]]; then
     skip+=(--skip rolling::bucket_transport_waits_for_the_last_node)
     echo "skipped: ${skip[-1]}, which needs a release without the bucket transport"
 fi
+if [[ $("$older" config) == *iceberg.* ]]; then
+    skip+=(--skip rolling::tables_wait_for_the_last_node)
+    echo "skipped: ${skip[-1]}, which needs a release without Iceberg tables"
+fi
 
 # Cargo also succeeds if a filter matches no test, or if the tests are ignored.
 for filter in rolling:: damage::rollback_and_second_upgrade; do
