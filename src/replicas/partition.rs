@@ -109,6 +109,7 @@ struct State {
     /// This replica is being added by automatic rebalancing.
     is_rebalance_target: bool,
     is_out_of_sync: bool,
+    is_under_replicated: bool,
     /// The partition mirrors one in another cluster.
     mirrors: bool,
     /// The log start offset that the source cluster last reported.
@@ -195,6 +196,7 @@ impl Partition {
                 me: NodeId::NONE,
                 is_rebalance_target: false,
                 is_out_of_sync: false,
+                is_under_replicated: false,
                 mirrors: false,
                 source_start: Offset::ZERO,
                 leader_epoch: LeaderEpoch::UNKNOWN,

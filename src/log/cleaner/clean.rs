@@ -548,6 +548,10 @@ impl Copying<'_> {
             max_decompressed_bytes: *max_decompressed_bytes,
             retains_tombstones: self.stats.oversized_batches > 0,
         };
+        if self.plan.suspends_expiry {
+            // No delete horizon has passed, and none is set.
+            (rules.now, rules.delete_retention_ms) = (TimestampMs(i64::MIN), i64::MAX);
+        }
         let source = Source::open(self.plan, segment)?;
         let (transactions, stats, host) = (&mut *self.transactions, &mut *self.stats, self.host);
         let mut failed = None;

@@ -84,9 +84,15 @@ pub struct CleaningPlan {
     pub(super) high_watermark: Offset,
     pub(super) last_records: HashMap<ProducerId, LastRecord>,
     pub(super) aborted: Vec<AbortedTxn>,
+    pub(super) suspends_expiry: bool,
 }
 
 impl CleaningPlan {
+    /// Keeps all tombstones and transaction markers, and does not start their `delete.retention.ms`.
+    pub fn suspend_expiry(&mut self) {
+        self.suspends_expiry = true;
+    }
+
     pub fn storage(&self) -> &Arc<dyn Storage> {
         &self.storage
     }
@@ -345,6 +351,7 @@ impl PartitionLog {
             high_watermark,
             last_records,
             aborted,
+            suspends_expiry: false,
         }))
     }
 

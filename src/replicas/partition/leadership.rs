@@ -33,6 +33,7 @@ impl Partition {
         state.is_rebalance_target =
             committed.is_throttled() && committed.adding_replicas().contains(&me);
         state.is_out_of_sync = committed.replicas.contains(&me) && !committed.isr.contains(&me);
+        state.is_under_replicated = committed.isr.len() < committed.replicas.len();
         state.subscribers.invalidate();
         if is_new_reign {
             // On a follower, the waiters are those that wait for a flush.

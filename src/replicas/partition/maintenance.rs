@@ -56,7 +56,11 @@ impl Partition {
     pub(crate) fn begin_cleaning(&self, now: TimestampMs) -> io::Result<Option<CleaningPlan>> {
         self.with_open_log(|state| {
             let bound = state.compaction_bound(now);
-            let plan = state.log.begin_cleaning(bound, now)?;
+            let mut plan = state.log.begin_cleaning(bound, now)?;
+            // An out-of-sync replica may have a record without its tombstone or transaction marker, and must still be able to fetch those.
+            if let Some(plan) = plan.as_mut().filter(|_| state.is_under_replicated) {
+                plan.suspend_expiry();
+            }
             state.forbid_second_cleaning();
             Ok(plan)
         })

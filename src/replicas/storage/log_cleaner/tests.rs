@@ -157,6 +157,38 @@ fn records(partition: &Partition) -> Vec<i64> {
 }
 
 #[test]
+fn a_tombstone_does_not_expire_while_a_replica_is_out_of_sync() {
+    let mut node = new_node(&["/a"]);
+    let partition = node.create("t");
+    partition.configure(Arc::new(TopicConfig {
+        delete_retention_ms: 0,
+        ..TopicConfig::clone(&compacted())
+    }));
+    for value in [Some(&b"value"[..]), None] {
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+        batch.append(NOW, Some(b"deleted"), value, &[]);
+        partition
+            .append(&batch.build(), AppendOrigin::Client, false, NOW)
+            .unwrap();
+    }
+    let first_after_cleanings = |replicas: &[NodeId], count| {
+        let mut state = node.image.partition("t", PartitionId(0)).unwrap().clone();
+        state.replicas = replicas.iter().copied().collect();
+        partition.on_metadata(&state, ME, node.partitions.isr_changes());
+        for _ in 0..count {
+            fill(&partition, 30);
+            assert_eq!(node.clean_all(), 1);
+        }
+        records(&partition)[0]
+    };
+    assert_eq!(first_after_cleanings(&[ME, NodeId(2)], 3), 1);
+    // This cleaning sets the delete horizon.
+    assert_eq!(first_after_cleanings(&[ME], 1), 1);
+    assert_eq!(first_after_cleanings(&[ME, NodeId(2)], 2), 1);
+    assert!(first_after_cleanings(&[ME], 1) > 1);
+}
+
+#[test]
 fn the_dirtiest_log_is_cleaned_first_and_progress_is_checkpointed() {
     let mut node = new_node(&["/a"]);
     let (small, large) = (node.create("small"), node.create("large"));
