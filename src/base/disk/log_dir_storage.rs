@@ -4,12 +4,13 @@
 //! This is the only place that classifies disk errors. A failed sync always counts as a disk failure, whatever the error: the dirty pages
 //! may have been dropped from the page cache, and a second sync would succeed without them. That includes `ENOSPC`, from delayed allocation
 //! or NFS. For other operations, a full disk, a missing path or a process limit is not a disk failure and is left to the caller. If the
-//! process runs out of file descriptors, segment files are closed to free some; directories can be synced even without a free descriptor.
+//! process runs out of file descriptors, segment files are closed to free some; a directory sync also has a descriptor in reserve.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -17,6 +18,10 @@ use super::log_dir::{LogDir, LogDirOffline, META_PROPERTIES};
 use super::open_files::OpenFiles;
 use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
 use crate::types::TimestampMs;
+
+/// A directory sync waits about a minute for a descriptor, because its failure takes the log directory offline.
+const DESCRIPTOR_ATTEMPTS: usize = if cfg!(test) { 4 } else { 12_000 };
+const DESCRIPTOR_BACKOFF: Duration = Duration::from_millis(5);
 
 /// Whether the disk is out of space, which may be temporary: `ENOSPC`, `EDQUOT` or `EFBIG`.
 pub fn is_disk_full(error: &io::Error) -> bool {
@@ -112,14 +117,14 @@ pub struct LogDirStorage {
     inner: Arc<dyn Storage>,
     dirs: Vec<Arc<LogDir>>,
     open_files: OpenFiles,
-    /// The file system of each directory, opened on first use.
-    file_systems: Vec<OnceLock<Arc<dyn FileSystem>>>,
+    /// Only holds a descriptor, which `sync_dir` frees when the process has no other.
+    reserve: Mutex<Option<Arc<dyn FileSystem>>>,
 }
 
 impl LogDirStorage {
     pub fn new(inner: Arc<dyn Storage>, dirs: Vec<Arc<LogDir>>) -> Self {
         Self {
-            file_systems: dirs.iter().map(|_| OnceLock::new()).collect(),
+            reserve: Mutex::default(),
             inner,
             dirs,
             open_files: OpenFiles::new(usize::MAX),
@@ -130,12 +135,29 @@ impl LogDirStorage {
         self.dirs.iter().find(|dir| path.starts_with(dir.path()))
     }
 
-    fn file_system_of(&self, path: &Path) -> Option<&OnceLock<Arc<dyn FileSystem>>> {
-        let at = self
-            .dirs
-            .iter()
-            .position(|dir| path.starts_with(dir.path()))?;
-        self.file_systems.get(at)
+    /// A failure is ignored, because the next directory sync retries.
+    fn refill_reserve(&self) {
+        if let Some(mut reserve) = self.reserve.try_lock().filter(|reserve| reserve.is_none()) {
+            *reserve = self
+                .dirs
+                .first()
+                .and_then(|dir| self.inner.file_system(dir.path()).ok());
+        }
+    }
+
+    /// Retries only if the directory could not be opened. ENOMEM can also come from the sync itself, which must not be repeated.
+    fn sync_dir_with_room(&self, dir: &Path) -> io::Result<()> {
+        for _ in 1..DESCRIPTOR_ATTEMPTS {
+            match self.inner.sync_dir(dir) {
+                Err(error)
+                    if is_process_limit(&error) && error.kind() != ErrorKind::OutOfMemory => {}
+                synced => return synced,
+            }
+            if !self.open_files.close_half() && self.reserve.lock().take().is_none() {
+                std::thread::sleep(DESCRIPTOR_BACKOFF);
+            }
+        }
+        self.inner.sync_dir(dir)
     }
 
     /// For operations that need a file descriptor. Closes other files and retries if none is available.
@@ -260,18 +282,11 @@ impl Storage for LogDirStorage {
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         // `NotFound` is not a disk failure. The directory was deleted, so there is nothing to sync.
         let failed = |error: &io::Error| error.kind() != ErrorKind::NotFound;
-        self.watch(dir, "directory fsync failed", failed, |s| {
-            let whole = self.file_system_of(dir).and_then(OnceLock::get);
-            match (self.with_room(|| s.sync_dir(dir)), whole) {
-                // The directory could not be opened, so no sync has failed.
-                (Err(error), Some(whole))
-                    if is_process_limit(&error) && error.kind() != ErrorKind::OutOfMemory =>
-                {
-                    whole.sync()
-                }
-                (synced, _) => synced,
-            }
-        })
+        self.watch(dir, "directory fsync failed", failed, |_| {
+            self.sync_dir_with_room(dir)
+        })?;
+        self.refill_reserve();
+        Ok(())
     }
 
     fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
@@ -286,12 +301,6 @@ impl Storage for LogDirStorage {
         let found = self.watch(dir, "cannot open the directory", is_broken_disk, |s| {
             s.file_system(dir)
         })?;
-        // Open a separate handle, because the kernel reports a write error only once per handle.
-        if let Some(own) = self.file_system_of(dir).filter(|own| own.get().is_none())
-            && let Ok(whole) = self.inner.file_system(dir)
-        {
-            own.get_or_init(|| whole);
-        }
         Ok(Arc::new(LogDirFileSystem {
             inner: found,
             failure: Mutex::default(),

@@ -282,15 +282,22 @@ fn a_full_disk_error_includes_advice() {
 }
 
 #[test]
-fn names_are_synced_without_a_descriptor() {
-    let disk = disk();
-    disk.storage.file_system(Path::new("/a")).unwrap();
-    disk.faults.fail("/a", Op::SyncDir, EMFILE);
-    disk.attempt(Op::SyncDir, "/a").unwrap();
-    assert!(disk.dirs[0].is_online());
-    disk.faults.fail("/a", Op::SyncAll, EIO);
-    disk.attempt(Op::SyncDir, "/a").unwrap_err();
-    assert!(!disk.dirs[0].is_online());
+fn a_directory_sync_waits_for_a_descriptor_but_is_never_repeated_or_replaced() {
+    const ENOMEM: i32 = 12;
+    for (errno, times, succeeds) in [(EMFILE, 3, true), (EMFILE, 99, false), (ENOMEM, 1, false)] {
+        let disk = disk();
+        disk.storage.file_system(Path::new("/a")).unwrap();
+        disk.faults.fail_times("/a", Op::SyncDir, errno, times);
+        assert_eq!(disk.attempt(Op::SyncDir, "/a").is_ok(), succeeds);
+        assert_eq!(disk.dirs[0].is_online(), succeeds);
+        assert!(!succeeds || disk.storage.reserve.lock().is_some());
+        assert!(
+            disk.faults
+                .take_calls()
+                .iter()
+                .all(|(op, _)| *op != Op::SyncAll)
+        );
+    }
 }
 
 #[test]
