@@ -7,6 +7,7 @@ use std::io;
 use super::append::AppendError;
 use super::partition_log::PartitionLog;
 use crate::directory::replica_store::FUTURE_SUFFIX;
+use crate::segment::log_segment::LogSegment;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
 
@@ -39,6 +40,34 @@ impl PartitionLog {
             log_start: self.log_start,
             valid_end: valid_end.min(end),
         }
+    }
+
+    /// Whether compaction or a repair may have rewritten records that `copy` already has. Both continue while the copy's directory is offline.
+    pub fn has_rewritten(&self, copy: &Self) -> bool {
+        let (start, end) = (
+            self.log_start.max(copy.log_start),
+            self.log_end.min(copy.log_end),
+        );
+        let size = |log: &Self| log.bytes_before(end)?.checked_sub(log.bytes_before(start)?);
+        self.may_be_compacted()
+            && start < end
+            && size(self).is_none_or(|own| Some(own) != size(copy))
+    }
+
+    /// The size of the batches that end before `offset`, or `None` after a read error.
+    fn bytes_before(&self, offset: Offset) -> Option<u64> {
+        let count = self
+            .segments
+            .partition_point(|segment| segment.base_offset() < offset);
+        let Some((last, earlier)) = self.segments.get(..count)?.split_last() else {
+            return Some(0);
+        };
+        let next = last.find(&*self.storage, offset).ok()?;
+        let sizes = earlier
+            .iter()
+            .map(LogSegment::size)
+            .chain([next.map_or(last.size(), |batch| batch.position)]);
+        Some(sizes.map(u64::from).sum())
     }
 
     /// Truncates a future replica to the records that are still in the source log.

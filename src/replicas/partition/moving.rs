@@ -113,14 +113,19 @@ impl Partition {
     }
 
     /// Resumes a move with the copy that a previous process left.
-    pub fn continue_move(&self, mut log: PartitionLog, place: Place) {
+    pub fn continue_move(self: &Arc<Self>, mut log: PartitionLog, place: Place) {
         let mut state = self.state.lock();
         log.set_config(LogConfig::from(&*state.config));
         log.set_tiered(state.config.remote_storage_enable);
+        let is_stale = state.log.has_rewritten(&log);
         state.future = Some(Arc::new(FutureLog {
             log: Mutex::new(log),
             place,
         }));
+        drop(state);
+        if is_stale {
+            self.rewriting_from(Offset::ZERO, || ());
+        }
     }
 
     /// Cancels the move. The caller decides what happens to the copy's files.

@@ -1,5 +1,6 @@
 //! Drives replica moves step by step on a node with three log directories: serving during a move, cancellation, and a crash at any point.
 
+mod compaction;
 mod damage;
 mod log_start;
 
