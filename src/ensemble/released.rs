@@ -12,7 +12,7 @@ use crate::zab_link::{Gate, LinkOptions};
 
 impl RecoveredNode {
     pub fn stand_alone(self) -> Result<(), StandaloneError> {
-        self.stand_alone_with(Vec::new())
+        self.stand_alone_with(Vec::new()).map(drop)
     }
 }
 

@@ -8,6 +8,7 @@ mod adoption;
 mod history;
 mod partition_count;
 mod report;
+mod transactions;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -125,13 +126,15 @@ impl RecoveredNode {
             && self.config.allow_everyone_if_no_acl_found
     }
 
-    /// Makes this node the only voter from its next start. Also appends `more` to the metadata, without validation.
-    pub fn stand_alone_with(self, mut more: Vec<Record>) -> Result<(), StandaloneError> {
+    /// Makes this node the only voter from its next start. Also appends `more` to the metadata, without validation. Returns a line for each
+    /// transaction that was ended.
+    pub fn stand_alone_with(self, mut more: Vec<Record>) -> Result<Vec<String>, StandaloneError> {
         let mut draft = self.recovered();
         draft.add(restore::skip_leader_epochs(&draft.image, rand::random()));
         draft.add(producer_ids::retire_issued(&draft.image));
         more.extend(self.has_cluster().then(restore::hold_retention));
-        self.commit(draft, more)
+        let report = self.end_recovered_transactions(&draft.image)?;
+        self.commit(draft, more).map(|()| report)
     }
 
     /// The metadata that `stand_alone_with` continues from.

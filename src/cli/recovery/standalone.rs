@@ -31,7 +31,9 @@ pub(crate) fn run(
     let mut records = bucket.begin()?;
     records.extend(TableOwner::removal(&image));
     let appended = survivor.stand_alone_with(records);
-    appended.map_err(|error| error.to_string())?;
+    for line in appended.map_err(|error| error.to_string())? {
+        println_line(&crate::terminal::plain(&line));
+    }
     let noted =
         dohle_broker::offline_audit::leave_note(&config.log_dirs, "standalone", "local metadata");
     bucket.finish().and(noted)?;

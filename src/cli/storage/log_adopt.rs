@@ -86,7 +86,7 @@ pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
         return Err("nothing was changed: confirm with --yes".to_owned());
     }
     let (rejected, source) = (adoption.rejected, adoption.report.join("; "));
-    let adopted = node.adopt(adoption, dohle_runtime::wall_clock());
+    let adopted = node.adopt(adoption);
     for line in adopted.map_err(|error| error.to_string())? {
         println_line(&plain(&line));
     }

@@ -1,21 +1,19 @@
 //! Adds unknown partition directories to the metadata. `dohle standalone` adopts regular logs, and `dohle log adopt` adopts strays.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::types::{
-    LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId, TopicPartition, random_uuid,
-};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId, TopicPartition, random_uuid};
 use dohle_controller::command::ConfigEntry;
 use dohle_controller::records::{ConfigResourceType, RemoveTopicRecord};
 use dohle_controller::salvage::{Draft, TopicOnDisk};
-use dohle_controller::{Record, restore};
-use dohle_log::{LogConfig, LogFolder, OpenError};
+use dohle_controller::{MetadataImage, Record, restore};
+use dohle_log::{LogFolder, OpenError};
 
 use super::history::Condition;
 use super::partition_count::{self, Placements};
 use super::{RecoveredNode, StandaloneError};
-use dohle_controller::topics::{TRANSACTION_STATE, creatable_internal};
+use dohle_controller::topics::creatable_internal;
 
 const MIN_LAG: &str = "min.compaction.lag.ms";
 const MAX_LAG: &str = "max.compaction.lag.ms";
@@ -75,14 +73,15 @@ impl Adoption {
     }
 
     /// The lost metadata may have had later epochs than the logs. Backups, tables and clients would confuse new records with those of such an epoch.
-    fn skip_leader_epochs(&mut self) {
-        let adopted: BTreeSet<_> = self
-            .renames
-            .iter()
-            .map(|(_, name, id)| (*id, name.partition))
-            .collect();
+    /// That includes the partitions that start empty.
+    fn skip_leader_epochs(&mut self, before: &MetadataImage) {
+        let is_new = |id, index| {
+            before
+                .topic_by_id(id)
+                .is_none_or(|topic| topic.partition(index).is_none())
+        };
         let mut records = restore::skip_leader_epochs(&self.draft.image, rand::random());
-        records.retain(|record| matches!(record, Record::PartitionChange(change) if adopted.contains(&(change.topic_id, change.partition))));
+        records.retain(|record| matches!(record, Record::PartitionChange(change) if is_new(change.topic_id, change.partition)));
         self.draft.add(records);
     }
 }
@@ -385,41 +384,24 @@ impl RecoveredNode {
 
     /// Renames the directories before it changes the metadata. After a crash in between, they can be adopted again.
     ///
-    /// Aborts the transactions that no coordinator will end, and returns a line for each.
-    pub fn adopt(
-        self,
-        mut adoption: Adoption,
-        now: TimestampMs,
-    ) -> Result<Vec<String>, StandaloneError> {
-        adoption.skip_leader_epochs();
-        let has_coordinator = adoption
-            .renames
+    /// Returns a line for each transaction that was ended.
+    pub fn adopt(self, mut adoption: Adoption) -> Result<Vec<String>, StandaloneError> {
+        adoption.skip_leader_epochs(&self.history.draft.image);
+        let (image, renames) = (&adoption.draft.image, &adoption.renames);
+        let adopted: Vec<_> = renames
             .iter()
-            .any(|(_, name, _)| &*name.topic == TRANSACTION_STATE);
-        let mut report = Vec::new();
-        for (folder, name, id) in &adoption.renames {
-            let store = self
-                .logs
-                .store_of(&folder.path)
-                .map_err(OpenError::at(&folder.path))?;
-            let options = adoption
-                .draft
-                .image
-                .configs(ConfigResourceType::Topic, &name.topic);
-            let config =
-                LogConfig::from(&dohle_base::config::topic::resolve(&self.config, options));
-            let renamed = store.reinstate(folder, name, *id, config.clone());
+            .map(|(folder, name, _)| (folder, name))
+            .collect();
+        let known = self.known_transactions(image, &adopted)?;
+        for (folder, name, id) in renames {
+            let (store, config) = (
+                self.logs.store_of(&folder.path),
+                self.log_config(image, &name.topic),
+            );
+            let renamed = store.and_then(|store| store.reinstate(folder, name, *id, config));
             renamed.map_err(OpenError::at(&folder.path))?;
-            // The adopted coordinator may have decided to commit, but it knows only the original name.
-            let state = adoption.draft.image.partition(&name.topic, name.partition);
-            let Some(state) = state.filter(|_| !has_coordinator || folder.name != *name) else {
-                continue;
-            };
-            match store.abort_transactions(name, config, state.leader_epoch, now) {
-                Ok(aborted) => report.extend(aborted.iter().map(|first| format!("{name}: aborted the open transaction at offset {first}, because its coordinator's state is lost"))),
-                Err(error) => report.push(format!("{name}: cannot check for open transactions: {error}. After the start, run `kafka-transactions.sh find-hanging`")),
-            }
         }
+        let report = self.end_transactions(image, &adopted, &known)?;
         adoption.draft.add([restore::hold_retention()]);
         self.commit(adoption.draft, Vec::new()).map(|()| report)
     }

@@ -28,9 +28,13 @@ struct Journaled {
 }
 
 impl Journaled {
-    fn headers(&self) -> io::Result<Vec<BatchHeader>> {
+    fn read(&self) -> io::Result<Vec<u8>> {
         let mut bytes = vec![0; self.len];
-        read_exact_at(&*self.file, &mut bytes, self.position)?;
+        read_exact_at(&*self.file, &mut bytes, self.position).map(|()| bytes)
+    }
+
+    fn headers(&self) -> io::Result<Vec<BatchHeader>> {
+        let bytes = self.read()?;
         let batches = Batches::new(&bytes).map_while(Result::ok);
         Ok(batches.map(|(header, _)| header).collect())
     }
@@ -182,6 +186,15 @@ impl JournalContents {
         self.logs.contains_key(&key)
     }
 
+    /// The batches of each of a log's entries, in order.
+    pub(crate) fn entries_of(&self, key: JournalKey) -> impl Iterator<Item = io::Result<Vec<u8>>> {
+        self.logs
+            .get(&key)
+            .into_iter()
+            .flatten()
+            .map(Journaled::read)
+    }
+
     /// The leader epoch of a log's newest batch in the journal.
     pub(crate) fn last_epoch(&self, key: JournalKey) -> io::Result<Option<LeaderEpoch>> {
         let Some(entry) = self.logs.get(&key).and_then(|entries| entries.last()) else {
@@ -230,8 +243,7 @@ impl JournalContents {
                 );
                 break;
             }
-            let mut bytes = vec![0; entry.len];
-            read_exact_at(&*entry.file, &mut bytes, entry.position)?;
+            let bytes = entry.read()?;
             if self.has_gaps && !has_matching_epochs(log, &bytes) {
                 dohle_base::warn!(partition = %log.topic_partition(), "ignoring journal entries that predate a truncation");
                 break;

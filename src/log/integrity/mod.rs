@@ -31,7 +31,7 @@ mod stored;
 mod tests;
 mod unlisted;
 pub(crate) mod verify;
-mod window;
+pub(crate) mod window;
 
 pub use damage::{DamagedRange, findings};
 pub(crate) use manifest_file::ManifestUpdate;

@@ -11,10 +11,10 @@ use dohle_base::disk::storage::{File, read_exact_at};
 use dohle_protocol::record_batch::{BatchHeader, CRC_COVERS_FROM, HEADER_BYTES};
 
 /// Small enough to stay in the CPU cache between the copy and the CRC.
-pub(super) const CHUNK_BYTES: u32 = 128 << 10;
+pub(crate) const CHUNK_BYTES: u32 = 128 << 10;
 pub(super) const PAGE_BYTES: u32 = 4 << 10;
 
-pub(super) struct Window<'a> {
+pub(crate) struct Window<'a> {
     file: Option<&'a dyn File>,
     /// Nothing is read at or beyond this position.
     end: u32,

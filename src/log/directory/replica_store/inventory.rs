@@ -1,6 +1,5 @@
 //! Lists the partition directories of a stopped broker without opening their logs, and turns a stray back into a log.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,10 +11,10 @@ use crate::directory::checkpoint::{
 };
 use crate::directory::journal_replay::{self, JournalContents};
 use crate::integrity::manifest_file::{MANIFEST, NEXT_MANIFEST, read_manifest};
+use crate::integrity::window::{CHUNK_BYTES, Window};
 use crate::partition::log_config::LogConfig;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at, write_atomically};
-use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
-use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES, ensure_crc};
 
@@ -223,41 +222,58 @@ impl ReplicaStore {
         Ok(())
     }
 
-    /// Aborts the open transactions of a log after `reinstate`, and returns their first offsets.
-    pub fn abort_transactions(
+    /// Calls `visit` with the key and value of each record, including those in the journal. Skips damaged batches and transaction markers.
+    pub fn visit_records(
         &self,
-        name: &TopicPartition,
-        config: LogConfig,
-        epoch: LeaderEpoch,
-        now: TimestampMs,
-    ) -> io::Result<Vec<Offset>> {
-        let path = self
-            .path()
-            .join(format!("{}-{}", name.topic, name.partition));
-        let mut log = self.open_stopped(&path, name, &JournalContents::default(), config)?;
-        if log.are_producers_unknown() {
-            return Err(io::Error::other("the log is damaged"));
-        }
-        let mut markers = BTreeMap::new();
-        for (id, producer) in log.producers().entries() {
-            if let Some(first) = producer.current_txn_first_offset {
-                let marker = EndTxnMarker {
-                    committed: false,
-                    coordinator_epoch: producer.coordinator_epoch.max(0),
-                };
-                markers.insert(first, marker.to_batch(id, producer.epoch, now));
+        folder: &LogFolder,
+        mut visit: impl FnMut(Option<&[u8]>, Option<&[u8]>),
+    ) -> io::Result<()> {
+        let mut next = Offset::ZERO;
+        let mut visit_batches = |bytes: &[u8]| {
+            for (header, batch) in Batches::new(bytes).map_while(Result::ok) {
+                if header.base_offset >= next
+                    && !header.is_control()
+                    && ensure_crc(batch).is_ok()
+                    && let Ok(records) = Records::new(batch, SAMPLE_BYTES)
+                {
+                    next = header.next_offset();
+                    records
+                        .iter()
+                        .map_while(Result::ok)
+                        .for_each(|record| visit(record.key, record.value));
+                }
+            }
+        };
+        for segment in &folder.segments {
+            let file = self.storage.open(segment, OpenMode::Read)?;
+            let (mut window, mut position) = (Window::new(Some(&*file), u32::MAX, CHUNK_BYTES)?, 0);
+            while let Some(header) = window.header(position)? {
+                let len = header.size_in_bytes().max(HEADER_BYTES) as u32;
+                visit_batches(window.bytes(position, len)?.unwrap_or_default());
+                position = position.saturating_add(len);
             }
         }
-        for marker in markers.values() {
-            let origin = AppendOrigin::Marker {
-                transaction_version: 0,
-            };
-            log.assign_epoch_start(epoch, log.log_end_offset());
-            log.append_as_leader(marker, epoch, origin, now)
-                .map_err(io::Error::other)?;
+        let key = (folder.topic_id, folder.name.partition);
+        for bytes in folder
+            .journal
+            .iter()
+            .flat_map(|journal| journal.entries_of(key))
+        {
+            visit_batches(&bytes?);
         }
-        log.flush_now()?;
-        Ok(markers.into_keys().collect())
+        Ok(())
+    }
+
+    /// Makes the next start recover all logs, as after a crash.
+    pub(super) fn remove_clean_marker(&self) -> io::Result<()> {
+        let (storage, dir) = (&*self.storage, self.path());
+        let marker = dir.join(CLEAN_SHUTDOWN);
+        if storage.exists(&marker) {
+            journal_replay::discard(storage, dir)?;
+            storage.remove_file(&marker)?;
+            storage.sync_dir(dir)?;
+        }
+        Ok(())
     }
 
     /// Makes the directory the log of `name`, in the topic `topic_id`. The next start recovers it, as after a crash.
@@ -273,12 +289,7 @@ impl ReplicaStore {
             self.replay_into(&folder.path, &folder.name, journal, config)?;
         }
         let (storage, dir) = (&*self.storage, self.path());
-        let marker = dir.join(CLEAN_SHUTDOWN);
-        if storage.exists(&marker) {
-            journal_replay::discard(storage, dir)?;
-            storage.remove_file(&marker)?;
-            storage.sync_dir(dir)?;
-        }
+        self.remove_clean_marker()?;
         // The checkpoints may have entries of another log with this name.
         let after_checkpoint = self.read_checkpoints()?.last_number();
         let owner = PartitionMetadata {

@@ -20,6 +20,7 @@ pub(crate) mod inventory;
 mod moves;
 mod relocated;
 mod start;
+pub(crate) mod stopped;
 mod strays;
 pub(crate) mod summary;
 

@@ -440,17 +440,19 @@ impl ReplicaStore {
         journal: &JournalContents,
         config: LogConfig,
     ) -> io::Result<()> {
-        self.open_stopped(path, name, journal, config)?.flush_now()
+        let found = self.read_checkpoints()?;
+        self.open_stopped((path, name), &found, Some(journal), config)?
+            .flush_now()
     }
 
+    /// `journal` is `None` after a clean shutdown.
     pub(super) fn open_stopped(
         &self,
-        path: &Path,
-        name: &TopicPartition,
-        journal: &JournalContents,
+        (path, name): (&Path, &TopicPartition),
+        found: &LoadedCheckpoints,
+        journal: Option<&JournalContents>,
         config: LogConfig,
     ) -> io::Result<PartitionLog> {
-        let found = self.read_checkpoints()?;
         let owner = self
             .folder_owner(path, name)?
             .ok_or(io::ErrorKind::NotFound)?;
@@ -463,7 +465,7 @@ impl ReplicaStore {
                 config,
                 recovery_point: remembered.recovery_point,
                 log_start: remembered.log_start,
-                clean: false,
+                clean: journal.is_none(),
                 has_journal: found.is_readable(CheckpointKind::RecoveryPoint),
                 was_compacted: remembered.cleaned.is_some(),
             },
@@ -471,7 +473,11 @@ impl ReplicaStore {
             after_checkpoint: owner.after_checkpoint,
         };
         Ok(self
-            .open(waiting, journal, &RecoveryProgress::default())?
+            .open(
+                waiting,
+                journal.unwrap_or(&JournalContents::default()),
+                &RecoveryProgress::default(),
+            )?
             .log)
     }
 
