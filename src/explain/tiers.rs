@@ -89,6 +89,8 @@ pub enum ProblemKind {
     BackupBehind,
     BackupHasLostRecords,
     BackupWithoutLeader,
+    /// A broker that writes no backup reports only this kind, and always includes the metadata.
+    BackupDisabled,
 }
 
 /// How the free space of a log directory has changed since a problem began.
@@ -192,6 +194,10 @@ impl Problem {
                 format!("the backup of {partitions} is failing on broker {broker}"),
                 format!("correct the error above; `dohle check` with the configuration of broker {broker} tests the store. The backup resumes automatically"),
             ),
+            ProblemKind::BackupDisabled => (
+                format!("broker {broker} writes no backup, so the backup of {partitions} stops whenever this broker is responsible for it"),
+                format!("give broker {broker} the remote.log.storage.* options and the remote.log.backup.interval.ms of the other brokers, and restart it"),
+            ),
             ProblemKind::BackupBehind => (
                 format!("the backup of {partitions} is behind on broker {broker}"),
                 "check that the object store responds, and the bandwidth to it; raise remote.log.manager.copy.max.bytes.per.second if it is set".to_owned(),
@@ -234,6 +240,15 @@ fn finding(group: &[Problem]) -> Option<Finding> {
     })
 }
 
+/// Joins the brokers' responses to `Subject::Backup`. A backup that is disabled on all of them is no problem.
+pub fn backup_problems(responses: Vec<Vec<Problem>>, query: &Query) -> Vec<Problem> {
+    let is_disabled = |problem: &Problem| problem.kind == ProblemKind::BackupDisabled;
+    let has_backup = responses.iter().any(|found| !found.iter().any(is_disabled));
+    let all = responses.into_iter().flatten();
+    all.filter(|problem| has_backup && query.selects(&problem.topic))
+        .collect()
+}
+
 /// Appends one finding for each broker and kind of problem.
 pub fn explain(mut problems: Vec<Problem>, others: Vec<Finding>) -> Vec<Finding> {
     problems.sort_by_key(|problem| (problem.kind, problem.broker));
@@ -247,6 +262,23 @@ pub fn explain(mut problems: Vec<Problem>, others: Vec<Finding>) -> Vec<Finding>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disabled_backup_is_reported_only_beside_an_enabled_one() {
+        let query = Query {
+            subject: Subject::Backup,
+            topics: None,
+        };
+        let disabled = vec![Problem {
+            kind: ProblemKind::BackupDisabled,
+            ..failing(1, 0, 0)
+        }];
+        assert_eq!(backup_problems(vec![disabled.clone(); 2], &query), []);
+        assert_eq!(
+            backup_problems(vec![disabled.clone(), Vec::new()], &query),
+            disabled
+        );
+    }
 
     fn failing(broker: i32, partition: i32, consumed_bytes: u64) -> Problem {
         Problem {

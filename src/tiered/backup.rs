@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use self::partitions::is_writing;
-pub(crate) use self::status::BackupStatus;
+pub(crate) use self::status::{BackupStatus, without_backup};
 use crate::store::Store;
 use dohle_base::config::topic::resolve;
 use dohle_base::types::NodeId;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::backup::BackupStatus;
+use crate::backup::{BackupStatus, without_backup};
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
 use dohle_base::types::{Offset, PartitionId, TopicId};
@@ -190,7 +190,9 @@ impl TierMonitor for Monitor {
 
     fn backup_problems(&self, node: &Node, query: &Query) -> Option<Vec<Problem>> {
         let is_enabled = node.config().remote_log_backup_interval_ms >= 0;
-        let reader = self.reader.get().filter(|_| is_enabled)?;
+        let Some(reader) = self.reader.get().filter(|_| is_enabled) else {
+            return without_backup(node, query);
+        };
         // `problems` reports a read-only bucket.
         Some(match reader.store.read_only_reason() {
             Some(_) => Vec::new(),

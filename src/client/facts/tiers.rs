@@ -53,12 +53,12 @@ async fn query_all<T: DeserializeOwned>(client: &Client, query: &Query) -> Vec<T
     responses.into_iter().flatten().collect()
 }
 
-/// Sends only one request to a cluster without a backup.
-async fn backup_problems(client: &Client, topics: Topics) -> Vec<Vec<Problem>> {
+/// Sends only one request to a cluster without a bucket.
+async fn backup_problems(client: &Client, topics: Topics) -> Vec<Problem> {
     let subject = Subject::Backup;
     let query = Query { subject, topics };
     match query_broker::<Vec<Problem>>(client, To::Any, &query).await {
-        Some(_) => query_all(client, &query).await,
+        Some(_) => dohle_explain::tiers::backup_problems(query_all(client, &query).await, &query),
         None => Vec::new(),
     }
 }
@@ -82,7 +82,7 @@ pub fn tier_problems(client: &Client, topics: Topics) -> BoxFuture<'_, Vec<Probl
         let tiers = query_brokers::<Vec<Problem>>(client, topics.clone(), Subject::Problems);
         let (responses, backup) = join(tiers, backup_problems(client, topics)).await;
         let (_, problems) = responses.unwrap_or_default();
-        problems.into_iter().chain(backup).flatten().collect()
+        problems.into_iter().flatten().chain(backup).collect()
     })
 }
 

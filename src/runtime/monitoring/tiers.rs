@@ -17,7 +17,7 @@ pub trait TierMonitor: Debug + Send + Sync {
 
     fn problems(&self, node: &Node, query: &Query) -> Vec<Problem>;
 
-    /// `None` if this broker writes no backup.
+    /// `None` if this broker writes no backup, and the cluster has no bucket.
     fn backup_problems(&self, node: &Node, query: &Query) -> Option<Vec<Problem>>;
 }
 

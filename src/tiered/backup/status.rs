@@ -81,6 +81,25 @@ fn leaderless(node: &Node) -> Vec<Problem> {
     problems
 }
 
+/// The problems of a broker that writes no backup. It may become responsible for any of its replicas, and for the metadata.
+pub(crate) fn without_backup(node: &Node, query: &Query) -> Option<Vec<Problem>> {
+    let image = node.metadata();
+    image.ownership().claim?;
+    let disabled =
+        |topic: &str, key| problem(node, topic, key, ProblemKind::BackupDisabled, String::new());
+    let mut problems = vec![disabled("", (TopicId::ZERO, PartitionId(0)))];
+    for topic in covered_topics(node, &image)
+        .iter()
+        .filter(|topic| query.selects(&topic.name))
+    {
+        let own = topic
+            .partitions()
+            .filter(|(_, state)| state.replicas.contains(&node.id));
+        problems.extend(own.map(|(index, _)| disabled(&topic.name, (topic.id, index))));
+    }
+    Some(problems)
+}
+
 impl BackupStatus {
     pub(crate) fn collect(&self, now: TimestampMs, samples: &mut Samples) {
         let metadata = self
