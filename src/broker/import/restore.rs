@@ -374,7 +374,7 @@ fn summarize(
             name,
             start: log.plan.local_start(),
             end: log.end,
-            is_compacted: partition.config.cleanup_policy.compact,
+            is_compacted: log.was_compacted || partition.config.cleanup_policy.compact,
         });
     }
     logs

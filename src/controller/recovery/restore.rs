@@ -5,7 +5,9 @@
 
 use crate::balance::manual::ManualPlacement;
 use crate::cluster::controller_key::ControllerKey;
+use crate::deleted_records::DeletedRecords;
 use crate::image::MetadataImage;
+use crate::partitions::proxies::StaticRanges;
 use crate::records::services::ServiceRecord;
 use crate::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
 use crate::table_owner::TableOwner;
@@ -56,10 +58,13 @@ pub fn hold_retention() -> Record {
 
 /// Whether a record describes the current processes, disks, placement or retention hold. A cluster that is restored from the bucket has its own.
 pub fn is_transient(record: &Record) -> bool {
-    const KEYS: [&str; 5] = [
+    const KEYS: [&str; 7] = [
         ClaimedWarehouse::NAME,
         ControllerKey::NAME,
+        // Manifests have their own log start offset, and may be from before a truncation that reused the deleted offsets.
+        DeletedRecords::NAME,
         ManualPlacement::NAME,
+        StaticRanges::NAME,
         TableOwner::NAME,
         retention_hold::OPTION,
     ];

@@ -85,7 +85,9 @@ impl State {
                 now,
                 leader_epoch,
                 may_regain_records: self.is_log_end_unconfirmed(),
-                is_compacted: log.may_be_compacted(),
+                delete_retention_ms: log
+                    .may_be_compacted()
+                    .then_some(self.config.delete_retention_ms),
                 bounds,
                 segments: segments.collect(),
                 epochs: log.leader_epochs().entries().to_vec(),

@@ -127,6 +127,9 @@ pub struct Manifest {
     /// From the oldest. Each leader copies them from the previous manifest.
     #[cbor(n(7), default)]
     pub truncations: Vec<Truncation>,
+    /// See `BackupView::delete_retention_ms`.
+    #[n(8)]
+    pub delete_retention_ms: Option<i64>,
 }
 
 impl Manifest {
@@ -185,7 +188,8 @@ pub(super) async fn load_complete(
 pub struct BackupView {
     pub now: TimestampMs,
     pub leader_epoch: LeaderEpoch,
-    pub is_compacted: bool,
+    /// Set if the log may be compacted, under the current `cleanup.policy` or an earlier one.
+    pub delete_retention_ms: Option<i64>,
     /// The end of the log may be missing only until a follower supplies it.
     pub may_regain_records: bool,
     pub bounds: Bounds,
@@ -222,7 +226,8 @@ impl BackupView {
     }
 
     fn can_reuse(&self, copy: &SegmentCopy, shape: &SegmentShape) -> bool {
-        let can_only_grow = !self.is_compacted || self.segments.last() == Some(shape);
+        let can_only_grow =
+            self.delete_retention_ms.is_none() || self.segments.last() == Some(shape);
         let has_grown = can_only_grow && shape.end >= copy.shape.end;
         (copy.shape == *shape || has_grown)
             && copy.end <= self.bounds.end

@@ -426,8 +426,14 @@ mod tests {
 
     #[test]
     fn a_cluster_that_is_being_restored_saves_its_intended_state() {
+        use dohle_controller::deleted_records::DeletedRecords;
         use dohle_controller::links::{Copies, LinkRecord};
+        use dohle_controller::partitions::proxies::StaticRanges;
         use dohle_controller::table_owner::TableOwner;
+        let deleted = DeletedRecords {
+            leader_epoch: LeaderEpoch(3),
+            before: dohle_base::types::Offset(9),
+        };
         let (mut image, name) = (MetadataImage::default(), "t".to_owned());
         let owner = TableOwner::new(&image, dohle_base::types::NodeId(1), 2, 3);
         let records = [
@@ -441,6 +447,8 @@ mod tests {
             })),
             option("t", "leader.replication.throttled.replicas", "*"),
             restore::hold_retention(),
+            DeletedRecords::to_record(&crate::backup::testing::key(0), Some(&deleted)),
+            StaticRanges::to_record(&"1".into(), Some(&StaticRanges(String::new()))),
             TableOwner::to_record(&(), Some(&owner)),
         ];
         image

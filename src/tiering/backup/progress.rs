@@ -46,6 +46,9 @@ pub struct RestoredLog {
     pub aborted_transactions: usize,
     #[n(5)]
     pub clamped_offsets: usize,
+    /// The log may have gaps, whatever its `cleanup.policy` is now.
+    #[cbor(n(6), default)]
+    pub was_compacted: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -363,10 +363,17 @@ impl PartitionPlan {
     /// Whether a download of this plan that has reached `offset` can take the remaining records from the plan `newer`.
     ///
     /// In a compacted topic, `newer` must still have the tombstones and markers that apply to the downloaded records. Compaction keeps those for
-    /// `delete_retention_ms`.
+    /// `delete_retention_ms`, unless a manifest shows that the topic had another config.
     pub fn can_continue(&self, newer: &Self, offset: Offset, delete_retention_ms: i64) -> bool {
         let Some((old, new)) = self.manifest.as_ref().zip(newer.manifest.as_ref()) else {
             return false;
+        };
+        let saved = [old, new]
+            .into_iter()
+            .filter_map(|manifest| manifest.delete_retention_ms);
+        let delete_retention_ms = match old.bounds.tier.is_some() && new.bounds.tier.is_some() {
+            true => delete_retention_ms,
+            false => saved.fold(delete_retention_ms, i64::min),
         };
         let margin_ms = if self.needs_end_of(newer) {
             ROUND_MARGIN_MS

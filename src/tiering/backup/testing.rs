@@ -126,7 +126,7 @@ impl Broker {
             now: TimestampMs(self.now),
             leader_epoch: self.epochs.last().unwrap().0,
             may_regain_records: false,
-            is_compacted: true,
+            delete_retention_ms: Some(i64::MAX),
             bounds: Bounds {
                 log_start: Offset(0),
                 start: Offset(0),

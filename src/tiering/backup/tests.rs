@@ -79,6 +79,7 @@ fn store_format_1(broker: &Broker, term: u64, end: i64) {
         }],
         epochs: Vec::new(),
         cleaner_limit: None,
+        delete_retention_ms: None,
         truncations: Vec::new(),
     };
     ready(broker.put(&generation.key(&directory, ".1.piece"), data.into())).unwrap();
@@ -527,6 +528,13 @@ fn a_download_continues_to_the_point_that_the_cleaner_may_have_reached() {
     });
     assert!(old.needs_end_of(&rolled) && !old.needs_end_of(&grown));
     assert!(!old.can_continue(&rolled, Offset(2), 1_000));
+    let mut altered = rolled.clone();
+    altered.manifest.as_mut().unwrap().delete_retention_ms = Some(1_000);
+    assert!(old.can_continue(&rolled, Offset(2), i64::MAX));
+    assert!(
+        !old.can_continue(&altered, Offset(2), i64::MAX),
+        "the topic was altered"
+    );
     grown.manifest.as_mut().unwrap().cleaner_limit = None;
     assert!(old.needs_end_of(&grown), "an earlier release wrote it");
 }

@@ -503,6 +503,7 @@ impl Writer {
                 bounds: view.bounds.clone(),
                 segments,
                 epochs: view.recent_epochs(),
+                delete_retention_ms: view.delete_retention_ms,
                 cleaner_limit: Some(view.cleaner_limit()),
                 truncations,
             };

@@ -104,6 +104,12 @@ impl NewLog {
         Ok(())
     }
 
+    pub(super) fn may_be_compacted(&self) -> bool {
+        self.log
+            .as_ref()
+            .is_some_and(PartitionLog::may_be_compacted)
+    }
+
     /// Makes the log durable, and returns its end offset.
     pub(super) fn close(mut self) -> Result<Offset> {
         let mut log = self.take_log(self.start)?;

@@ -233,6 +233,11 @@ impl Workers<'_> {
             .iter_mut()
             .for_each(|manifest| manifest.segments.clear());
         Ok(Attempt::Complete(RestoredLog {
+            was_compacted: log.may_be_compacted()
+                || plan
+                    .manifest
+                    .as_ref()
+                    .is_some_and(|saved| saved.delete_retention_ms.is_some()),
             plan,
             dir,
             end: log.close()?,
