@@ -1,5 +1,6 @@
 //! Tiered storage, end to end. A test uses a folder as its store unless it needs a server's protocol or the proxy.
 
+mod adoption;
 mod backup_repair;
 mod cache;
 pub(super) mod copies;
@@ -86,6 +87,18 @@ const ON_A_FOLDER: &[Named] = &[
     ("lost_metadata_names_the_backup", losses::lost_metadata),
     ("adoption_names_the_tier_and_aborts", losses::adopted_strays),
     ("explain_reports_the_backup", losses::lost_log),
+    (
+        "explain_reports_a_broker_without_a_store",
+        losses::broker_without_a_store,
+    ),
+    (
+        "a_restore_remembers_earlier_compaction",
+        losses::once_compacted,
+    ),
+    (
+        "adoption_ends_orphaned_transactions",
+        adoption::orphaned_transactions,
+    ),
     ("a_wrong_store_gets_no_segments", ownership::wrong_store),
 ];
 const JAVA: Named = ("java_consumers_read_from_minio", stores::java_consumers);

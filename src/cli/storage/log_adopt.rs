@@ -33,10 +33,19 @@ fn topic_id(text: &str) -> Result<TopicId, &'static str> {
 }
 
 /// An adopted topic has no remote tier, and a directory does not show whether it had one.
-fn print_hidden_records(config: &BrokerConfig, adoption: &Adoption) -> Result<(), String> {
+fn print_hidden_records(
+    config: &BrokerConfig,
+    adoption: &Adoption,
+    selection: &Selection,
+) -> Result<(), String> {
     let folders: Vec<_> = adoption.folders().collect();
     let runtime = dohle_runtime::build(1).map_err(|error| error.to_string())?;
-    let found = runtime.block_on(describe_stray_tiers(config, &folders));
+    let found = runtime.block_on(describe_stray_tiers(
+        config,
+        adoption.image(),
+        &folders,
+        selection,
+    ));
     runtime.shutdown_background();
     match found {
         Ok(lines) => lines.iter().for_each(|line| println_line(&plain(line))),
@@ -75,10 +84,10 @@ pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
     for line in &adoption.report {
         println_line(&plain(line));
     }
+    print_hidden_records(config, &adoption, &selection)?;
     if adoption.is_empty() {
         return Err("found no stray directories that can be adopted".to_owned());
     }
-    print_hidden_records(config, &adoption)?;
     println_line(
         "An empty partition leaves no stray, so a topic may get too few partitions. Add them with `dohle topics alter`.",
     );

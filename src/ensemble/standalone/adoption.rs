@@ -51,6 +51,12 @@ pub struct Selection {
     pub new_name: Option<String>,
 }
 
+impl Selection {
+    pub fn includes(&self, topic: &str, id: TopicId) -> bool {
+        self.topic.iter().all(|name| name == topic) && self.topic_id.is_none_or(|own| own == id)
+    }
+}
+
 /// The strays that can be adopted, and the metadata for them.
 #[derive(Debug)]
 pub struct Adoption {
@@ -63,6 +69,11 @@ pub struct Adoption {
 }
 
 impl Adoption {
+    /// The metadata after the adoption.
+    pub fn image(&self) -> &MetadataImage {
+        &self.draft.image
+    }
+
     pub fn is_empty(&self) -> bool {
         self.renames.is_empty()
     }
@@ -314,12 +325,7 @@ impl RecoveredNode {
                 && image.partition(topic, *partition).is_some()
         };
         let topics = by_topic(self.folders.iter().filter(|folder| {
-            !is_in_use(folder)
-                && selection
-                    .topic
-                    .iter()
-                    .all(|name| **name == *folder.name.topic)
-                && selection.topic_id.iter().all(|id| *id == folder.topic_id)
+            !is_in_use(folder) && selection.includes(&folder.name.topic, folder.topic_id)
         }));
         if selection.new_name.is_some() && topics.len() > 1 {
             return Err(AdoptError::Ambiguous(topics.len()));

@@ -1,6 +1,6 @@
 //! Finds the backup and the tiers of a cluster that has lost its metadata, and with it the name of its directory in the bucket.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::losses::{offsets, saved_topics, topic_of};
@@ -11,6 +11,7 @@ use dohle_base::types::{Offset, PartitionId};
 use dohle_controller::MetadataImage;
 use dohle_controller::tiers::cluster_directory;
 use dohle_log::LogFolder;
+use dohle_runtime::ensemble::standalone::Selection;
 use dohle_runtime::wall_clock;
 use dohle_tiering::backup::BackupStore as _;
 use dohle_tiering::backup::catalog::PartitionBackup;
@@ -33,38 +34,50 @@ async fn hidden_offsets(
     Ok(plan.log_start..log.map_or(plan.end(), |log| log.first_offset.min(plan.end())))
 }
 
-/// Describes the tiered records in the directory `cluster` that belong to the topics of `strays`, and that these lack.
+/// Describes the tiered records in the directory `cluster` that the adoption of `strays` into `image` leaves unreadable. A topic without local
+/// records leaves no stray, so the other selected topics that `image` lacks are included, unless the directory belongs to an unrelated cluster.
 pub(super) async fn describe_strays(
     store: &Store,
     cluster: &str,
+    image: &MetadataImage,
     strays: &[&LogFolder],
+    selection: &Selection,
 ) -> Result<Vec<String>, TierError> {
-    let names: BTreeMap<_, _> = strays
-        .iter()
-        .map(|stray| (stray.topic_id, &stray.name.topic))
-        .collect();
+    let ids: BTreeSet<_> = strays.iter().map(|stray| stray.topic_id).collect();
+    let directories = store.directories(cluster).await?;
+    let topics = || {
+        directories
+            .iter()
+            .filter_map(|directory| Some((directory, topic_of(cluster, directory)?)))
+    };
+    if cluster != cluster_directory(image) && !topics().any(|(_, (_, id))| ids.contains(&id)) {
+        return Ok(Vec::new());
+    }
+    let saved = saved_topics(store, cluster).await?.unwrap_or_default();
     let logs: BTreeMap<_, _> = strays
         .iter()
         .map(|stray| ((stray.topic_id, stray.name.partition.to_string()), *stray))
         .collect();
     let mut lines = Vec::new();
-    for directory in store.directories(cluster).await? {
-        let Some((id, topic)) =
-            topic_of(cluster, &directory).and_then(|(_, id)| names.get_key_value(&id))
-        else {
+    for (directory, (topic, id)) in topics() {
+        // A deleted topic keeps its tier heads until its objects are purged.
+        let is_known =
+            image.topic_by_id(id).is_some() || image.tier((id, PartitionId(0))).is_some();
+        if !ids.contains(&id) && (is_known || !selection.includes(topic, id)) {
             continue;
-        };
-        let saved = saved_topics(store, cluster).await?.unwrap_or_default();
-        let advice = match saved.iter().any(|saved| saved.id == *id) {
+        }
+        let backed_up = saved.iter().find(|saved| saved.id == id);
+        let topic = backed_up.map_or(topic, |saved| &saved.name);
+        let advice = match backed_up.is_some() {
             true => format!(
                 "`dohle restore --cluster {} --topic {topic}` recovers them on another node; run it before you start this one",
                 cluster.trim_end_matches('/')
             ),
             false => format!("They are in {directory}, but no backup has the topic"),
         };
-        for tier in store.directories(&directory).await? {
-            let index = tier.trim_start_matches(&directory).trim_end_matches('/');
-            let log = logs.get(&(*id, index.to_owned())).copied();
+        for tier in store.directories(directory).await? {
+            let index = tier.trim_start_matches(directory).trim_end_matches('/');
+            let log = logs.get(&(id, index.to_owned())).copied();
             let hidden = hidden_offsets(store, Some(tier.clone()), log).await?;
             if !hidden.is_empty() {
                 lines.push(format!("{topic}-{index}: the tiered records at {} stay in the bucket, and will be unreadable in this cluster. {advice}", offsets(&hidden)));

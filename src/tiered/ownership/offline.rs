@@ -22,6 +22,7 @@ use dohle_controller::tiers::{self, cluster_directory};
 use dohle_controller::{MetadataImage, Record, restore};
 use dohle_log::LogFolder;
 use dohle_protocol::record_batch::BatchHeader;
+use dohle_runtime::ensemble::standalone::Selection;
 use dohle_runtime::wall_clock;
 use dohle_tiering::backup::BackupStore as _;
 use dohle_tiering::list::Segment;
@@ -56,7 +57,9 @@ pub async fn check_location(config: &BrokerConfig, image: &MetadataImage) -> Res
 /// One line for each partition whose tiered records are unreadable after `dohle log adopt` has adopted `strays`. Writes nothing.
 pub async fn describe_stray_tiers(
     config: &BrokerConfig,
+    image: &MetadataImage,
     strays: &[&LogFolder],
+    selection: &Selection,
 ) -> Result<Vec<String>, String> {
     let store = open(config)?;
     if let Some(root) = location::missing_directory(&store.bucket) {
@@ -66,7 +69,8 @@ pub async fn describe_stray_tiers(
     let clusters = clusters.map_err(|_| "the object store did not respond in time")?;
     let mut lines = Vec::new();
     for cluster in clusters.map_err(|error| error.to_string())? {
-        let found = lost_directory::describe_strays(&store, &cluster, strays).await;
+        let found =
+            lost_directory::describe_strays(&store, &cluster, image, strays, selection).await;
         lines.extend(found.map_err(|error| error.to_string())?);
     }
     Ok(lines)

@@ -11,9 +11,11 @@ use serde_json::json;
 use super::copies::{
     copy_files, expect_failure, original_and_copy, unstarted, wait_until_read_only,
 };
-use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Single, Topic, wait_for};
+use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Single, Topic, wait_for, with_options};
 use crate::broker::Broker;
+use crate::ensemble::Cluster;
 use crate::object_stores::Store;
+use crate::ports::free_port;
 use crate::scenarios::metadata_recovery::{expect, run};
 use crate::scenarios::restore::wait_for_backup;
 use crate::spoken::{self, number};
@@ -438,6 +440,7 @@ pub fn adopted_strays() -> Result<()> {
     let mut single = Single::on_folder()?;
     let (topic, mut driver) = (single.topic("t", &[])?, single.driver("rdkafka")?);
     topic.write_and_offload(0..6)?;
+    single.topic("remote", &[])?.write_and_offload(0..6)?;
     wait_for("the local copies are deleted", 1, || {
         Ok(topic.local_segments(&single.broker.data_dir())?.len())
     })?;
@@ -465,6 +468,7 @@ pub fn adopted_strays() -> Result<()> {
         &report,
         &[
             "t-0: the tiered records at offsets 0 to 3 ",
+            "remote-0: the tiered records at offsets 0 to 3 ",
             "t-0: aborted the open transaction at offset 6",
         ],
     )?;
@@ -507,4 +511,50 @@ pub fn lost_log() -> Result<()> {
         .take(4)
         .collect();
     expect(&restored(&store, &flags)?.0, "consume t --raw", "earlier")
+}
+
+/// The cluster has no tiered topic, and either broker may get the first request.
+pub fn broker_without_a_store() -> Result<()> {
+    let store = Store::folder()?;
+    let cluster = with_options(&store, |options| Cluster::start(1, options))?;
+    let node = cluster.join(2, free_port()?, &[])?;
+    spoken::create(
+        &cluster.address(1),
+        "t",
+        &[2],
+        &[("cleanup.policy", "compact")],
+    )?;
+    wait_for("explain reports the broker", true, || {
+        let findings = run(&node, "explain").unwrap_or_else(|error| error.to_string());
+        Ok(findings.contains("broker 2 writes no backup") && findings.contains("t-0"))
+    })
+}
+
+/// Repairs and recovery learn from the cleaner checkpoint that the log of a tiered topic has gaps.
+pub fn once_compacted() -> Result<()> {
+    let store = Store::folder()?;
+    let mut node = unstarted(&store)?;
+    node.set("log.cleaner.backoff.ms=100");
+    node.launch()?;
+    run(
+        &node,
+        "topics create t -p 1 -c cleanup.policy=compact -c segment.ms=1",
+    )?;
+    run(&node, "produce t --key a first")?;
+    wait_for("the log is compacted", false, || {
+        run(&node, "produce t --key a later")?;
+        Ok(run(&node, "consume t --raw")?.contains("first"))
+    })?;
+    run(
+        &node,
+        "topics alter t --config cleanup.policy=delete --config remote.storage.enable=true",
+    )?;
+    wait_for_backup(&node)?;
+    node.end(Signal::TERM)?;
+    let new = unstarted(&store)?;
+    new.command(&["restore"])?;
+    expect_text(
+        &fs::read_to_string(new.data_dir().join("cleaner-offset-checkpoint"))?,
+        &["\nt 0 "],
+    )
 }

@@ -73,7 +73,8 @@ fn late_batch(zones: &Zones) -> Result<()> {
     let request = produce_request("late", "abandoned".to_owned(), LONG_TIMEOUT_MS);
     zones.store.proxy.set_mode(Mode::Hang);
     counted(zones, PUTS, || Ok(abandoned.send("Produce", 9, &request)?))?;
-    // A request of another API waits behind the batch, and must not keep the batch alive.
+    // Metadata starts at once, and ListOffsets waits behind the batch. Neither may keep the batch alive.
+    abandoned.send("Metadata", 12, &json!({"topics": []}))?;
     abandoned.send("ListOffsets", 7, &json!({"topics": []}))?;
     abandoned.close()?;
     ensure!(
