@@ -86,11 +86,7 @@ fn describe(
             for entry in &mut entries {
                 add_topic_default(entry, name, &defaults, overrides);
                 // MirrorMaker skips read-only configs. Otherwise Kafka would refuse to create the copy, which stalls all topics.
-                entry.read_only |= is_unknown_to_kafka(&entry.name)
-                    && !matches!(
-                        entry.source,
-                        ConfigSource::Default | ConfigSource::StaticBroker
-                    );
+                entry.read_only |= is_unknown_to_kafka(&entry.name);
             }
             Ok(entries)
         }

@@ -192,30 +192,75 @@ pub fn changes(set: &[String], reset: &[String]) -> Result<Vec<AlterableConfig>,
     Ok(changes)
 }
 
-/// Like `alter`, but a reset may also discard a topic default. Reports each reset option that has a topic default afterward.
+/// Like `alter`, but a reset may also discard a topic default.
 pub(crate) async fn alter_explicitly(
+    client: &Client,
+    resource: &Resource,
+    mut changes: Vec<AlterableConfig>,
+) -> Result<(), ClientError> {
+    for change in changes
+        .iter_mut()
+        .filter(|change| is_topic_reset(resource, change))
+    {
+        *change = discarding_default(change.clone());
+    }
+    alter_with_notes(client, resource, changes).await
+}
+
+/// Like `alter_explicitly`, but discards a default only if the topic has no config above it. A script that deletes the configs that
+/// `kafka-configs.sh` lists therefore discards none.
+pub(crate) async fn alter_for_kafka_tool(
+    client: &Client,
+    resource: &Resource,
+    mut changes: Vec<AlterableConfig>,
+) -> Result<(), ClientError> {
+    if changes
+        .iter()
+        .any(|change| is_topic_reset(resource, change))
+    {
+        let inherited = inherited_configs(client, resource).await;
+        for change in &mut changes {
+            if inherited.iter().any(|config| config.name == change.name) {
+                *change = discarding_default(change.clone());
+            }
+        }
+    }
+    alter_with_notes(client, resource, changes).await
+}
+
+fn is_topic_reset(resource: &Resource, change: &AlterableConfig) -> bool {
+    resource.kind == TOPIC && change.config_operation == DELETE
+}
+
+/// Empty if the topic cannot be described.
+async fn inherited_configs(
+    client: &Client,
+    topic: &Resource,
+) -> Vec<DescribeConfigsResourceResult> {
+    let configs = client.configs(To::Controller, (TOPIC, &topic.name)).await;
+    configs
+        .into_iter()
+        .flatten()
+        .filter(is_topic_default)
+        .collect()
+}
+
+/// Reports each reset option that has a topic default afterward.
+async fn alter_with_notes(
     client: &Client,
     resource: &Resource,
     changes: Vec<AlterableConfig>,
 ) -> Result<(), ClientError> {
     let resets = changes
         .iter()
-        .filter(|change| change.config_operation == DELETE);
+        .filter(|change| is_topic_reset(resource, change));
     let resets: Vec<StrBytes> = resets.map(|change| change.name.clone()).collect();
-    if resource.kind != TOPIC || resets.is_empty() {
-        return alter(client, resource, changes).await;
+    alter(client, resource, changes).await?;
+    if resets.is_empty() {
+        return Ok(());
     }
-    alter(
-        client,
-        resource,
-        changes.into_iter().map(discarding_default).collect(),
-    )
-    .await?;
-    let configs = client
-        .configs(To::Controller, (TOPIC, &resource.name))
-        .await;
-    for config in configs.unwrap_or_default() {
-        if resets.contains(&config.name) && is_topic_default(&config) {
+    for config in inherited_configs(client, resource).await {
+        if resets.contains(&config.name) {
             let (name, value) = (
                 config.name.as_str(),
                 readable_value(&config).unwrap_or_default(),

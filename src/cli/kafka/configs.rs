@@ -406,7 +406,7 @@ async fn alter(client: &Client, entities: &Entities, change: &Change) -> Result<
         .iter()
         .map(|(key, value)| format!("{key}={value}"));
     let changes = changes(&added.collect::<Vec<_>>(), &change.deleted).map_err(ToolExit::failed)?;
-    Ok(configs::alter(client, &resource, changes).await?)
+    Ok(configs::alter_for_kafka_tool(client, &resource, changes).await?)
 }
 
 /// The names of the entities of one type that exist or have configs.

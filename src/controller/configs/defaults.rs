@@ -9,21 +9,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 
 use super::{Change, MIN_INSYNC_REPLICAS};
-use crate::command::{AlterConfigOp, Command, OpType};
+use crate::command::{AlterConfigOp, ApiError, Command, OpType};
 use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
-use crate::records::ConfigResourceType::Topic;
+use crate::records::ConfigResourceType::{Group, Topic};
 use crate::records::services::{OpaqueRecord, ServiceRecord};
 use crate::records::{ConfigRecord, Record};
 use crate::recovery::restore::SKIPPED_LEADER_EPOCHS;
 use dohle_base::config::schema_options::WRITABLE;
 use dohle_base::config::topic_defaults::is_unknown_to_kafka;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigText};
+use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::{self, InternalTopic, Owner};
 use dohle_base::types::TopicId;
 
 /// The value of a DELETE operation that may discard the default. Earlier releases ignore the value.
 const DISCARD: &str = "topic default";
+const POLICY: &str = "cleanup.policy";
+const IS_QUEUE: &str = "errors.deadletterqueue.group.enable";
+const QUEUE_NAME: &str = "errors.deadletterqueue.topic.name";
 /// For these options, a higher value keeps or accepts more records. A negative value means unlimited.
 const LIMITS: [&str; 7] = [
     "delete.retention.ms",
@@ -71,7 +75,15 @@ impl TopicDefaults {
 
     fn derive(image: &MetadataImage, topic: &TopicImage) -> Self {
         let configs = image.configs(Topic, &topic.name);
-        Self::from_configs(&topic.name, configs, may_have_inherited(image, topic))
+        let mut defaults =
+            Self::from_configs(&topic.name, configs, may_have_inherited(image, topic));
+        let is_its_queue = |group: &ConfigOverrides| has(group, QUEUE_NAME, &topic.name);
+        if has(configs, IS_QUEUE, "true") && image.configs_of_kind(Group).any(is_its_queue) {
+            defaults
+                .candidates
+                .insert(IS_QUEUE.to_owned(), "true".to_owned());
+        }
+        defaults
     }
 
     /// The defaults of a topic that has no record.
@@ -84,7 +96,7 @@ impl TopicDefaults {
         let owner = internal_topics::find(topic).map(|topic| topic.owner);
         if matches!(owner, Some(Owner::Registry | Owner::AuditLog)) {
             for key in ["durable.acks", WRITABLE] {
-                if configs.get(key).is_some_and(|value| value == "true") {
+                if has(configs, key, "true") {
                     defaults.inherit(key, "true");
                 }
             }
@@ -100,7 +112,7 @@ impl TopicDefaults {
 
     /// Ignores an option whose value cannot cause a loss.
     pub fn add_candidate(&mut self, key: &str, value: &str) {
-        if LIMITS.contains(&key) || ["cleanup.policy", "message.timestamp.type"].contains(&key) {
+        if LIMITS.contains(&key) || [POLICY, "message.timestamp.type"].contains(&key) {
             self.candidates
                 .entry(key.to_owned())
                 .or_insert_with(|| value.to_owned());
@@ -130,10 +142,66 @@ fn may_have_inherited(image: &MetadataImage, topic: &TopicImage) -> bool {
     let first = topic.partitions().next();
     let is_restored = first.is_some_and(|(_, state)| state.leader_epoch.0 >= SKIPPED_LEADER_EPOCHS);
     let configs = image.configs(Topic, &topic.name);
-    let is_unlimited = |key| configs.get(key).is_some_and(|value| value == "-1");
-    let looks_adopted = is_unlimited("retention.ms") && is_unlimited("retention.bytes");
+    // An adopted partition continues with the epoch after its last one.
+    let has_later_epoch = || {
+        topic
+            .partitions()
+            .any(|(_, state)| state.leader_epoch.0 > 0)
+    };
     image.links().copied_topic(&topic.name).is_some()
-        || is_restored && (looks_adopted || image.links().taken_ids.contains(&topic.id))
+        || is_restored && image.links().taken_ids.contains(&topic.id)
+        || looks_adopted(configs) && has_later_epoch()
+}
+
+fn has(configs: &ConfigOverrides, key: &str, value: &str) -> bool {
+    configs.get(key).is_some_and(|own| own == value)
+}
+
+/// Whether the topic has the configs that `dohle standalone` and `dohle log adopt` give a topic.
+fn looks_adopted(configs: &ConfigOverrides) -> bool {
+    has(configs, "retention.bytes", "-1")
+        && match has(configs, POLICY, "compact") {
+            true => has(configs, "max.compaction.lag.ms", &i64::MAX.to_string()),
+            false => has(configs, POLICY, "delete") && has(configs, "retention.ms", "-1"),
+        }
+}
+
+/// The empty record for a topic whose user has chosen configs that an earlier release may also have set. Without it, they would become defaults.
+pub(crate) fn mark_as_chosen(
+    image: &MetadataImage,
+    topic: TopicId,
+    configs: &ConfigOverrides,
+) -> Option<Record> {
+    let is_ambiguous = looks_adopted(configs) || has(configs, IS_QUEUE, "true");
+    (is_ambiguous && stored(image, topic).is_none())
+        .then(|| TopicDefaults::to_record(&topic, Some(&TopicDefaults::default())))
+}
+
+/// Rejects a new value under which retention or compaction would delete the state in an internal topic.
+pub(crate) fn check_essentials(
+    topic: &str,
+    before: &ConfigOverrides,
+    after: &ConfigOverrides,
+) -> Result<(), ApiError> {
+    let Some(internal) = internal_topics::find(topic).filter(|topic| topic.is_managed(after))
+    else {
+        return Ok(());
+    };
+    for &(key, essential) in internal.essential_configs {
+        // An unchanged value is accepted, because AlterConfigs repeats all configs.
+        let is_new = before.get(key) != after.get(key) || !internal.is_managed(before);
+        let value = after.get(key).map_or(essential, ConfigText::as_str);
+        let mut items = value.split(',').map(str::trim);
+        if is_new && items.any(|item| !item.is_empty() && item != essential) {
+            return Err(ApiError::new(
+                ErrorCode::InvalidConfig,
+                format!(
+                    "{key}={value} would delete records of the internal topic {topic} that the cluster still needs. Use {key}={essential}."
+                ),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The operation that removes a config. If the topic has the value of its default, the operation also discards the default.
@@ -247,8 +315,9 @@ pub(super) fn apply(
         }
     }
     // Store derived defaults before the configs change, because a user's new values must not be taken for inherited ones.
-    let is_derived = (internal.is_some() || may_have_inherited(image, topic))
-        && stored(image, topic.id).is_none();
+    let is_derived =
+        (internal.is_some() || !before.candidates.is_empty() || may_have_inherited(image, topic))
+            && stored(image, topic.id).is_none();
     (is_derived || defaults != before).then(|| TopicDefaults::to_record(&topic.id, Some(&defaults)))
 }
 

@@ -194,6 +194,7 @@ fn change(
         let broker = schema.broker_config().unwrap_or_default();
         records.extend(defaults::apply(image, topic, &mut changes, ops, &broker));
     }
+    let has_stored_defaults = !records.is_empty();
     for (key, value) in changes {
         // Broker configs are written even if unchanged, because rewriting one is the signal to reload a key store.
         if overrides.get(&key) == value.as_ref() && resource.kind != ConfigResourceType::Broker {
@@ -215,11 +216,13 @@ fn change(
     check_name(resource)?;
     schema.validate(resource, &overrides)?;
     if resource.kind == ConfigResourceType::Topic {
-        check_tiering(
-            image,
-            image.configs(resource.kind, &resource.name),
-            &overrides,
-        )?;
+        let before = image.configs(resource.kind, &resource.name);
+        check_tiering(image, before, &overrides)?;
+        defaults::check_essentials(&resource.name, before, &overrides)?;
+        let unmarked = image
+            .topic_id(&resource.name)
+            .filter(|_| !has_stored_defaults && *before != overrides);
+        records.extend(unmarked.and_then(|id| defaults::mark_as_chosen(image, id, &overrides)));
         transport::check(image, &resource.name, &overrides, schema)?;
         tables::check(image, &resource.name, &overrides, schema)?;
     }

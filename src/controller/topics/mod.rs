@@ -114,8 +114,11 @@ pub fn create(
         .map(|topic| {
             check_collision(&image, &topic.name)?;
             let (new, created) = create_one(&image, topic, &policy, env)?;
+            let own = overrides(topic)?;
+            configs::defaults::check_essentials(&topic.name, &ConfigOverrides::new(), &own)?;
             replay_on_scratch(&mut image, &new);
             records.extend(new);
+            records.extend(configs::defaults::mark_as_chosen(&image, created.id, &own));
             records.extend(configs::defaults::missing_essentials(&image, &topic.name));
             Ok(created)
         })

@@ -46,7 +46,13 @@ fn migrated_topics_keep_the_sources_default_retention() {
             describe().contains(r#""value":"7776000000","set_by":"the topic""#),
             "{topic}"
         );
-        user.text(&format!("configs reset topic/{topic} retention.ms"));
+        match topic {
+            "own" => user.text("configs reset topic/own retention.ms"),
+            _ => user.tool(
+                "kafka-configs.sh",
+                "--alter --topic inherits --delete-config retention.ms",
+            ),
+        };
         assert!(!describe().contains("retention.ms"), "{topic}");
     }
 }
@@ -73,6 +79,14 @@ async fn other_tools_neither_create_nor_disable_nor_copy_the_registrys_state() {
     );
     assert_eq!(reconcile(&user, "_schemas"), "");
     register("second");
+    // With `use.defaults.from=source`, MirrorMaker also copies defaults.
+    user.text("topics create plain");
+    let plain = client.configs(To::Any, (TOPIC, "plain")).await.unwrap();
+    assert!(
+        plain
+            .iter()
+            .all(|config| config.read_only == (config.name.as_str() == "durable.acks"))
+    );
     user.text("configs set topic/_schemas durable.acks=true");
     let configs = client.configs(To::Any, (TOPIC, "_schemas")).await.unwrap();
     let copied = configs

@@ -7,11 +7,12 @@ use crate::configs::schema::OptionsTables;
 use crate::configs::{alter_incrementally, replace};
 use crate::links::{Link, LinkCommand, MirrorTopic};
 use crate::testing::{cluster_of, commit, make, registration, run, topic};
-use dohle_base::internal_topics::{CONSUMER_OFFSETS, SCHEMAS};
-use dohle_base::types::LeaderEpoch;
+use dohle_base::internal_topics::{
+    CONSUMER_OFFSETS, SCHEMAS, SHARE_GROUP_STATE, TRANSACTION_STATE,
+};
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId};
 
 const RETENTION: &str = "retention.ms";
-const POLICY: &str = "cleanup.policy";
 
 fn with_topic(name: &str) -> MetadataImage {
     let mut image = cluster_of(&[(1, None)]);
@@ -28,14 +29,22 @@ fn op(key: &str, value: Option<&str>) -> AlterConfigOp {
 }
 
 fn alter(image: &mut MetadataImage, name: &str, op: AlterConfigOp) {
+    assert_eq!(try_alter(image, name, op), [Ok(())]);
+}
+
+fn try_alter(
+    image: &mut MetadataImage,
+    name: &str,
+    op: AlterConfigOp,
+) -> Vec<Result<(), ApiError>> {
     let (resource, ops) = (ConfigResource::new(Topic, name), vec![op]);
     let command = IncrementalAlterConfigs {
         resources: vec![AlterResourceConfigs { resource, ops }],
         validate_only: false,
     };
     let (records, results) = alter_incrementally(image, &command, &OptionsTables);
-    assert_eq!(results, [Ok(())]);
     commit(image, &records);
+    results
 }
 
 fn remove_all(image: &mut MetadataImage, name: &str) {
@@ -164,4 +173,103 @@ fn an_offsets_topic_from_a_client_is_compacted() {
         value(&image, CONSUMER_OFFSETS, POLICY),
         Some(("compact", true))
     );
+}
+
+fn creatable(name: &str, configs: &[(&str, &str)]) -> CreatableTopic {
+    let entries = configs.iter().map(|&(name, value)| ConfigEntry {
+        name: name.into(),
+        value: Some(value.into()),
+    });
+    CreatableTopic {
+        configs: entries.collect(),
+        ..topic(name, 1, 1)
+    }
+}
+
+#[test]
+fn adopted_and_dead_letter_topics_of_an_earlier_release_keep_their_configs() {
+    let never = i64::MAX.to_string();
+    let cases: [&[(&str, &str)]; 3] = [
+        &[
+            (POLICY, "delete"),
+            (RETENTION, "-1"),
+            ("retention.bytes", "-1"),
+        ],
+        &[
+            (POLICY, "compact"),
+            ("retention.bytes", "-1"),
+            ("max.compaction.lag.ms", &never),
+        ],
+        &[(IS_QUEUE, "true")],
+    ];
+    for configs in cases {
+        let mut image = with_topic("earlier");
+        make(
+            &mut image,
+            vec![topic("altered", 1, 1), creatable("created", configs)],
+        );
+        for name in ["earlier", "altered", "created"] {
+            let mut election = crate::records::PartitionChangeRecord::new(
+                image.topic_id(name).unwrap(),
+                PartitionId(0),
+            );
+            election.begin_epoch(NodeId(1));
+            let group = ConfigRecord {
+                resource_type: Group,
+                resource_name: name.to_owned(),
+                key: QUEUE_NAME.into(),
+                value: Some(name.into()),
+            };
+            commit(
+                &mut image,
+                &[Record::PartitionChange(election), Record::Config(group)],
+            );
+        }
+        for &(key, value) in configs {
+            alter_in_earlier_release(&mut image, "earlier", key, Some(value));
+            alter(&mut image, "altered", op(key, Some(value)));
+        }
+        alter(&mut image, "earlier", op("segment.ms", Some("5000")));
+        for (name, remaining) in [("earlier", configs.len()), ("altered", 0), ("created", 0)] {
+            remove_all(&mut image, name);
+            assert_eq!(
+                image.configs(Topic, name).keys().count(),
+                remaining,
+                "{name} {configs:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn internal_topics_reject_new_configs_that_delete_their_state() {
+    for (name, key, wrong) in [
+        (CONSUMER_OFFSETS, POLICY, "delete"),
+        (TRANSACTION_STATE, POLICY, "compact,delete"),
+        (SHARE_GROUP_STATE, POLICY, "compact"),
+        (SHARE_GROUP_STATE, RETENTION, "5000"),
+        (SCHEMAS, POLICY, "delete"),
+    ] {
+        let mut image = cluster_of(&[(1, None)]);
+        let owned = Vec::from_iter((name == SCHEMAS).then_some((WRITABLE, "true")));
+        let topics = vec![creatable(name, &[&owned[..], &[(key, wrong)]].concat())];
+        run(
+            &mut image,
+            Command::CreateTopics(CreateTopics {
+                topics,
+                validate_only: false,
+            }),
+        );
+        assert!(image.topic(name).is_none(), "{name}");
+        make(&mut image, vec![creatable(name, &owned)]);
+        assert!(
+            try_alter(&mut image, name, op(key, Some(wrong)))[0].is_err(),
+            "{name}"
+        );
+        alter_in_earlier_release(&mut image, name, key, Some(wrong));
+        alter(&mut image, name, op(key, Some(wrong)));
+    }
+    let mut image = with_topic(SCHEMAS);
+    alter(&mut image, SCHEMAS, op(POLICY, Some("delete")));
+    assert!(try_alter(&mut image, SCHEMAS, op(WRITABLE, Some("true")))[0].is_err());
 }
