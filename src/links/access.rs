@@ -76,7 +76,10 @@ pub(super) async fn follow(
     let found = read_source_access(node, client, link).await?;
     let image = node.metadata();
     let follows = !image.links().has_promoted(&link.name);
-    if follows && let Some(sync) = access::changes(&image, &link.name, &found.grants) {
+    if follows
+        && let Some(sync) = access::changes(&image, &link.name, &found.grants)
+        && let Some(sync) = without_declared(node, sync)
+    {
         let (added, removed) = (sync.new.len(), sync.gone.len());
         let refused = submit(node, LinkCommand::Bring(sync)).await.err();
         if refused.is_none() {
@@ -116,6 +119,14 @@ pub(super) async fn follow(
     Ok(notes)
 }
 
+/// Declared ACLs and quotas take precedence over the source cluster's. `None` if no change remains.
+fn without_declared(node: &Node, mut changes: Bring) -> Option<Bring> {
+    if let Some(declarations) = node.hooks.declarations() {
+        declarations.screen_link(&node.metadata(), &mut changes);
+    }
+    (!changes.new.is_empty() || !changes.gone.is_empty()).then_some(changes)
+}
+
 pub(super) async fn of(
     service: &ClusterLinks,
     node: &Node,
@@ -130,10 +141,25 @@ pub(super) async fn of(
     let found = found.map_err(|error| error.to_string())?;
     let local_grants = access::here(&node.metadata());
     let new: Vec<Grant> = found.grants.difference(&local_grants).cloned().collect();
+    let wanted = Bring {
+        link: name.to_owned(),
+        new: new.clone(),
+        gone: Vec::new(),
+    };
+    let changes = without_declared(node, wanted);
     let mut shown = Access {
-        missing: new.iter().map(Grant::to_string).collect(),
+        missing: Vec::new(),
         by_hand: found.by_hand,
     };
+    let permitted: BTreeSet<&Grant> = changes.iter().flat_map(|changes| &changes.new).collect();
+    for grant in &new {
+        match permitted.contains(grant) {
+            true => shown.missing.push(grant.to_string()),
+            false => shown
+                .by_hand
+                .push(format!("{grant}: declared.quotas has another value")),
+        }
+    }
     if !found.is_partial {
         // Also list the grants that exist only on this cluster. The source cluster may have revoked them after copying stopped at the first promotion.
         let more = local_grants.difference(&found.grants);
@@ -141,9 +167,8 @@ pub(super) async fn of(
             .map(|grant| format!("exists on this cluster but not on the source cluster: {grant}"));
         shown.by_hand.extend(more);
     }
-    if applies && !new.is_empty() {
-        let (link, gone) = (name.to_owned(), Vec::new());
-        submit(node, LinkCommand::Bring(Bring { link, new, gone })).await?;
+    if applies && let Some(changes) = changes {
+        submit(node, LinkCommand::Bring(changes)).await?;
     }
     Ok(shown)
 }

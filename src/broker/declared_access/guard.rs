@@ -1,4 +1,4 @@
-//! Rejects a client's change to a managed entry while a voter declares its option. A change that leaves the entry as declared is accepted.
+//! Rejects a client's or a cluster link's change to a managed entry while a voter declares its option. A change that leaves the entry as declared is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use dohle_base::error::ErrorCode;
 use dohle_controller::MetadataImage;
 use dohle_controller::client_quotas::{self, AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::ApiError;
+use dohle_controller::links::access::{Bring, Grant};
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_controller::security_image::{SecurityImage, SecurityRecord};
 use dohle_explain::declared_access::Disagreement;
@@ -57,6 +58,24 @@ impl DeclarationHook for DeclarationGuard {
             }
             _ => Rejected::default(),
         }
+    }
+
+    fn screen_link(&self, image: &MetadataImage, changes: &mut Bring) {
+        let managed: Managed = stored(image).unwrap_or_default();
+        let revisions: Revisions = stored(image).unwrap_or_default();
+        let conflicts = |grant: &Grant, is_new: bool| match grant {
+            Grant::Acl(acl) => !is_new && revisions.is_declared(ACLS) && managed.acls.contains(acl),
+            Grant::Quota { entity, key, limit } => {
+                let entry = AlterQuotaEntity {
+                    entity: entity.clone(),
+                    ops: vec![(key.clone(), is_new.then_some(*limit))],
+                };
+                revisions.is_declared(QUOTAS)
+                    && quota_conflict(image.security(), &managed, &entry).is_some()
+            }
+        };
+        changes.new.retain(|grant| !conflicts(grant, true));
+        changes.gone.retain(|grant| !conflicts(grant, false));
     }
 
     fn disagreements(&self, image: &MetadataImage) -> Vec<Disagreement> {

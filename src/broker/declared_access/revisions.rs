@@ -1,7 +1,7 @@
 //! Orders the lists that the voters declare, so that a voter with an older list does not undo a newer one. Performs no I/O.
 //!
 //! * Lists are ordered by their first appearance. The active controller applies its list unless that list precedes the current one.
-//! * A return to an older list is deliberate if a majority of the voters has changed to it, or if no voter has another list.
+//! * A return to an older list is deliberate if a majority of the voters has changed back to it, or if no voter has another list.
 //! * The first list of a voter has an unknown age, and counts as the oldest.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ struct History {
     current: Option<Fingerprint>,
     #[n(2)]
     voters: BTreeMap<NodeId, Option<Fingerprint>>,
-    /// The voters whose list has changed since `current` was chosen.
+    /// The voters whose list has changed since `current` was chosen, except to a newer list: those only lag behind in a rollout.
     #[n(3)]
     changed: BTreeSet<NodeId>,
 }
@@ -59,12 +59,17 @@ impl History {
         if previous == Some(list) {
             return;
         }
-        self.changed.insert(voter);
         self.current = self.current.or(list);
         if let Some(list) = list.filter(|list| !self.lists.contains(list)) {
             self.lists
                 .insert(previous.map_or(0, |_| self.lists.len()), list);
         }
+        match previous.flatten().is_some()
+            && self.position(previous.flatten()) < self.position(list)
+        {
+            true => self.changed.remove(&voter),
+            false => self.changed.insert(voter),
+        };
         let is_unused = |list: &Fingerprint| {
             self.voters
                 .values()
@@ -78,9 +83,12 @@ impl History {
         }
     }
 
+    fn position(&self, list: Option<Fingerprint>) -> Option<usize> {
+        self.lists.iter().position(|known| Some(*known) == list)
+    }
+
     fn is_older(&self, list: Option<Fingerprint>) -> bool {
-        let position = |list| self.lists.iter().position(|known| Some(*known) == list);
-        list.is_some() && position(list) < position(self.current)
+        list.is_some() && self.position(list) < self.position(self.current)
     }
 
     fn is_deliberate(&self, list: Fingerprint, voter_count: usize) -> bool {

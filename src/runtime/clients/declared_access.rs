@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use dohle_base::config::BrokerConfig;
 use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
+use dohle_controller::links::access::Bring;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_explain::declared_access::Disagreement;
 
@@ -16,6 +17,9 @@ pub trait DeclarationHook: Send + Sync {
         config: &BrokerConfig,
         command: &mut SecurityCommand,
     ) -> Rejected;
+
+    /// Removes a cluster link's changes that contradict a declaration.
+    fn screen_link(&self, image: &MetadataImage, changes: &mut Bring);
 
     fn disagreements(&self, image: &MetadataImage) -> Vec<Disagreement>;
 }

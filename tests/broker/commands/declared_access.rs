@@ -1,5 +1,7 @@
 //! Commands and console actions on a cluster with declared users, ACLs and quotas.
 
+use dohle_controller::links::access::{Bring, here};
+
 use super::User;
 use crate::console_actions::{open, request};
 
@@ -80,4 +82,43 @@ fn check_previews_the_changes_on_standard_error() {
     ] {
         assert_eq!(stderr.matches(expected).count(), 1, "{stderr}");
     }
+}
+
+#[test]
+fn a_cluster_link_leaves_declared_entries_alone() {
+    let (source, user) = (User::new(), declaring());
+    source.text("quotas set --user shop produce=1 consume=2");
+    let broker = user.broker.broker(1).unwrap();
+    let node = format!(
+        "--set http.listen={} --set http.token=hush",
+        broker.http.unwrap()
+    );
+    let from = source.broker.bootstrap_servers();
+    user.text(&format!(
+        "link create old --from {from} --without-access {node}"
+    ));
+    let report = user.text(&format!("link access old --apply {node}"));
+    assert!(
+        report.contains("created: user shop: consumer_byte_rate=2"),
+        "{report}"
+    );
+    assert!(
+        report.contains("producer_byte_rate=1: declared.quotas"),
+        "{report}"
+    );
+
+    let image = broker.node.metadata();
+    let mut removal = Bring {
+        link: "old".into(),
+        new: Vec::new(),
+        gone: Vec::from_iter(here(&image)),
+    };
+    broker
+        .node
+        .hooks
+        .declarations()
+        .unwrap()
+        .screen_link(&image, &mut removal);
+    let removed = Vec::from_iter(removal.gone.iter().map(ToString::to_string));
+    assert_eq!(removed, ["user shop: consumer_byte_rate=2"]);
 }

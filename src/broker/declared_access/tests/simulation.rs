@@ -1,6 +1,8 @@
 //! A seeded simulation of the planner and the controller's security state. Three voters with different declarations take turns as the active
 //! controller. Plans are interrupted after any step, and clients change entries between steps. The checks never read `Managed`.
 //!
+//! With an odd seed, the declarations are revisions that reach the voters at different times, and `Revisions` decides whether one applies.
+//!
 //! A command takes effect before the next plan or never: the simulation does not delay a command past a controller change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -9,16 +11,18 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::declare;
-use crate::declared_access::declaration::{Declaration, QuotaId};
+use crate::declared_access::declaration::{self, Declaration, QuotaId};
 use crate::declared_access::plan::{self, Managed, PasswordHasher, Step};
+use crate::declared_access::revisions::{Fingerprints, Revisions};
 use crate::import::access::first_error;
+use dohle_base::types::NodeId;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand, decide};
 use dohle_controller::security_image::SecurityImage;
 use dohle_security::acl::Acl;
 use dohle_security::quota::Limit;
 use dohle_security::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 120;
 const EVENTS: usize = 120;
 const VOTERS: usize = 3;
 const USERS: [&str; 2] = ["alice", "bob"];
@@ -155,15 +159,59 @@ enum Mutation {
     RecordsLate,
     /// Deleted entries stay in `Managed`.
     NeverReleases,
+    /// Every controller applies its declaration.
+    IgnoresRevisions,
 }
 
 type Verdict = Result<(), &'static str>;
 
 const CHANGED_MANUAL_ENTRY: &str = "a plan changed a manual entry";
 const LEFT_STALE_ENTRY: &str = "an entry outlived its declaration";
+const UNDID_REVISION: &str = "an older revision replaced a newer one";
 
 fn ensure(holds: bool, violation: &'static str) -> Verdict {
     holds.then_some(()).ok_or(violation)
+}
+
+/// A revision's index is also its fingerprint.
+#[derive(Default)]
+struct Rollout {
+    published: Vec<Declaration>,
+    deployed: [usize; VOTERS],
+    applied: usize,
+    revisions: Revisions,
+}
+
+impl Rollout {
+    fn lists(&self, voter: usize) -> Fingerprints {
+        [declaration::USERS, declaration::ACLS, declaration::QUOTAS]
+            .map(|option| (option, Some(self.deployed[voter] as u64)))
+    }
+
+    fn deploy(&mut self, voter: usize, revision: usize) {
+        self.deployed[voter] = revision;
+        let lists = self.lists(voter);
+        self.revisions.report(NodeId(voter as i32), &lists);
+    }
+
+    /// The declaration that the active controller applies.
+    fn choose(
+        &mut self,
+        active: usize,
+        mutation: Option<Mutation>,
+    ) -> Result<Declaration, &'static str> {
+        let voters = (0..).take(VOTERS).map(NodeId).collect();
+        self.revisions.choose(NodeId(active as i32), &voters, false);
+        let mut superseded = self.revisions.superseded(&self.lists(active));
+        superseded.retain(|_| !matches!(mutation, Some(Mutation::IgnoresRevisions)));
+        let own = self.deployed[active];
+        match superseded.is_empty() {
+            true => ensure(own >= self.applied, UNDID_REVISION)?,
+            false => ensure(own < self.applied, "a new revision was not applied")?,
+        }
+        self.applied = self.applied.max(own);
+        Ok(self.published[own].without(&superseded))
+    }
 }
 
 #[derive(Default)]
@@ -174,6 +222,7 @@ struct World<'a> {
     managed: Managed,
     voters: [Declaration; VOTERS],
     active: usize,
+    rollout: Option<Rollout>,
     /// The remaining steps of the active controller's plan.
     steps: VecDeque<Step>,
     mutation: Option<Mutation>,
@@ -197,6 +246,9 @@ impl World<'_> {
     }
 
     fn start_plan(&mut self) -> Verdict {
+        if let Some(rollout) = &mut self.rollout {
+            self.voters[self.active] = rollout.choose(self.active, self.mutation)?;
+        }
         let options = &self.voters[self.active];
         for (entry, history) in self.entries.iter().zip(&mut self.histories) {
             history.was_declared |= entry.declared(options).flatten().is_some();
@@ -294,6 +346,11 @@ fn run(entries: &[Entry], seed: u64, mutation: Option<Mutation>) -> Verdict {
         mutation,
         ..World::default()
     };
+    if seed % 2 == 1 {
+        let rollout = world.rollout.insert(Rollout::default());
+        rollout.published.push(world.voters[0].clone());
+        (0..VOTERS).for_each(|voter| rollout.deploy(voter, 0));
+    }
     for _ in 0..EVENTS {
         match rng.random_range(0..24_u8) {
             // A crash, or a lost request.
@@ -312,6 +369,13 @@ fn run(entries: &[Entry], seed: u64, mutation: Option<Mutation>) -> Verdict {
             4 | 5 => {
                 let voter = rng.random_range(0..VOTERS);
                 world.voters[voter] = random_declaration(entries, &mut rng);
+                if let Some(rollout) = &mut world.rollout {
+                    let next = rollout.deployed[voter] + 1;
+                    if next == rollout.published.len() {
+                        rollout.published.push(world.voters[voter].clone());
+                    }
+                    rollout.deploy(voter, next);
+                }
                 if voter == world.active {
                     world.steps.clear();
                 }
@@ -340,6 +404,7 @@ fn mutations_are_detected() {
     for (mutation, violation) in [
         (Mutation::RecordsLate, LEFT_STALE_ENTRY),
         (Mutation::NeverReleases, CHANGED_MANUAL_ENTRY),
+        (Mutation::IgnoresRevisions, UNDID_REVISION),
     ] {
         let detects = |seed| run(&entries, seed, Some(mutation)) == Err(violation);
         assert!((0..SEEDS).any(detects), "{violation}");

@@ -52,6 +52,19 @@ fn an_older_list_applies_only_after_a_majority_has_returned_to_it() {
 }
 
 #[test]
+fn a_lagging_rollout_does_not_undo_a_later_one() {
+    let mut voters = Voters::default();
+    assert!(
+        voters
+            .restart(&[1, 2, 3], 10)
+            .restart(&[1], 20)
+            .restart(&[1], 30)
+            .elect(1)
+    );
+    assert!(!voters.restart(&[2, 3], 20).elect(3));
+}
+
+#[test]
 fn a_new_voter_does_not_replace_the_list() {
     let mut voters = Voters::default();
     assert!(!voters.restart(&[1, 2], 20).restart(&[3], 10).elect(3));
