@@ -324,7 +324,11 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
         }
     }
     for warning in &found.warnings {
-        println_line(&format!("warning: {warning}"));
+        // Scripts expect only the warnings of earlier releases on standard output.
+        match warning.contains("a line break does not separate") {
+            true => terminal::print_warning(warning),
+            false => println_line(&format!("warning: {warning}")),
+        }
     }
     for line in kafka_only::explain(config.without_effect()) {
         println_line(&format!("option has no effect: {line}"));

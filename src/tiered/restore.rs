@@ -63,7 +63,9 @@ pub struct RestorePlan {
     pub last_heartbeat: Option<TimestampMs>,
     /// The topic of the group offsets is the last one.
     pub topics: Vec<TopicPlan>,
-    /// The damage among the brokers' indexes, and the truncations.
+    /// Describes each truncation whose lost records are in the backup.
+    pub truncations: Vec<String>,
+    /// The damage among the brokers' indexes.
     warnings: Vec<String>,
     planner: Planner,
 }
@@ -409,12 +411,8 @@ impl Archive {
         let planner = Planner::new(&cluster, scope, stop.map(|claim| claim.era));
         let catalog = planner.catalog(&self.store, None).await;
         let catalog = catalog.map_err(|error| error.to_string())?;
-        let mut warnings = catalog.warnings.clone();
-        warnings.extend(truncation_notes(
-            &catalog,
-            &selected,
-            scope.before_truncation,
-        )?);
+        let warnings = catalog.warnings.clone();
+        let truncations = truncation_notes(&catalog, &selected, scope.before_truncation)?;
         let plans = self.plan_topics(&planner, selected, progress).await?;
         let last_heartbeat = self.heartbeat(&cluster).await?.map(|last| last.time);
         Ok(RestorePlan {
@@ -423,6 +421,7 @@ impl Archive {
             is_full_restore: topics.is_empty(),
             metadata,
             topics: plans,
+            truncations,
             warnings,
             planner,
         })

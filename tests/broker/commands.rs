@@ -1,6 +1,7 @@
 //! The `dohle` command as a user runs it: which cluster it acts on, what it does before it fails, and what reaches the terminal.
 
 mod declared_access;
+mod node_config;
 mod records;
 mod topic_defaults;
 

@@ -89,6 +89,12 @@ fn print_plan(plan: &RestorePlan, output: OutputArgs) {
         None => format!("backup of cluster {cluster}, whose heartbeat is missing or damaged"),
     }];
     notes.extend(plan.notes());
+    for truncation in &plan.truncations {
+        match output.json {
+            true => notes.push(truncation.clone()),
+            false => crate::terminal::print_warning(truncation),
+        }
+    }
     print_notes(&notes, output);
 }
 

@@ -8,7 +8,7 @@ use dohle_runtime::ensemble::standalone::{Adoption, RecoveredNode, Selection};
 
 use crate::NodeArgs;
 use crate::recovery::standalone;
-use crate::terminal::{eprint_text, is_confirmed, plain, println_line};
+use crate::terminal::{eprint_text, is_confirmed, plain, print_warning, println_line};
 
 #[derive(Debug, Args)]
 pub struct Adopt {
@@ -39,7 +39,7 @@ fn print_hidden_records(config: &BrokerConfig, adoption: &Adoption) -> Result<()
     let found = runtime.block_on(describe_stray_tiers(config, &folders));
     runtime.shutdown_background();
     match found {
-        Ok(lines) => lines.iter().for_each(|line| println_line(&plain(line))),
+        Ok(lines) => lines.iter().for_each(|line| print_warning(line)),
         Err(error) => {
             let partial: Vec<_> = folders
                 .iter()
@@ -88,7 +88,7 @@ pub(crate) fn run(args: Adopt, config: &BrokerConfig) -> Result<(), String> {
     let (rejected, source) = (adoption.rejected, adoption.report.join("; "));
     let adopted = node.adopt(adoption, dohle_runtime::wall_clock());
     for line in adopted.map_err(|error| error.to_string())? {
-        println_line(&plain(&line));
+        print_warning(&line);
     }
     dohle_broker::offline_audit::leave_note(&config.log_dirs, "log-adopt", &source)?;
     println_line(&match rejected {

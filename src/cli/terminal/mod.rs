@@ -178,6 +178,11 @@ pub fn eprint_text(text: &str) {
     write_error(&without_secrets(text));
 }
 
+/// Uses standard error, because scripts rely on the lines of standard output.
+pub fn print_warning(line: &str) {
+    eprint_text(&format!("warning: {}\n", plain(line)));
+}
+
 fn without_secrets(text: &str) -> String {
     let arguments = std::env::args_os().skip(1);
     let arguments = arguments.map(|argument| argument.to_string_lossy().into_owned());

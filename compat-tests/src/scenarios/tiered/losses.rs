@@ -460,9 +460,12 @@ pub fn adopted_strays() -> Result<()> {
     node.launch()?;
     node.end(Signal::TERM)?;
     copy_files(&single.broker.data_dir().join("t-0"), &node.data_dir())?;
-    let report = node.command(&["log", "adopt", "--yes"])?;
+    let report = node
+        .prepared_command(&["log", "adopt", "--yes"])?
+        .output()?;
+    ensure!(report.status.success(), "{report:?}");
     expect_text(
-        &report,
+        &String::from_utf8_lossy(&report.stderr),
         &[
             "t-0: the tiered records at offsets 0 to 3 ",
             "t-0: aborted the open transaction at offset 6",
