@@ -22,7 +22,7 @@ pub use self::image::{
     Copies, Deleted, Link, LinkRecord, LinkedGroup, LinkedTopic, LinksImage, MirrorState, Note,
     Notes, PartitionTrouble, Returns, Trouble,
 };
-pub use self::promotion::{GroupNews, OwnFrom, Promote, Promoted};
+pub use self::promotion::{GroupNews, OwnFrom, Promote, Promoted, obstacle as promotion_obstacle};
 use crate::cluster::producer_ids;
 use crate::command::{ApiError, ConfigEntry, CreatableTopic, CreatePartitionsTopic};
 use crate::decide::{Environment, Mutations};

@@ -1,19 +1,18 @@
 //! The driver of `replication::mirror_compaction`: finds compacted offsets in fetch responses, and describes their consequences in the status.
 
-use std::sync::Arc;
-
+use crate::status::WARNING;
 use dohle_base::config::topic;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{Offset, TimestampMs};
+use dohle_base::types::Offset;
 use dohle_controller::command::ApiError;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::links::compaction::CompactedAhead;
+use dohle_controller::links::compaction::{CompactedAhead, Tombstones, is_compacted};
 use dohle_controller::links::{LinkedTopic, MirrorState};
 use dohle_controller::records::ConfigResourceType;
 use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::record_batch::Batches;
 use dohle_replication::fetcher::FollowedPartition;
-use dohle_replication::mirror_compaction::{Freshness, Gap};
+use dohle_replication::mirror_compaction::{Gap, GapWatch};
 use dohle_runtime::replicas::partition::Partition;
 use dohle_runtime::{Node, wall_clock};
 use dohle_service::records;
@@ -22,38 +21,45 @@ use dohle_service::records;
 pub(super) async fn observe(
     node: &Node,
     key: FollowedPartition,
-    partition: &Arc<Partition>,
-    freshness: &mut Freshness,
+    partition: &Partition,
+    watch: &mut GapWatch,
     data: &PartitionData,
 ) -> Result<(), ApiError> {
     if data.error_code != 0 {
         return Ok(());
     }
-    let (mut end, mut has_gap) = (partition.offsets().log_end, false);
-    let (high_watermark, now) = (Offset(data.high_watermark), wall_clock());
-    freshness.on_response(end, high_watermark, now);
+    let (local, high_watermark, now) = (
+        partition.offsets(),
+        Offset(data.high_watermark),
+        wall_clock(),
+    );
+    if local.log_start == local.log_end {
+        watch.on_empty_mirror(high_watermark, now);
+    }
+    let (mut next, mut gap_end) = (local.log_end, None);
     for (header, _) in Batches::new(data.records.as_deref().unwrap_or_default()).flatten() {
-        has_gap |= header.base_offset > end || header.records_count <= header.last_offset_delta;
-        end = header.next_offset();
+        if header.records_count <= header.last_offset_delta {
+            gap_end = Some(header.next_offset());
+        } else if header.base_offset > next {
+            gap_end = Some(header.base_offset);
+        }
+        next = header.next_offset();
     }
-    if !has_gap {
+    // The topic's policy does not matter here, because a change of it is copied later than the records.
+    let Some(end) = gap_end else {
         return Ok(());
-    }
+    };
     let image = node.metadata();
     let config = topic::resolve(
         &node.config(),
         image.configs(ConfigResourceType::Topic, &partition.topic),
     );
-    if !config.cleanup_policy.compact {
-        return Ok(());
-    }
     let gap = Gap {
         end,
         high_watermark,
-        newest_copied: newest_timestamp(Arc::clone(partition)).await,
         delete_retention_ms: config.delete_retention_ms,
     };
-    let Some(record) = freshness.on_gap(gap, CompactedAhead::of(&image, key), now) else {
+    let Some(record) = watch.on_gap(gap, CompactedAhead::of(&image, key), now) else {
         return Ok(());
     };
     match records::replace(node, &image, &key, Some(&record)).await {
@@ -62,33 +68,30 @@ pub(super) async fn observe(
     }
 }
 
-/// `None` for an empty log. An unreadable log counts as old.
-async fn newest_timestamp(partition: Arc<Partition>) -> Option<TimestampMs> {
-    let found = tokio::task::spawn_blocking(move || {
-        let search = partition.with_log(|log| log.search_latest())?;
-        search.map_or(Ok(None), |search| search.run())
-    });
-    match found.await {
-        Ok(Ok(found)) => found.map(|found| found.timestamp),
-        _ => Some(TimestampMs(0)),
-    }
-}
-
 pub(super) fn troubles(node: &Node, image: &MetadataImage, linked: &LinkedTopic) -> Vec<String> {
     let (name, mut troubles) = (&linked.name, Vec::new());
-    let Some(topic) = image.topic(name) else {
+    let Some(topic) = image.topic(name).filter(|_| is_compacted(image, name)) else {
         return troubles;
     };
     for (index, _) in topic.partitions() {
         let Some(compacted) = CompactedAhead::of(image, (topic.id, index)) else {
             continue;
         };
-        if compacted.may_lack_tombstones {
-            troubles.push(format!(
-                "{name}-{index}: deleted keys may still exist on this cluster, because the source cluster compacted the partition while the \
-                 link was more than delete.retention.ms behind. Copy the topic again to remove them"
-            ));
-        }
+        let state = match compacted.tombstones {
+            Tombstones::Copied => None,
+            Tombstones::Missed => Some("still exist"),
+            Tombstones::Unchecked | Tombstones::Unknown => Some("may still exist"),
+        };
+        let next_step = match compacted.tombstones {
+            Tombstones::Unchecked if linked.state != MirrorState::Own => {
+                "The link will compare the keys"
+            }
+            _ => "Copy the topic again to remove them",
+        };
+        troubles.extend(state.map(|state| format!(
+            "{WARNING}{name}-{index}: deleted keys {state} on this cluster, because the source cluster compacted records and \
+             tombstones before they were copied. {next_step}"
+        )));
         // The end of the copied records is stored shortly after a forced promotion.
         let local_end = || {
             Some(
@@ -104,7 +107,7 @@ pub(super) fn troubles(node: &Node, image: &MetadataImage, linked: &LinkedTopic)
         if linked.state == MirrorState::Own && end.is_some_and(|end| end < compacted.complete_at.0)
         {
             troubles.push(format!(
-                "{name}-{index}: keys of any age may be missing, because the source cluster had compacted their old records, and the \
+                "{WARNING}{name}-{index}: keys of any age may be missing, because the source cluster had compacted their old records, and the \
                  topic was promoted before offset {} was copied",
                 compacted.complete_at.0 - 1
             ));

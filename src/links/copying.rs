@@ -29,7 +29,7 @@ use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
 use dohle_replication::diverging::LeadersEpoch;
 use dohle_replication::fetcher::{FollowedPartition, NextFetch, Position};
-use dohle_replication::mirror_compaction::Freshness;
+use dohle_replication::mirror_compaction::GapWatch;
 use dohle_replication::mirroring::{self, Allowance, Next, Offsets, Outside};
 use dohle_runtime::Node;
 use dohle_runtime::replicas::partition::Partition;
@@ -94,7 +94,7 @@ pub(super) struct Copying {
     image: Option<Arc<MetadataImage>>,
     followed: HashMap<FollowedPartition, MirroredPartition>,
     /// Outlasts changes of the source's leaders.
-    freshness: HashMap<FollowedPartition, Freshness>,
+    gap_watches: HashMap<FollowedPartition, GapWatch>,
     /// Local topic ids, by their ids on the source.
     here: HashMap<TopicId, TopicId>,
     brokers: BTreeMap<i32, SourceBroker>,
@@ -126,7 +126,7 @@ impl Copying {
             allowance: Allowance::default(),
             image: None,
             followed: HashMap::new(),
-            freshness: HashMap::new(),
+            gap_watches: HashMap::new(),
             here: HashMap::new(),
             brokers: BTreeMap::new(),
             answers: FuturesUnordered::new(),
@@ -236,7 +236,7 @@ impl Copying {
     fn follow(&mut self, image: &MetadataImage) {
         let mut wanted: HashMap<FollowedPartition, Leader> = HashMap::new();
         self.here.clear();
-        self.freshness.retain(|(id, index), _| {
+        self.gap_watches.retain(|(id, index), _| {
             let state = image
                 .topic_by_id(*id)
                 .and_then(|topic| topic.partition(*index));
@@ -400,9 +400,8 @@ impl Copying {
         let Some(followed) = self.followed.get(&key) else {
             return false;
         };
-        let freshness = self.freshness.entry(key).or_default();
-        let noted =
-            compaction::observe(&self.node, key, &followed.partition, freshness, data).await;
+        let watch = self.gap_watches.entry(key).or_default();
+        let noted = compaction::observe(&self.node, key, &followed.partition, watch, data).await;
         if let Err(error) = &noted {
             self.fail(key, error);
             self.refuse(key);

@@ -18,6 +18,7 @@ mod epochs;
 mod groups;
 mod http;
 mod imported;
+mod key_comparison;
 mod lifecycle;
 mod memory;
 mod offset_lookup;
@@ -174,16 +175,18 @@ enum Part {
     Access,
     LifeCycle,
     Returning,
+    KeyComparison,
 }
 
 impl Part {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Copying,
         Self::Topics,
         Self::Groups,
         Self::Access,
         Self::LifeCycle,
         Self::Returning,
+        Self::KeyComparison,
     ];
 }
 
@@ -368,6 +371,7 @@ async fn work(
         Part::Groups => Groups::new(state, node, client, link).run().await,
         Part::Access => access::run(state, node, client, link).await,
         Part::LifeCycle => lifecycle::run(state, node, client, link).await,
+        Part::KeyComparison => key_comparison::run(state, node, client, link).await,
         Part::Returning => reverse_link::run(state, node, client, link).await,
     }
 }

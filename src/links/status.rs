@@ -16,7 +16,9 @@ use dohle_base::types::{TopicPartition, Zxid};
 use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::source::{absent, name_conflict};
-use dohle_controller::links::{Link, LinkedTopic, MirrorState, Note, Returns, Trouble};
+use dohle_controller::links::{
+    Link, LinkedTopic, MirrorState, Note, Returns, Trouble, promotion_obstacle,
+};
 use dohle_replication::cutover::SourceEnd;
 use dohle_replication::link_lifecycle::blocker::Blocker;
 use dohle_replication::link_lifecycle::sealing;
@@ -28,6 +30,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a status is cached, because each refresh queries the source cluster.
 const FRESH_FOR: Duration = Duration::from_millis(100);
 const MAX_NAMED_TOPICS: usize = 10;
+
+/// The prefix of a trouble that commands print to standard error.
+pub const WARNING: &str = "warning: ";
 
 /// The cached status, with its time and metadata zxid.
 #[derive(Debug, Default)]
@@ -270,7 +275,7 @@ fn of_topic(
         to_return: None,
         closed_ms: topic.closed_ms,
         troubles: troubles.collect(),
-        stopped: topic.why_stopped().filter(|_| !is_own),
+        stopped: promotion_obstacle(image, topic).filter(|_| !is_own),
     };
     let Some(topic_ends) = topic_ends else {
         return shown;

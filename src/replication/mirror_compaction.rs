@@ -1,39 +1,34 @@
 //! Decides what a mirror partition may lack after the source has compacted records that were not copied yet.
 //!
-//! The source reports neither its cleaner's position nor the tombstones that it has removed. The high watermark bounds the former, and
-//! `delete.retention.ms` the latter.
+//! The source reports neither its cleaner's position nor the tombstones that it has removed. The high watermark bounds the former. `GapWatch`
+//! decides whether a tombstone may be missing, and `KeyComparison` finds out. Neither trusts the records' timestamps.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hasher as _};
+use std::ops::Range;
 
 use dohle_base::types::{Offset, TimestampMs};
-use dohle_controller::links::compaction::CompactedAhead;
+use dohle_controller::links::compaction::{CompactedAhead, Tombstones};
 
 /// A fetch response with missing offsets.
 #[derive(Debug, Clone, Copy)]
 pub struct Gap {
-    /// The offset after the response's last batch.
+    /// All missing offsets are below this one.
     pub end: Offset,
     pub high_watermark: Offset,
-    /// The largest timestamp in the mirror, or `None` if it is empty.
-    pub newest_copied: Option<TimestampMs>,
     pub delete_retention_ms: i64,
 }
 
-/// Tracks how far a mirror is behind its source in time.
+/// Gaps are expected in the first copy of a log, and are harmless if that copy takes less than `delete.retention.ms`.
 #[derive(Debug, Default)]
-pub struct Freshness {
-    safe_since: Option<TimestampMs>,
-    /// A high watermark that the mirror has yet to reach, and when the source had it.
-    target: Option<(Offset, TimestampMs)>,
+pub struct GapWatch {
+    /// The source's high watermark when the mirror was last empty, and that time.
+    first_copy: Option<(Offset, TimestampMs)>,
 }
 
-impl Freshness {
-    pub fn on_response(&mut self, log_end: Offset, high_watermark: Offset, now: TimestampMs) {
-        if let Some((_, at)) = self.target.take_if(|(offset, _)| log_end >= *offset) {
-            self.safe_since = self.safe_since.max(Some(at));
-        }
-        self.target.get_or_insert((high_watermark, now));
-        if log_end == Offset::ZERO {
-            self.safe_since = Some(now);
-        }
+impl GapWatch {
+    pub fn on_empty_mirror(&mut self, high_watermark: Offset, now: TimestampMs) {
+        self.first_copy = Some((high_watermark, now));
     }
 
     /// The record to store before the response is appended, unless `stored` suffices.
@@ -43,43 +38,91 @@ impl Freshness {
         stored: Option<CompactedAhead>,
         now: TimestampMs,
     ) -> Option<CompactedAhead> {
-        let known = self.safe_since.max(stored.map(|stored| stored.safe_since));
-        let newest = gap.newest_copied.unwrap_or(now);
-        let safe_since = known.map_or(newest, |known| known.max(newest));
-        let was_late = stored.is_some_and(|stored| stored.may_lack_tombstones);
-        let is_late = now.0.saturating_sub(safe_since.0) > gap.delete_retention_ms;
-        let is_covered = gap.end >= gap.high_watermark
-            || stored.is_some_and(|stored| stored.complete_at >= gap.high_watermark);
-        (!is_covered || is_late && !was_late).then_some(CompactedAhead {
+        let is_harmless = self.first_copy.is_some_and(|(end, started)| {
+            gap.end <= end && now.0.saturating_sub(started.0) <= gap.delete_retention_ms
+        });
+        let tombstones = match stored.map_or(Tombstones::Copied, |stored| stored.tombstones) {
+            known if is_harmless || known == Tombstones::Missed => known,
+            _ => Tombstones::Unchecked,
+        };
+        let record = CompactedAhead {
             complete_at: gap.high_watermark,
-            safe_since,
-            may_lack_tombstones: was_late || is_late,
-        })
+            tombstones,
+        };
+        (stored != Some(record)).then_some(record)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Finds a key whose last record in the mirror is a value that the source has removed. Only an expired tombstone explains such a key.
+///
+/// The driver reads both logs up to `end`, always the source first. It then reads the mirror up to the source's current end, where the newer
+/// records of the other removed values are. The verdict is valid if `end` is at least `complete_at`, and that record has not changed since.
+#[derive(Debug, Default)]
+pub struct KeyComparison {
+    end: Offset,
+    max_suspects: usize,
+    /// The source's offsets that the scan of the mirror has not passed yet.
+    source: VecDeque<Range<i64>>,
+    /// The offsets of the removed values that have no newer record so far, by the hash of their key.
+    suspects: BTreeMap<u64, Offset>,
+    has_overflowed: bool,
+}
 
-    #[test]
-    fn tombstones_are_at_risk_only_after_their_retention() {
-        let gap = Gap {
-            end: Offset(20),
-            high_watermark: Offset(30),
-            newest_copied: Some(TimestampMs(0)),
-            delete_retention_ms: 100,
+impl KeyComparison {
+    /// Includes the free space in the collections.
+    pub const ENTRY_BYTES: usize = 40;
+
+    pub fn new(end: Offset, max_suspects: usize) -> Self {
+        Self {
+            end,
+            max_suspects,
+            ..Self::default()
+        }
+    }
+
+    pub fn size_bytes(&self) -> usize {
+        (self.source.len() + self.suspects.len()) * Self::ENTRY_BYTES
+    }
+
+    pub fn on_source_record(&mut self, Offset(offset): Offset) {
+        match self.source.back_mut() {
+            Some(last) if last.end == offset => last.end += 1,
+            _ => self.source.push_back(offset..offset + 1),
+        }
+    }
+
+    /// Takes only committed records.
+    pub fn on_mirror_record(&mut self, offset: Offset, key: Option<&[u8]>, is_tombstone: bool) {
+        let passed = self.source.partition_point(|range| range.end <= offset.0);
+        self.source.drain(..passed);
+        let Some(key) = key else {
+            return;
         };
-        let mut freshness = Freshness::default();
-        freshness.on_response(Offset(5), Offset(10), TimestampMs(1_000));
-        freshness.on_response(Offset(10), Offset(30), TimestampMs(1_050));
-        let stored = freshness.on_gap(gap, None, TimestampMs(1_050)).unwrap();
-        assert_eq!(
-            (stored.complete_at, stored.may_lack_tombstones),
-            (Offset(30), false)
-        );
-        let restarted = |now| Freshness::default().on_gap(gap, Some(stored), TimestampMs(now));
-        assert_eq!(restarted(1_100), None);
-        assert!(restarted(1_101).unwrap().may_lack_tombstones);
+        let mut hasher = DefaultHasher::new();
+        hasher.write(key);
+        self.suspects.remove(&hasher.finish());
+        let is_on_source = self
+            .source
+            .front()
+            .is_some_and(|range| range.start <= offset.0);
+        if is_on_source || is_tombstone || offset >= self.end {
+            return;
+        }
+        if self.suspects.len() < self.max_suspects {
+            self.suspects.insert(hasher.finish(), offset);
+        } else {
+            self.has_overflowed = true;
+        }
+    }
+
+    /// Records below the source's log start offset do not count, because the mirror deletes them too.
+    pub fn verdict(&self, source_start: Offset) -> Tombstones {
+        if self.suspects.values().any(|offset| *offset >= source_start) {
+            Tombstones::Missed
+        } else if self.has_overflowed {
+            Tombstones::Unknown
+        } else {
+            Tombstones::Copied
+        }
     }
 }

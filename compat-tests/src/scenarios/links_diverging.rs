@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::links_in_trouble::{link, shows};
+use super::links_in_trouble::{link, refused};
 use super::staying::brokers;
 use super::staying_linked::link_at;
 use super::{OnBroker, Test};
@@ -15,7 +15,10 @@ use crate::wait;
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 2] = [
-        ("expired_tombstones_are_reported_or_kept", tombstones),
+        (
+            "expired_tombstones_block_a_promotion_or_are_kept",
+            tombstones,
+        ),
         (
             "a_failback_detects_a_local_unclean_election",
             unclean_election,
@@ -72,8 +75,28 @@ fn tombstones(_shared: &str) -> Result<()> {
     put(&old, "missed", None)?;
     compact_away(&old, "missed")?;
     new.launch()?;
-    shows(&new, "t-0: deleted keys may still exist")?;
+    refused(
+        &new,
+        "promote old",
+        "t-0 has keys that the source cluster has deleted",
+    )?;
+    let status = new.prepared_command(&["link", "status"])?.output()?;
+    let warnings = String::from_utf8_lossy(&status.stderr);
+    ensure!(
+        warnings.contains("t-0: deleted keys still exist"),
+        "{status:?}"
+    );
 
+    // A new copy is promoted although the source compacts it too, because no key is deleted.
+    new.client_command(&["topics", "delete", "t"])?;
+    put(&old, "filler", Some("copied"))?;
+    wait::until("the topic is copied again", wait::SOON, || {
+        Ok(has(&new, "copied").unwrap_or(false).then_some(()))
+    })?;
+    new.end(Signal::TERM)?;
+    put(&old, "filler", Some("skipped"))?;
+    compact_away(&old, "skipped")?;
+    new.launch()?;
     link(&new, "promote old")?;
     put(&new, "erased", None)?;
     for _ in 0..2 {

@@ -11,7 +11,7 @@ use dohle_client::servers;
 use dohle_controller::links::Returns;
 use dohle_links::access::Access;
 use dohle_links::defaults::StatusWithDefaults;
-use dohle_links::status::{LinkStatus, TopicStatus};
+use dohle_links::status::{LinkStatus, TopicStatus, WARNING};
 use serde_json::json;
 
 use crate::connection::admin_http;
@@ -172,8 +172,9 @@ pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
             Ok(())
         }
         Action::Status { output, .. } => {
-            let shown = fetch(config)?;
+            let mut shown = fetch(config)?;
             rows(&shown, output).print(output);
+            shown.iter_mut().for_each(print_warnings);
             if !output.json {
                 let text = remarks(&shown);
                 print_text(&text);
@@ -190,7 +191,8 @@ pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
         } => reverse(config, &name, finish, stop, user),
         Action::Access { name, apply, .. } => access(config, &name, apply, user),
         Action::Delete { name, .. } => {
-            let last = status_of(config, &name);
+            let mut last = status_of(config, &name);
+            print_warnings(&mut last);
             admin_http::changed(config, &format!("DELETE /links/{}", quoted(&name)), user)?;
             let troubles = last.topics.iter().flat_map(|topic| &topic.troubles);
             troubles.for_each(|trouble| println_line(trouble));
@@ -314,6 +316,18 @@ fn rows(shown: &[LinkStatus], output: OutputArgs) -> Rows {
     rows
 }
 
+/// Also removes the warnings from the troubles, which go to standard output.
+fn print_warnings(link: &mut LinkStatus) {
+    for topic in &mut link.topics {
+        for warning in topic
+            .troubles
+            .extract_if(.., |trouble| trouble.starts_with(WARNING))
+        {
+            crate::terminal::eprint_text(&format!("{warning}\n"));
+        }
+    }
+}
+
 /// The notes that accompany the table.
 fn remarks(shown: &[LinkStatus]) -> String {
     let mut text = String::new();
@@ -426,7 +440,8 @@ fn promote(
         println_line(canceled(&before, what));
         return Ok(());
     }
-    let link = wait(config, name, |link| waiting(link, what))?;
+    let mut link = wait(config, name, |link| waiting(link, what))?;
+    print_warnings(&mut link);
     print_text(&promoted(&before, &link, what));
     if what.group.is_empty() || !what.topic.is_empty() {
         crate::terminal::eprint_text(&differing_defaults(config, name).unwrap_or_default());

@@ -4,20 +4,34 @@ use minicbor::{Decode, Encode};
 
 use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
-use crate::records::Record;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
-use dohle_base::types::{Offset, PartitionId, TimestampMs, TopicId};
+use crate::records::{ConfigResourceType, Record};
+use dohle_base::types::{Offset, PartitionId, TopicId};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 pub struct CompactedAhead {
     /// A mirror that ends before this offset may lack keys: their old records were compacted, and their new ones are not copied yet.
     #[n(0)]
     pub complete_at: Offset,
-    /// No tombstone that the mirror still needs started to expire before this time.
     #[n(1)]
-    pub safe_since: TimestampMs,
+    pub tombstones: Tombstones,
+}
+
+/// Whether tombstones expired on the source before they were copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Tombstones {
+    #[n(0)]
+    Copied,
+    /// The two logs have yet to be compared. A promotion waits for that.
+    #[n(1)]
+    Unchecked,
+    /// The mirror has keys that the source has deleted. Only a forced promotion is possible.
     #[n(2)]
-    pub may_lack_tombstones: bool,
+    Missed,
+    /// The comparison exceeded a memory limit.
+    #[n(3)]
+    Unknown,
 }
 
 impl ServiceRecord for CompactedAhead {
@@ -31,6 +45,39 @@ impl CompactedAhead {
     pub fn of(image: &MetadataImage, key: (TopicId, PartitionId)) -> Option<Self> {
         image.service_record(&key).ok().flatten()
     }
+}
+
+/// The partitions in this state. Empty unless the topic is compacted, because only then does a tombstone delete a key.
+pub fn partitions_with(image: &MetadataImage, name: &str, state: Tombstones) -> Vec<PartitionId> {
+    let Some(topic) = image.topic(name).filter(|_| is_compacted(image, name)) else {
+        return Vec::new();
+    };
+    let has_state = |index: &PartitionId| {
+        CompactedAhead::of(image, (topic.id, *index))
+            .is_some_and(|record| record.tombstones == state)
+    };
+    topic
+        .partitions()
+        .map(|(index, _)| index)
+        .filter(has_state)
+        .collect()
+}
+
+/// Ignores the broker's default, because a link always copies the policy.
+pub fn is_compacted(image: &MetadataImage, topic: &str) -> bool {
+    let configs = image.configs(ConfigResourceType::Topic, topic);
+    configs
+        .get("cleanup.policy")
+        .is_some_and(|policy| policy.contains("compact"))
+}
+
+/// Explains why a promotion would restore deleted keys.
+pub fn missed_tombstones(image: &MetadataImage, topic: &str) -> Option<String> {
+    let index = *partitions_with(image, topic, Tombstones::Missed).first()?;
+    Some(format!(
+        "{topic}-{index} has keys that the source cluster has deleted, because their tombstones expired before they were copied. \
+         Delete the mirror topic to copy it again, or use --as-it-is to promote it with these keys"
+    ))
 }
 
 pub(crate) fn on_deletion(

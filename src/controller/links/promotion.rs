@@ -62,6 +62,13 @@ pub struct OwnFrom {
     pub offsets: Vec<(PartitionId, i64)>,
 }
 
+/// Explains why only a forced promotion of the topic is possible.
+pub fn obstacle(image: &MetadataImage, linked: &LinkedTopic) -> Option<String> {
+    linked
+        .why_stopped()
+        .or_else(|| super::compaction::missed_tombstones(image, &linked.name))
+}
+
 pub(super) fn begin(image: &MetadataImage, promote: &Promote) -> Result<Vec<Record>, ApiError> {
     known(image, &promote.link)?;
     let named: BTreeSet<&str> = promote.topics.iter().map(String::as_str).collect();
@@ -84,7 +91,7 @@ pub(super) fn begin(image: &MetadataImage, promote: &Promote) -> Result<Vec<Reco
     });
     let mut records = Vec::new();
     for linked in wanted {
-        match (state, linked.why_stopped()) {
+        match (state, obstacle(image, linked)) {
             (MirrorState::Own, _) => records.extend(promote_topic(image, linked, None)),
             (MirrorState::Promoting, Some(reason)) => return refuse(reason),
             _ if linked.state == state => {}
@@ -152,7 +159,7 @@ pub(super) fn end(image: &MetadataImage, promoted: &Promoted) -> Result<Vec<Reco
     if linked.state != MirrorState::Promoting || promoted.ends.len() != topic.partition_count() {
         return refuse(format!("Topic {} is not being promoted", promoted.topic));
     }
-    match linked.why_stopped() {
+    match obstacle(image, linked) {
         Some(reason) => refuse(reason),
         None => Ok(promote_topic(image, linked, Some(promoted))),
     }

@@ -21,6 +21,7 @@ pub enum Blocker {
     SourceHasUncommitted(String),
     SourceHasOpenTransaction(String),
     SourceLostRecords(String),
+    KeysNotCompared(String),
     GroupHasMembers(String),
     GroupHasOpenTransaction(String),
     GroupNotCopied(String),
@@ -59,6 +60,7 @@ impl fmt::Display for Blocker {
                 "{topic} was deleted on the source cluster, or the link's user is not authorized to see it. Check that user's ACLs. \
                  If the topic was deleted, delete the mirror topic, or promote it with --as-it-is"
             ),
+            Self::KeysNotCompared(topic) => write!(f, "checking {topic} for keys that the source cluster has deleted"),
             Self::NoLeader(topic) => write!(f, "a partition of {topic} has no leader"),
             Self::MissingPartitions(topic) => write!(
                 f,

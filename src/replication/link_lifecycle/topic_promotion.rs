@@ -10,7 +10,10 @@ use super::{Context, Step, owner};
 use crate::cutover::{self, Progress, Watch};
 use crate::mirrored_offsets::{Offsets, Owner, has_arrived};
 use dohle_base::types::{TopicId, TopicPartition};
-use dohle_controller::links::{LinkCommand, LinkedTopic, MirrorState, Promoted};
+use dohle_controller::links::compaction::{Tombstones, partitions_with};
+use dohle_controller::links::{
+    LinkCommand, LinkedTopic, MirrorState, Promoted, promotion_obstacle,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct TopicPromotion {
@@ -154,7 +157,7 @@ impl Pending {
         context: &Context<'_>,
     ) -> Result<Option<Promoted>, Blocker> {
         let topic = linked.name.clone();
-        if let Some(reason) = linked.why_stopped() {
+        if let Some(reason) = promotion_obstacle(context.image, linked) {
             return Err(Blocker::Stopped(reason));
         }
         check_on_source(linked, ends.source_id)?;
@@ -165,6 +168,11 @@ impl Pending {
             .watch
             .observe(source, here, context.queried_at, context.now)
         {
+            Progress::Complete { .. }
+                if !partitions_with(context.image, &topic, Tombstones::Unchecked).is_empty() =>
+            {
+                Err(Blocker::KeysNotCompared(topic))
+            }
             Progress::Complete { ends, closed_ms } => Ok(Some(Promoted {
                 topic,
                 ends,
