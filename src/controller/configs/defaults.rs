@@ -204,7 +204,7 @@ pub(crate) fn check_essentials(
     Ok(())
 }
 
-/// The operation that removes a config. If the topic has the value of its default, the operation also discards the default.
+/// The operation that removes a config. If the topic only inherits its value, the operation discards the default.
 pub fn discard(key: &str) -> AlterConfigOp {
     AlterConfigOp {
         name: key.into(),
@@ -293,6 +293,11 @@ pub(super) fn apply(
             continue;
         };
         let candidate = defaults.candidates.get(key);
+        // Without a record, the config itself may be the inherited value. The registry discards its ownership in one step.
+        let may_discard = before.is_inherited(key, configs)
+            || internal.is_some()
+            || stored(image, topic.id).is_none();
+        let discards = may_discard && ops.contains(&discard(key));
         let default = internal
             .and_then(|internal| layout_value(internal, topic, configs, key, broker))
             .or_else(|| defaults.values.get(key).cloned())
@@ -301,7 +306,7 @@ pub(super) fn apply(
                     .filter(|value| is_safer(key, value, current, broker))
                     .cloned()
             })
-            .filter(|value| current != value.as_str() || !ops.contains(&discard(key)));
+            .filter(|value| current != value.as_str() || !discards);
         let mut essentials = internal
             .into_iter()
             .flat_map(|topic| topic.essential_configs);

@@ -90,6 +90,8 @@ fn only_an_explicit_reset_discards_a_default() {
         (op(RETENTION, None), Some(("-1", true))),
         (op(RETENTION, Some("5")), Some(("5", false))),
         (discard(RETENTION), Some(("-1", true))),
+        (op(RETENTION, Some("-1")), Some(("-1", false))),
+        (discard(RETENTION), Some(("-1", true))),
         (discard(RETENTION), None),
     ] {
         alter(&mut image, "t", op);
