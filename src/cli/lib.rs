@@ -330,6 +330,9 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
             false => println_line(&format!("warning: {warning}")),
         }
     }
+    if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {
+        terminal::print_warning(warning);
+    }
     for line in kafka_only::explain(config.without_effect()) {
         println_line(&format!("option has no effect: {line}"));
     }
@@ -398,6 +401,9 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         dohle_base::info!("options set by KAFKA_* environment variables: {surroundings}");
     }
     for warning in broker::startup_warnings(&config) {
+        dohle_base::warn!("{warning}");
+    }
+    if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {
         dohle_base::warn!("{warning}");
     }
     for line in kafka_only::explain(config.without_effect()) {

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, header};
 use crate::external_url::ExternalUrls;
 use crate::http_access::Users;
 use crate::listener_security::Secured;
-use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
+use dohle_base::config::{BrokerConfig, ClientAuth, PAGES, SecurityProtocol};
 use dohle_security::Principal;
 use dohle_security::http_login::Shown;
 
@@ -91,4 +91,24 @@ impl CertificateLogins {
             || super_users.any(|name| name == principal)
             || users.has_allow_acl(&principal)
     }
+}
+
+/// Warns if the certificate of a super user is a login without an option for that. Brokers are often super users, and proxies often share their certificates.
+pub fn super_user_warning(config: &BrokerConfig) -> Option<&'static str> {
+    let logins = CertificateLogins::new(config);
+    let protocols = &config.listener_security_protocol_map;
+    let mut protocols = config
+        .listeners
+        .iter()
+        .filter_map(|listener| protocols.get(&listener.name));
+    let is_implied = config.http_tls
+        && !config.listeners.is_empty()
+        && config.for_listener(PAGES, None).ssl_client_auth != ClientAuth::None
+        && config.http_external_url.trim().is_empty()
+        && (logins.is_optional || !protocols.any(SecurityProtocol::has_sasl))
+        && !logins.has_mapping_rules;
+    (is_implied && !config.super_users.trim().is_empty()).then_some(
+        "super.users: the certificates of these users are logins on the HTTP port. If a reverse proxy presents one, such as the broker's own, \
+         its visitors are super users. Set http.external.url if there is a proxy, or choose the logins with listener.name.http.ssl.principal.mapping.rules",
+    )
 }

@@ -31,19 +31,21 @@ fn the_image_passes_the_mounted_file_to_node_commands() {
 }
 
 #[test]
-fn check_reports_a_missing_separator_on_standard_error() {
+fn check_prints_new_warnings_to_standard_error() {
     let dir = tempfile::tempdir().unwrap();
-    let file = dir.path().join("dohle.toml");
-    fs::write(&file, r#"super.users = "User:a\nUser:b""#).unwrap();
+    let options =
+        "super.users=User:a\\nUser:b\nhttp.tls=true\nlistener.name.http.ssl.client.auth=required";
+    fs::write(dir.path().join("a.properties"), options).unwrap();
     let output = Command::new(DOHLE)
-        .arg("check")
-        .arg(file)
+        .args(["check", "a.properties"])
         .current_dir(dir.path())
         .output()
         .unwrap();
-    let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("a line break");
-    assert!(
-        warns(&output.stderr) && !warns(&output.stdout),
-        "{output:?}"
-    );
+    for warning in ["a line break", "reverse proxy presents"] {
+        let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(warning);
+        assert!(
+            warns(&output.stderr) && !warns(&output.stdout),
+            "{output:?}"
+        );
+    }
 }
