@@ -136,11 +136,27 @@ pub(crate) fn unusual_name(name: &str) -> Option<&'static str> {
         Some(
             "the name has a combining accent, so it differs from the name that most keyboards type",
         )
+    } else if is_misspelled_subject(name) {
+        Some(
+            "a certificate's user has the form CN=a,O=b; print it with openssl x509 -noout -subject -nameopt RFC2253",
+        )
     } else if name.starts_with("User:") || name.starts_with(':') {
         Some("the prefix is read as part of the name")
     } else {
         None
     }
+}
+
+/// Whether the name is a certificate's subject as keytool or OpenSSL print it, or has lowercase attributes. Principals have the form of RFC 2253.
+fn is_misspelled_subject(name: &str) -> bool {
+    const ATTRIBUTES: [&str; 8] = ["CN", "OU", "O", "L", "ST", "C", "DC", "UID"];
+    let mut attributes = name
+        .split(',')
+        .filter_map(|part| Some(part.split_once('=')?.0));
+    attributes.any(|written| {
+        let meant = written.trim_matches([' ', '/']).to_ascii_uppercase();
+        meant != written && ATTRIBUTES.contains(&meant.as_str())
+    })
 }
 
 pub fn acl_mistake(
@@ -175,7 +191,11 @@ pub fn acl_mistake(
             || resource.kind.operations().contains(operation)
     };
     let likely = [
-        unusual_name(user).filter(|_| user != WILDCARD),
+        (address.is_some_and(|address| address.is_unspecified()) && !host.contains('/'))
+            .then_some("no client has this address; write * for all hosts"),
+        // Groups from a directory server often have lowercase attributes.
+        unusual_name(user)
+            .filter(|_| user != WILDCARD && (kind == "User" || !is_misspelled_subject(user))),
         unusual_name(name).filter(|_| !is_wildcard && resource.kind != ResourceType::User),
         (!operations.0.iter().any(applies))
             .then_some("this type of resource has no such operation"),

@@ -21,7 +21,7 @@ use crate::import::access::first_error;
 use changes::Action;
 pub use changes::preview_declared_access;
 use declaration::Declaration;
-pub(crate) use declaration::declares_users;
+pub use declaration::declares_users;
 use dohle_base::error::ErrorCode;
 use dohle_controller::MetadataImage;
 use dohle_controller::command::{Command, Reply};

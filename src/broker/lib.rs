@@ -56,7 +56,7 @@ mod voters;
 pub use access_warnings::startup_warnings;
 pub use bucket_check::check_bucket_location;
 pub use check::{Findings, examine};
-pub use declared_access::preview_declared_access;
+pub use declared_access::{declares_users, preview_declared_access};
 pub use dohle_tables::connection_check::check_table_connections;
 pub use dohle_tiered::ownership as bucket_ownership;
 use listeners::ClientListeners;

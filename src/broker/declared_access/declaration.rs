@@ -96,7 +96,7 @@ impl Declaration {
     }
 }
 
-pub(crate) fn declares_users(config: &BrokerConfig) -> bool {
+pub fn declares_users(config: &BrokerConfig) -> bool {
     let users = Declaration::of(config).unwrap_or_default().users;
     users.is_some_and(|users| !users.is_empty())
 }

@@ -100,7 +100,10 @@ fn print_plan(plan: &RestorePlan, output: OutputArgs) {
 
 /// Warns if the restored cluster has no SCRAM users. The restore creates the first users, so setting `scram.first.users` afterwards has no effect.
 fn warn_of_missing_users(config: &BrokerConfig, plan: &RestorePlan, output: OutputArgs) {
-    if config.scram_first_users.is_none() && plan.metadata.saved.omits_scram_users() {
+    if config.scram_first_users.is_none()
+        && !dohle_broker::declares_users(config)
+        && plan.metadata.saved.omits_scram_users()
+    {
         let note = "the new cluster has no SCRAM users. If you need one to log in, run the restore with scram.first.users; setting that option afterward has no effect";
         print_notes(&[note.to_owned()], output);
     }

@@ -156,3 +156,25 @@ fn only_unusual_entries_cause_a_warning() {
         );
     }
 }
+
+#[test]
+fn a_misspelled_certificate_subject_or_host_is_reported() {
+    for (principal, host, is_mistake) in [
+        ("User:CN=a,O=b", "0.0.0.0/0", false),
+        ("User:CN=a,O=b\\, Inc.", "*", false),
+        ("Group:cn=a,o=b", "*", false),
+        ("User:CN=a,O=b", "0.0.0.0", true),
+        ("User:CN=a, O=b", "*", true),
+        ("User:CN = a", "*", true),
+        ("User:/O=b/CN=a", "*", true),
+        ("User:cn=a,o=b", "*", true),
+    ] {
+        let mistake = crate::access_syntax::acl_mistake(
+            &principal.parse().unwrap(),
+            &"all".parse().unwrap(),
+            &"topic/t".parse().unwrap(),
+            host,
+        );
+        assert_eq!(mistake.is_some(), is_mistake, "{principal} {host}");
+    }
+}
