@@ -89,7 +89,7 @@ pub(super) fn troubles(node: &Node, image: &MetadataImage, linked: &LinkedTopic)
             _ => "Copy the topic again to remove them",
         };
         troubles.extend(state.map(|state| format!(
-            "{WARNING}{name}-{index}: deleted keys {state} on this cluster, because the source cluster compacted records and \
+            "{WARNING}{name}-{index}: deleted keys or aborted records {state} on this cluster, because the source cluster compacted records and \
              tombstones before they were copied. {next_step}"
         )));
         // The end of the copied records is stored shortly after a forced promotion.

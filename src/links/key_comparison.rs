@@ -15,7 +15,7 @@ use dohle_client::{Client, ClientError, Position, Range, Read, Reader, each_reco
 use dohle_controller::links::compaction::{CompactedAhead, Tombstones, partitions_with};
 use dohle_controller::links::{Link, MirrorState, Note};
 use dohle_replication::link_lifecycle::is_coordinator;
-use dohle_replication::mirror_compaction::KeyComparison;
+use dohle_replication::mirror_compaction::{Ends, KeyComparison, RecordKind, lacks_marker};
 use dohle_replication::mirroring::Allowance;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_service::records;
@@ -77,16 +77,40 @@ fn failure(error: impl ToString) -> ClientError {
 
 /// The log start offset and the last stable offset.
 async fn extent(client: &Client, partition: &TopicPartition) -> Result<Position, ClientError> {
+    offsets(client, partition, true).await
+}
+
+async fn offsets(
+    client: &Client,
+    partition: &TopicPartition,
+    committed: bool,
+) -> Result<Position, ClientError> {
     let range = Range {
         from: Moment::Start,
         to: Some(Moment::End),
         partitions: vec![partition.partition.0],
-        committed: true,
+        committed,
     };
     let mut positions = client.positions(&[&*partition.topic], &range).await?;
     positions
         .remove(partition)
         .ok_or_else(|| failure("the partition does not exist"))
+}
+
+async fn has_stuck_transaction(
+    source: &Client,
+    local: &Client,
+    partition: &TopicPartition,
+) -> Result<bool, ClientError> {
+    let original = Ends {
+        last_stable: offsets(source, partition, true).await?.until,
+        high_watermark: offsets(source, partition, false).await?.until,
+    };
+    let mirror = Ends {
+        high_watermark: offsets(local, partition, false).await?.until,
+        last_stable: offsets(local, partition, true).await?.until,
+    };
+    Ok(lacks_marker(original, mirror))
 }
 
 /// Returns false if the mirror must first catch up.
@@ -105,24 +129,22 @@ async fn compare(
     };
     let local = node.client().map_err(failure)?;
     let mirror = extent(&local, partition).await?;
-    if mirror.until < record.complete_at.0 {
-        return Ok(false);
-    }
-    let max_suspects = budget().available_bytes(Purpose::Links) / 2 / KeyComparison::ENTRY_BYTES;
-    let mut scan = Scan {
-        node,
-        partition,
-        comparison: KeyComparison::new(Offset(mirror.until), max_suspects.max(MIN_SUSPECTS)),
-        lease: budget().charge(Purpose::Links, 0),
-        allowance: Allowance::default(),
-    };
-    record.tombstones = match scan
-        .run(&source.with_own_connections(), &local, mirror)
-        .await
+    record.tombstones = if mirror.until >= record.complete_at.0 {
+        let (mut scan, source) = (
+            Scan::new(node, partition, Offset(mirror.until)),
+            source.with_own_connections(),
+        );
+        match scan.run(&source, &local, mirror).await {
+            Ok(verdict) => verdict,
+            Err(ScanError::UnreadableBatch) => Tombstones::Unknown,
+            Err(ScanError::Client(error)) => return Err(error),
+        }
+    } else if offsets(&local, partition, false).await?.until >= record.complete_at.0
+        && has_stuck_transaction(source, &local, partition).await?
     {
-        Ok(verdict) => verdict,
-        Err(ScanError::UnreadableBatch) => Tombstones::Unknown,
-        Err(ScanError::Client(error)) => return Err(error),
+        Tombstones::Missed
+    } else {
+        return Ok(false);
     };
     // After a forced promotion, the scan may have read this cluster's own records.
     if !node
@@ -154,6 +176,7 @@ impl From<ClientError> for ScanError {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Side {
     Source,
+    SourceAgain,
     Mirror,
 }
 
@@ -165,7 +188,19 @@ struct Scan<'a> {
     allowance: Allowance,
 }
 
-impl Scan<'_> {
+impl<'a> Scan<'a> {
+    fn new(node: &'a Node, partition: &'a TopicPartition, end: Offset) -> Self {
+        let max_suspects =
+            budget().available_bytes(Purpose::Links) / 2 / KeyComparison::ENTRY_BYTES;
+        Self {
+            node,
+            partition,
+            comparison: KeyComparison::new(end, max_suspects.max(MIN_SUSPECTS)),
+            lease: budget().charge(Purpose::Links, 0),
+            allowance: Allowance::default(),
+        }
+    }
+
     async fn run(
         &mut self,
         source: &Client,
@@ -175,16 +210,18 @@ impl Scan<'_> {
         let leader = extent(source, self.partition).await?.leader;
         let mut original = Position { leader, ..mirror };
         while original.next < original.until {
-            let rate = self.node.config().link_throttled_rate;
-            if self.allowance.grant(rate, monotonic_clock()).is_none() {
-                sleep(POLL_INTERVAL).await;
-                continue;
-            }
             original.next = self.read(source, original, Side::Source).await?;
             self.read_mirror(local, &mut mirror, original.next).await?;
         }
         let current = extent(source, self.partition).await?;
         self.read_mirror(local, &mut mirror, current.until).await?;
+        let mut again = Position {
+            until: self.comparison.second_scan_end().0,
+            ..current
+        };
+        while again.next < again.until {
+            again.next = self.read(source, again, Side::SourceAgain).await?;
+        }
         // Retention may meanwhile have deleted the newer record of a suspect.
         let start = extent(source, self.partition).await?.next;
         Ok(self.comparison.verdict(Offset(start)))
@@ -210,8 +247,15 @@ impl Scan<'_> {
         position: Position,
         side: Side,
     ) -> Result<i64, ScanError> {
+        while self
+            .allowance
+            .grant(self.node.config().link_throttled_rate, monotonic_clock())
+            .is_none()
+        {
+            sleep(POLL_INTERVAL).await;
+        }
         let positions = BTreeMap::from([(self.partition.clone(), position)]);
-        let mut reader = Reader::new(client, positions, side == Side::Mirror)
+        let mut reader = Reader::new(client, positions, side != Side::Source)
             .with_max_bytes(memory::fetch_bytes(self.node, 1));
         let fetched = loop {
             match reader.next().await?.pop() {
@@ -220,21 +264,28 @@ impl Scan<'_> {
                 None => {}
             }
         };
-        if side == Side::Source {
+        if side != Side::Mirror {
             self.allowance.spend(fetched.records.len());
         }
         self.lease
             .resize(self.comparison.size_bytes() + fetched.records.len());
         let mut comparison = std::mem::take(&mut self.comparison);
         let decoding = tokio::task::spawn_blocking(move || {
-            let next = each_record(&fetched, |_, record| {
-                match side {
-                    Side::Source => comparison.on_source_record(record.offset),
-                    Side::Mirror => comparison.on_mirror_record(
-                        record.offset,
-                        record.key,
-                        record.value.is_none(),
-                    ),
+            let next = each_record(&fetched, |header, record| {
+                let kind = match record.value {
+                    Some(_) => RecordKind::Value,
+                    None if header.is_transactional() => RecordKind::TransactionalTombstone,
+                    None => RecordKind::Tombstone,
+                };
+                match (side, record.key, kind) {
+                    (Side::Source, ..) => comparison.on_source_record(record.offset),
+                    (Side::Mirror, ..) => {
+                        comparison.on_mirror_record(record.offset, record.key, kind)
+                    }
+                    (Side::SourceAgain, Some(key), RecordKind::Value) => {
+                        comparison.on_source_value(record.offset, key)
+                    }
+                    (Side::SourceAgain, ..) => {}
                 }
                 ControlFlow::Continue(())
             });

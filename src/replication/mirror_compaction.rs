@@ -53,10 +53,39 @@ impl GapWatch {
     }
 }
 
-/// Finds a key whose last record in the mirror is a value that the source has removed. Only an expired tombstone explains such a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordKind {
+    Value,
+    Tombstone,
+    TransactionalTombstone,
+}
+
+/// The end of a log, for `lacks_marker`.
+#[derive(Debug, Clone, Copy)]
+pub struct Ends {
+    pub last_stable: i64,
+    pub high_watermark: i64,
+}
+
+/// Whether a transaction stays open in the mirror because its marker has expired. The offsets must be read in this order: the source's last
+/// stable offset, its high watermark, the mirror's high watermark, and its last stable offset.
+pub fn lacks_marker(source: Ends, mirror: Ends) -> bool {
+    mirror.high_watermark >= source.high_watermark && mirror.last_stable < source.last_stable
+}
+
+fn hash(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    hasher.write(key);
+    hasher.finish()
+}
+
+/// Finds a key whose last record in the mirror is a value that the source has removed. Only an expired tombstone or abort marker explains such a key.
 ///
 /// The driver reads both logs up to `end`, always the source first. It then reads the mirror up to the source's current end, where the newer
 /// records of the other removed values are. The verdict is valid if `end` is at least `complete_at`, and that record has not changed since.
+///
+/// Without its abort marker, an aborted tombstone also takes effect. If the source has removed a transactional tombstone, the driver therefore
+/// reads the source again, to find an older value of that key.
 #[derive(Debug, Default)]
 pub struct KeyComparison {
     end: Offset,
@@ -65,6 +94,8 @@ pub struct KeyComparison {
     source: VecDeque<Range<i64>>,
     /// The offsets of the removed values that have no newer record so far, by the hash of their key.
     suspects: BTreeMap<u64, Offset>,
+    /// The same for transactional tombstones.
+    tombstones: BTreeMap<u64, Offset>,
     has_overflowed: bool,
 }
 
@@ -81,7 +112,7 @@ impl KeyComparison {
     }
 
     pub fn size_bytes(&self) -> usize {
-        (self.source.len() + self.suspects.len()) * Self::ENTRY_BYTES
+        (self.source.len() + self.suspects.len() + self.tombstones.len()) * Self::ENTRY_BYTES
     }
 
     pub fn on_source_record(&mut self, Offset(offset): Offset) {
@@ -92,26 +123,45 @@ impl KeyComparison {
     }
 
     /// Takes only committed records.
-    pub fn on_mirror_record(&mut self, offset: Offset, key: Option<&[u8]>, is_tombstone: bool) {
+    pub fn on_mirror_record(&mut self, offset: Offset, key: Option<&[u8]>, kind: RecordKind) {
         let passed = self.source.partition_point(|range| range.end <= offset.0);
         self.source.drain(..passed);
-        let Some(key) = key else {
+        let Some(key) = key.map(hash) else {
             return;
         };
-        let mut hasher = DefaultHasher::new();
-        hasher.write(key);
-        self.suspects.remove(&hasher.finish());
+        self.suspects.remove(&key);
+        self.tombstones.remove(&key);
         let is_on_source = self
             .source
             .front()
             .is_some_and(|range| range.start <= offset.0);
-        if is_on_source || is_tombstone || offset >= self.end {
+        if is_on_source || kind == RecordKind::Tombstone || offset >= self.end {
             return;
         }
-        if self.suspects.len() < self.max_suspects {
-            self.suspects.insert(hasher.finish(), offset);
-        } else {
+        if self.suspects.len() + self.tombstones.len() >= self.max_suspects {
             self.has_overflowed = true;
+        } else if kind == RecordKind::Value {
+            self.suspects.insert(key, offset);
+        } else {
+            self.tombstones.insert(key, offset);
+        }
+    }
+
+    /// The offset up to which the source must be read again.
+    pub fn second_scan_end(&self) -> Offset {
+        self.tombstones.values().max().copied().unwrap_or_default()
+    }
+
+    /// Takes the source's committed values in the second scan.
+    pub fn on_source_value(&mut self, offset: Offset, key: &[u8]) {
+        let key = hash(key);
+        if self
+            .tombstones
+            .get(&key)
+            .is_some_and(|tombstone| offset < *tombstone)
+        {
+            self.tombstones.remove(&key);
+            self.suspects.insert(key, offset);
         }
     }
 
@@ -124,5 +174,34 @@ impl KeyComparison {
         } else {
             Tombstones::Copied
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_tombstone_was_aborted_if_the_source_has_an_older_value() {
+        for (key, verdict) in [(b"a", Tombstones::Missed), (b"b", Tombstones::Copied)] {
+            let mut comparison = KeyComparison::new(Offset(2), 10);
+            comparison.on_source_record(Offset(0));
+            comparison.on_mirror_record(Offset(0), Some(key), RecordKind::Value);
+            comparison.on_mirror_record(Offset(1), Some(b"a"), RecordKind::TransactionalTombstone);
+            assert_eq!(comparison.second_scan_end(), Offset(1));
+            comparison.on_source_value(Offset(0), key);
+            assert_eq!(comparison.verdict(Offset(0)), verdict);
+        }
+    }
+
+    #[test]
+    fn a_marker_is_missing_only_if_the_mirror_has_caught_up() {
+        let ends = |last_stable, high_watermark| Ends {
+            last_stable,
+            high_watermark,
+        };
+        assert!(lacks_marker(ends(9, 9), ends(2, 9)));
+        assert!(!lacks_marker(ends(5, 9), ends(2, 8)));
+        assert!(!lacks_marker(ends(2, 9), ends(2, 9)));
     }
 }

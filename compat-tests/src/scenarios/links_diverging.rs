@@ -78,12 +78,12 @@ fn tombstones(_shared: &str) -> Result<()> {
     refused(
         &new,
         "promote old",
-        "t-0 has keys that the source cluster has deleted",
+        "t-0 has records that the source cluster has deleted",
     )?;
     let status = new.prepared_command(&["link", "status"])?.output()?;
     let warnings = String::from_utf8_lossy(&status.stderr);
     ensure!(
-        warnings.contains("t-0: deleted keys still exist"),
+        warnings.contains("t-0: deleted keys or aborted records still exist"),
         "{status:?}"
     );
 

@@ -17,7 +17,7 @@ pub struct CompactedAhead {
     pub tombstones: Tombstones,
 }
 
-/// Whether tombstones expired on the source before they were copied.
+/// Whether tombstones or transaction markers expired on the source before they were copied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
 #[cbor(index_only)]
 pub enum Tombstones {
@@ -26,7 +26,7 @@ pub enum Tombstones {
     /// The two logs have yet to be compared. A promotion waits for that.
     #[n(1)]
     Unchecked,
-    /// The mirror has keys that the source has deleted. Only a forced promotion is possible.
+    /// The mirror has records that the source has deleted or aborted. Only a forced promotion is possible.
     #[n(2)]
     Missed,
     /// The comparison exceeded a memory limit.
@@ -75,8 +75,8 @@ pub fn is_compacted(image: &MetadataImage, topic: &str) -> bool {
 pub fn missed_tombstones(image: &MetadataImage, topic: &str) -> Option<String> {
     let index = *partitions_with(image, topic, Tombstones::Missed).first()?;
     Some(format!(
-        "{topic}-{index} has keys that the source cluster has deleted, because their tombstones expired before they were copied. \
-         Delete the mirror topic to copy it again, or use --as-it-is to promote it with these keys"
+        "{topic}-{index} has records that the source cluster has deleted or aborted, because tombstones or transaction markers \
+         expired before they were copied. Delete the mirror topic to copy it again, or use --as-it-is to promote it with these records"
     ))
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::chance::Chance;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_controller::links::compaction::{CompactedAhead, Tombstones};
-use dohle_replication::mirror_compaction::{Gap, GapWatch, KeyComparison};
+use dohle_replication::mirror_compaction::{Gap, GapWatch, KeyComparison, RecordKind};
 
 const SEEDS: u64 = 1000;
 const DELETE_RETENTION_MS: i64 = 15;
@@ -134,7 +134,10 @@ impl World {
                 comparison.on_mirror_record(
                     Offset(offset),
                     Some(&[record.key]),
-                    record.is_tombstone,
+                    match record.is_tombstone {
+                        true => RecordKind::Tombstone,
+                        false => RecordKind::Value,
+                    },
                 );
             }
             offset += 1;
