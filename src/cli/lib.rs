@@ -324,7 +324,14 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
         }
     }
     for warning in &found.warnings {
-        println_line(&format!("warning: {warning}"));
+        // Scripts expect only the warnings of earlier releases on standard output.
+        match warning.contains("a line break does not separate") {
+            true => terminal::print_warning(warning),
+            false => println_line(&format!("warning: {warning}")),
+        }
+    }
+    if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {
+        terminal::print_warning(warning);
     }
     for line in kafka_only::explain(config.without_effect()) {
         println_line(&format!("option has no effect: {line}"));
@@ -394,6 +401,9 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         dohle_base::info!("options set by KAFKA_* environment variables: {surroundings}");
     }
     for warning in broker::startup_warnings(&config) {
+        dohle_base::warn!("{warning}");
+    }
+    if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {
         dohle_base::warn!("{warning}");
     }
     for line in kafka_only::explain(config.without_effect()) {

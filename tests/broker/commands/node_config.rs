@@ -1,0 +1,51 @@
+//! Commands that read a node's configuration file.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+const DOHLE: &str = env!("CARGO_BIN_EXE_dohle");
+
+#[test]
+fn the_image_passes_the_mounted_file_to_node_commands() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("server.properties"), "num.partitions=many").unwrap();
+    let bin = Path::new(DOHLE).parent().unwrap().display();
+    for line in [
+        "restore --dry-run",
+        "tables list",
+        "table list",
+        "link status",
+    ] {
+        let output = Command::new("sh")
+            .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/config/image/run"))
+            .args(line.split(' '))
+            .args(["--set", "http.listen="])
+            .env("PATH", format!("{bin}:{}", std::env::var("PATH").unwrap()))
+            .env("KAFKA_MOUNTED_CONF_DIR", dir.path())
+            .output()
+            .unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(stderr.contains("num.partitions"), "{line}: {stderr}");
+    }
+}
+
+#[test]
+fn check_prints_new_warnings_to_standard_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let options =
+        "super.users=User:a\\nUser:b\nhttp.tls=true\nlistener.name.http.ssl.client.auth=required";
+    fs::write(dir.path().join("a.properties"), options).unwrap();
+    let output = Command::new(DOHLE)
+        .args(["check", "a.properties"])
+        .current_dir(dir.path())
+        .output()
+        .unwrap();
+    for warning in ["a line break", "reverse proxy presents"] {
+        let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(warning);
+        assert!(
+            warns(&output.stderr) && !warns(&output.stdout),
+            "{output:?}"
+        );
+    }
+}
