@@ -539,7 +539,7 @@ impl Partitions {
         };
         self.recreated.forget(topic.id);
         for partition in held.iter().flat_map(HeldTopic::held) {
-            partition.close(ErrorCode::UnknownTopicOrPartition);
+            self.close_removed(partition, ErrorCode::UnknownTopicOrPartition);
             self.delete_future(partition, now);
             self.note_deleted(partition, now);
         }
@@ -558,7 +558,7 @@ impl Partitions {
             return;
         };
         self.put(topic, index, Slot::None);
-        partition.close(ErrorCode::NotLeaderOrFollower);
+        self.close_removed(&partition, ErrorCode::NotLeaderOrFollower);
         self.delete_future(&partition, now);
         if partition.dir().is_online()
             && let Err(error) = partition.with_log(|log| self.logs.delete(log, now))

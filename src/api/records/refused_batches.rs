@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicId};
+use dohle_controller::topics::MAX_NAME_LENGTH;
 use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 use dohle_runtime::monotonic_clock;
 
@@ -86,14 +87,19 @@ impl RefusedBatches {
         if !error.is_retriable() && error != ErrorCode::UnknownProducerId {
             return;
         }
-        let mut refused = self.0.lock();
-        if refused.len() < MOST {
+        let (mut refused, target) = (self.0.lock(), target());
+        if refused.len() == refused.capacity().min(MOST) {
+            // No later batch removes the entry of a deleted topic.
+            let now = monotonic_clock();
+            refused.retain(|_, rejected| now < rejected.until);
+        }
+        if refused.len() < MOST && target.topic.len() <= MAX_NAME_LENGTH {
             let until = monotonic_clock().plus_ms(match error {
                 ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError => DELAYED_MS,
                 _ => IN_FLIGHT_MS,
             });
             refused.insert(
-                target(),
+                target,
                 RejectedBatch {
                     batch,
                     error,

@@ -207,12 +207,22 @@ impl Journal {
     /// Call this before creating a log or a copy that may have been in this directory before, to invalidate its old entries. The entries of all logs
     /// that have left the directory are invalidated together, so that many returning logs need only one sync.
     pub fn log_comes(&self, id: JournalKey) -> Result<(), JournalError> {
+        /// Bounds `left` while topics are deleted faster than the journal fills.
+        const MAX_LEFT: usize = 1 << 14;
         let _coming = self.coming.lock();
-        let all = self.left.lock().clone();
-        if all.contains_key(&id) {
-            let ids: Vec<JournalKey> = all.keys().copied().collect();
-            self.void(&ids)?;
-            self.left.lock().retain(|id, _| !all.contains_key(id));
+        let left = self.left.lock();
+        let has_entries = left.contains_key(&id);
+        if !has_entries && left.len() < MAX_LEFT {
+            return Ok(());
+        }
+        let all = left.clone();
+        drop(left);
+        let ids: Vec<JournalKey> = all.keys().copied().collect();
+        match self.void(&ids) {
+            Ok(()) => self.left.lock().retain(|id, _| !all.contains_key(id)),
+            // A full disk must not prevent the creation of an unrelated log.
+            Err(JournalError::Write(_)) if !has_entries => {}
+            Err(error) => return Err(error),
         }
         Ok(())
     }

@@ -93,6 +93,15 @@ impl Flusher {
         self.filled.notify_one();
     }
 
+    pub(crate) fn forget_dropped(&self) {
+        let exists = |partition: &Weak<Partition>| partition.strong_count() > 0;
+        self.queue
+            .lock()
+            .due
+            .retain(|_, partition| exists(partition));
+        self.segments.state.lock().machine.retain(exists);
+    }
+
     /// Flushes what is queued, then lets `run` return.
     pub fn stop(&self) {
         self.queue.lock().stopping = true;

@@ -3,66 +3,80 @@
 //! A new log needs no files until its first append, which creates them if necessary. This thread therefore works slowly on purpose: an
 //! fsync may have to wait for every directory entry created on the file system since the last one. Owned by `Partitions`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 
 use crate::partition::Partition;
+use dohle_base::types::{PartitionId, TopicId};
 
 /// The number of logs created between pauses.
 const STEP: usize = 16;
 const PAUSE: Duration = Duration::from_millis(4);
 
-#[derive(Debug)]
-pub struct LogMaker {
-    queue: Mutex<Option<Sender<Arc<Partition>>>>,
-    /// Taken by the thread.
-    waiting: Mutex<Option<Receiver<Arc<Partition>>>>,
+#[derive(Debug, Default)]
+struct Queue {
+    /// Has only partitions that exist, which bounds its size.
+    waiting: BTreeMap<(TopicId, PartitionId), Arc<Partition>>,
+    is_stopping: bool,
 }
 
-impl Default for LogMaker {
-    fn default() -> Self {
-        let (sender, receiver) = channel();
-        Self {
-            queue: Mutex::new(Some(sender)),
-            waiting: Mutex::new(Some(receiver)),
-        }
-    }
+#[derive(Debug, Default)]
+pub struct LogMaker {
+    queue: Mutex<Queue>,
+    changed: Condvar,
 }
 
 impl LogMaker {
     pub fn add(&self, partition: &Arc<Partition>) {
-        if let Some(queue) = &*self.queue.lock() {
-            // If the thread has exited, the first append creates the log.
-            let _ = queue.send(Arc::clone(partition));
+        let mut queue = self.queue.lock();
+        if !queue.is_stopping {
+            queue
+                .waiting
+                .insert((partition.topic_id, partition.index), Arc::clone(partition));
+            self.changed.notify_one();
         }
+    }
+
+    pub(crate) fn remove(&self, partition: &Partition) {
+        self.queue
+            .lock()
+            .waiting
+            .remove(&(partition.topic_id, partition.index));
     }
 
     /// The thread's main loop. After `stop`, it still creates all logs that were added earlier.
     pub fn run(&self) {
-        let Some(waiting) = self.waiting.lock().take() else {
-            return;
-        };
-        for (before, partition) in waiting.into_iter().enumerate() {
+        for (before, partition) in std::iter::from_fn(|| self.wait_for_next()).enumerate() {
             partition.create_log();
-            if pauses_after(before + 1, self.queue.lock().is_none()) {
+            if pauses_after(before + 1, self.queue.lock().is_stopping) {
                 std::thread::sleep(PAUSE);
             }
         }
     }
 
+    fn wait_for_next(&self) -> Option<Arc<Partition>> {
+        let mut queue = self.queue.lock();
+        while queue.waiting.is_empty() && !queue.is_stopping {
+            self.changed.wait(&mut queue);
+        }
+        queue.waiting.pop_first().map(|(_, partition)| partition)
+    }
+
     /// Does the thread's pending work synchronously.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn create_pending(&self) {
-        let waiting = self.waiting.lock();
-        let added = waiting.iter().flat_map(Receiver::try_iter);
-        added.for_each(|partition| partition.create_log());
+        let waiting = std::mem::take(&mut self.queue.lock().waiting);
+        waiting
+            .values()
+            .for_each(|partition| partition.create_log());
     }
 
     pub fn stop(&self) {
-        self.queue.lock().take();
+        self.queue.lock().is_stopping = true;
+        self.changed.notify_one();
     }
 }
 

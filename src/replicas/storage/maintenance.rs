@@ -127,6 +127,7 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
             for store in replicas.partitions.logs().stores() {
                 store.remove_pending_while(|remove_at| remove_at <= now, continues);
             }
+            replicas.partitions.sweep_removed();
             metrics.run_upkeep();
         }
     }

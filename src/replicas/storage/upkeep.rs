@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
 
 use parking_lot::Mutex;
 
@@ -14,6 +15,8 @@ pub(crate) struct Upkeep {
     pub schedule: Arc<LogSchedule>,
     /// The partitions that have changed since each kind of checkpoint was last updated.
     pub uncheckpointed: Mutex<BTreeMap<CheckpointKind, BTreeSet<(TopicId, PartitionId)>>>,
+    /// See `Partitions::sweep_removed`.
+    pub remaining_sweeps: AtomicU32,
 }
 
 impl Upkeep {
@@ -21,6 +24,7 @@ impl Upkeep {
         Self {
             schedule: Arc::new(LogSchedule::new(budget)),
             uncheckpointed: Mutex::default(),
+            remaining_sweeps: AtomicU32::new(0),
         }
     }
 }

@@ -14,6 +14,7 @@ use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_op
 
 use crate::monotonic_clock;
 use crate::replicas::fetch_waiter::FetchInterrupt;
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::state_machine::Tick;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
 use dohle_security::Principal;
@@ -23,6 +24,10 @@ const PARTS: usize = 5;
 const PART_MS: u64 = 2_000;
 /// The most topics that are tracked per connection at a time.
 const TOPICS: usize = 1_000;
+/// The connection's own charge covers this many topics.
+const UNCHARGED_TOPICS: usize = 7;
+/// An entry of a map that may be half empty.
+const TOPIC_BYTES: usize = 2 * size_of::<(Arc<str>, [Flow; 2])>();
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Flow {
@@ -73,6 +78,21 @@ struct ActivityEntry {
     topics: HashMap<Arc<str>, [Flow; 2]>,
     /// The interval in which idle topics were last removed. A topic can become idle only when a new interval begins.
     swept_in: u64,
+    memory: Option<Lease>,
+}
+
+impl ActivityEntry {
+    /// Returns whether one more topic may be tracked.
+    fn reserve_topic(&mut self) -> bool {
+        let count = self.topics.len() + 1;
+        let lease = || budget().charge(Purpose::ClientMetrics, 0);
+        count <= UNCHARGED_TOPICS
+            || count <= TOPICS
+                && self
+                    .memory
+                    .get_or_insert_with(lease)
+                    .try_resize(count * TOPIC_BYTES)
+    }
 }
 
 /// The activity of one connection.
@@ -193,11 +213,12 @@ impl Activity {
         let mut seen = self.seen.lock();
         if !seen.topics.contains_key(topic) {
             let part = now.0 / PART_MS;
-            if seen.topics.len() >= TOPICS && std::mem::replace(&mut seen.swept_in, part) != part {
+            if !seen.reserve_topic() && std::mem::replace(&mut seen.swept_in, part) != part {
                 let is_busy = |flows: &[Flow; 2]| flows.iter().any(|flow| flow.per_second(now) > 0);
                 seen.topics.retain(|_, flows| is_busy(flows));
+                seen.topics.shrink_to_fit();
             }
-            if seen.topics.len() >= TOPICS {
+            if !seen.reserve_topic() {
                 return;
             }
             seen.topics.insert(Arc::clone(topic), Default::default());

@@ -84,6 +84,12 @@ impl<L: Clone> WriteBack<L> {
         completes_piece || has_tail && (was_idle || self.is_memory_short)
     }
 
+    /// Forgets deleted logs, which would otherwise stay until the journal file is full.
+    pub fn retain(&mut self, exists: impl Fn(&L) -> bool) {
+        self.members.retain(|_, (log, _)| exists(log));
+        self.pieces.retain(|key| self.members.contains_key(key));
+    }
+
     pub fn set_filled(&mut self, percent: u64) {
         self.filled_percent = percent;
     }
