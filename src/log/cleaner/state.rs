@@ -14,6 +14,7 @@ use crate::integrity::SegmentVerifier;
 use crate::partition::partition_log::PartitionLog;
 use crate::partition::schedule::{LogTask, NEVER};
 use crate::segment::log_segment::LogSegment;
+use crate::segment::transaction_index;
 use crate::{AbortedTxn, LogConfig};
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{Offset, ProducerId, TimestampMs};
@@ -104,7 +105,7 @@ impl CleaningPlan {
             .map(|segment| u64::from(segment.size))
             .sum();
         size_of_val(&*self.segments)
-            + 2 * size_of_val(&*self.aborted)
+            + 3 * size_of_val(&*self.aborted)
             + self.last_records.capacity() * size_of::<(ProducerId, LastRecord)>()
             + self.config.index_build_bytes(bytes)
     }
@@ -296,12 +297,13 @@ impl PartitionLog {
         high_watermark: Offset,
         now: TimestampMs,
     ) -> io::Result<Option<CleaningPlan>> {
-        let Some(found) = self
+        let Some(mut found) = self
             .cleanable(high_watermark, now)?
             .filter(Cleanable::is_due)
         else {
             return Ok(None);
         };
+        found.first_uncleanable = self.end_of_pass(&found);
         let segments = self
             .segments
             .windows(2)
@@ -332,7 +334,8 @@ impl PartitionLog {
             .segments
             .first()
             .map_or(self.log_start, LogSegment::base_offset);
-        let aborted = self.collect_aborted(start, found.first_uncleanable)?;
+        let mut aborted = self.collect_aborted(start, found.first_uncleanable)?;
+        aborted.shrink_to_fit();
         self.cleaning.begin();
         self.cleaning.was_compacted = true;
         Ok(Some(CleaningPlan {
@@ -346,6 +349,20 @@ impl PartitionLog {
             last_records,
             aborted,
         }))
+    }
+
+    /// Ends a cleaning early if the dirty section has too many aborted transactions to hold in memory.
+    fn end_of_pass(&self, found: &Cleanable) -> Offset {
+        let mut aborted = 0;
+        for (at, segment) in self.segments.iter().enumerate() {
+            if self.end_of(at) > found.first_dirty {
+                aborted += segment.aborted_count();
+            }
+            if aborted >= transaction_index::MAX_ENTRIES {
+                return self.end_of(at).min(found.first_uncleanable);
+            }
+        }
+        found.first_uncleanable
     }
 
     /// Releases the log after a cleaning. `cleaned_to` is set if all segments below that offset were swapped in.

@@ -29,7 +29,7 @@ use crate::producers::verification::Verifications;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment};
 use crate::segment::offset_index;
 use crate::segment::segment_reader::NotCached;
-use crate::segment::time_index;
+use crate::segment::{time_index, transaction_index};
 use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
@@ -440,7 +440,11 @@ impl PartitionLog {
                 || indexes.times.len() as u64 + 1 >= index_bytes / time_index::ENTRY_BYTES
         });
         let size = batch.size_in_bytes() as u64;
-        Ok(filled + size > segment_bytes || index_full || age_ms > lifetime)
+        if filled + size > segment_bytes || active.aborted_count() >= transaction_index::MAX_ENTRIES
+        {
+            return Ok(true);
+        }
+        Ok((index_full || age_ms > lifetime) && !self.postpones_roll(filled, age_ms))
     }
 
     /// Spreads out the rolls of a topic's partitions. The value is constant for each segment.

@@ -190,6 +190,28 @@ impl PartitionLog {
         self.charge_memory();
     }
 
+    /// Whether a small, young segment stays active although it is due. A tiny `segment.ms` could otherwise create more segments than the broker can load.
+    pub(crate) fn postpones_roll(&self, segment_bytes: u64, age_ms: i64) -> bool {
+        const MANY_SEGMENTS: usize = 32;
+        const SMALL_BYTES: u64 = 16 << 20;
+        const YOUNG_MS: i64 = 3_600_000;
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        let is_short = |tracking: &Tracking| {
+            let usage = tracking.schedule.budget.usage(Purpose::Partitions);
+            usage.used_bytes > usage.share_bytes / 2
+        };
+        let postpones = self.segments.len() >= MANY_SEGMENTS
+            && segment_bytes < SMALL_BYTES
+            && age_ms < YOUNG_MS
+            && self.tracking.as_deref().is_some_and(is_short);
+        if postpones {
+            WARNING.call_once(|| {
+                dohle_base::warn!(partition = %self.topic_partition, "partitions and segments use half of memory.budget.bytes; small segments now roll only hourly. Raise segment.ms, or add memory");
+            });
+        }
+        postpones
+    }
+
     fn charge_memory(&mut self) {
         let blocks = (self.size_bytes() / u64::from(BLOCK_BYTES)) as usize;
         let Some(tracking) = &mut self.tracking else {
@@ -224,5 +246,36 @@ impl PartitionLog {
         let is_full = usage.used_bytes >= usage.share_bytes;
         let mut rejected = tracking.schedule.rejected.lock();
         rejected.rejects(tracking.number, &header, is_full, now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{LogConfig, test_log};
+    use dohle_base::disk::memory::MemStorage;
+    use dohle_base::disk::storage::Storage;
+    use dohle_base::types::Offset;
+    use dohle_protocol::compression::Compression;
+    use dohle_protocol::record_batch::BatchBuilder;
+
+    #[test]
+    fn small_segments_stop_multiplying_while_memory_is_short() {
+        for (budget_bytes, expected) in [(1 << 30, 50), (1, 32)] {
+            let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+            let config = LogConfig {
+                segment_ms: 1,
+                segment_bytes: 1 << 20,
+                ..test_log::config()
+            };
+            let mut log = test_log::log(&storage, config);
+            log.track(&Arc::new(LogSchedule::new(&Budget::new(budget_bytes))));
+            for time in 1..=50 {
+                let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+                batch.append(TimestampMs(10 * time), None, Some(b"v"), &[]);
+                test_log::append(&mut log, &batch.build());
+            }
+            assert_eq!(log.segment_count(), expected);
+        }
     }
 }

@@ -593,6 +593,10 @@ impl LogSegment {
         self.aborted.all(storage, &self.path(".txnindex"))
     }
 
+    pub(crate) fn aborted_count(&self) -> u64 {
+        self.aborted.len()
+    }
+
     pub(crate) fn reset_aborted(&mut self, storage: &dyn Storage) -> io::Result<()> {
         let path = self.path(".txnindex");
         self.aborted.reset(storage, &path)

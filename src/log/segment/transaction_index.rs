@@ -18,6 +18,9 @@ use dohle_base::types::{Offset, ProducerId};
 pub(crate) const ENTRY_BYTES: u64 = 34;
 const VERSION: i16 = 0;
 
+/// A segment rolls at this many entries, because recovery, repair, compaction and uploads hold a segment's whole index in memory.
+pub(crate) const MAX_ENTRIES: u64 = if cfg!(test) { 500 } else { 1 << 17 };
+
 /// The number of entries per read.
 const CHUNK_ENTRIES: u64 = 120;
 
@@ -124,6 +127,10 @@ impl TransactionIndex {
             Some(file) => file_checksum(&*file, self.entries * ENTRY_BYTES),
             None => Ok(Some(FileChecksum::default())),
         }
+    }
+
+    pub(crate) fn len(&self) -> u64 {
+        self.entries
     }
 
     pub(crate) fn is_empty(&self) -> bool {

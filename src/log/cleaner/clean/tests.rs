@@ -603,3 +603,33 @@ fn a_checkpoint_beyond_the_end_of_a_shorter_log_does_not_count() {
     log.set_cleaner_checkpoint(Some(Offset(10)));
     assert_eq!(log.cleaner_checkpoint(), Some(Offset(10)));
 }
+
+#[test]
+fn many_aborted_transactions_are_cleaned_in_bounded_passes() {
+    use crate::segment::transaction_index::MAX_ENTRIES;
+    use crate::test_txn::{txn_batch, txn_marker};
+    use dohle_base::types::{AppendOrigin, LeaderEpoch};
+    let mut config = compacted();
+    (config.segment_bytes, config.segment_index_bytes) = (1 << 30, 1 << 20);
+    config.compaction.min_dirty_ratio = 0.0;
+    let mut log = test_log::log(&storage(), config);
+    for sequence in 0..=3 * MAX_ENTRIES as i32 {
+        for (batch, origin) in [
+            (txn_batch(1, sequence, 100), AppendOrigin::Client),
+            (txn_marker(1, false, 100), AppendOrigin::Coordinator),
+        ] {
+            log.append_as_leader(&batch, LeaderEpoch(0), origin, TimestampMs(100))
+                .unwrap();
+        }
+    }
+    flush(&mut log);
+    let end = log.log_end_offset();
+    log.on_high_watermark_updated(end);
+    for pass in 1..=3 {
+        let stats = clean(&mut log, &mut cleaner(), end.0, 1000)
+            .unwrap()
+            .unwrap();
+        assert_eq!(stats.cleaned_to.0 as u64, pass * 2 * MAX_ENTRIES);
+        assert_eq!(log.segments[0].aborted_count(), MAX_ENTRIES);
+    }
+}
