@@ -9,6 +9,7 @@ pub mod command;
 pub mod configs;
 mod decide;
 pub mod deleted_records;
+mod entry_limits;
 pub mod image;
 pub mod links;
 pub mod partitions;

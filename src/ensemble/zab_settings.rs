@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use crate::zab_peer::OpenLimits;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::budget;
 use dohle_base::types::NodeId;
 use dohle_controller::command::ApiError;
 use dohle_controller::records::ConfigResourceType;
@@ -48,6 +49,10 @@ impl ConfigSchema for LiveOptions {
         OptionsTables.default_value(kind, key)
     }
 
+    fn entry_budget_bytes(&self) -> usize {
+        budget().limit_bytes()
+    }
+
     fn names_voter(&self, node: NodeId) -> bool {
         voters(&self.0.load()).contains(node)
     }
@@ -59,13 +64,17 @@ impl ConfigSchema for LiveOptions {
 
 pub fn settings(config: &BrokerConfig) -> Settings {
     let ms = |option: i32| u64::try_from(option).unwrap_or(0);
+    let mut history_bytes = usize::try_from(config.ensemble_history_bytes).unwrap_or(0);
+    if !config.is_set("ensemble.history.bytes") {
+        history_bytes = history_bytes.min(budget().limit_bytes() / 32);
+    }
     Settings {
         election_settle_ms: ms(config.ensemble_election_settle_ms),
         ping_interval_ms: ms(config.ensemble_ping_interval_ms),
         timeout_ms: ms(config.ensemble_timeout_ms),
         sync_timeout_ms: ms(config.ensemble_sync_timeout_ms),
         session_timeout_ms: ms(config.broker_session_timeout_ms),
-        history_bytes: usize::try_from(config.ensemble_history_bytes).unwrap_or(0),
+        history_bytes,
         ..Settings::default()
     }
 }

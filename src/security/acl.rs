@@ -307,6 +307,11 @@ impl AclSet {
         }
     }
 
+    /// The number of resource patterns that have an ACL.
+    pub fn pattern_count(&self) -> usize {
+        self.0.values().map(|names| names.acls.len()).sum()
+    }
+
     /// In sorted order.
     pub fn iter(&self) -> impl Iterator<Item = &Acl> {
         let acls = self.0.values().flat_map(|names| names.acls.values());

@@ -57,6 +57,12 @@ impl History {
         self.last
     }
 
+    pub(crate) fn memory_bytes(&self) -> usize {
+        /// A proposal in a queue that may be half empty, and the header of its payload.
+        const PROPOSAL_BYTES: usize = 2 * size_of::<Proposal>() + 32;
+        self.bytes + self.proposals.len() * PROPOSAL_BYTES
+    }
+
     pub fn delivered(&self) -> Zxid {
         self.delivered
     }

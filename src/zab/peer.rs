@@ -199,6 +199,11 @@ impl Peer {
         self.epochs.current
     }
 
+    /// An estimate of the memory that the history occupies.
+    pub fn history_bytes(&self) -> usize {
+        self.history.memory_bytes()
+    }
+
     /// The last proposal of the history, committed or not.
     pub fn last_zxid(&self) -> Zxid {
         self.history.last()

@@ -4,6 +4,7 @@
 //! loads, colliding topic names), so that no decision has to scan 100,000 partitions. This module makes no decisions.
 
 pub mod delta;
+pub(crate) mod entry_sizes;
 mod memory;
 pub mod node_list;
 pub(crate) mod replay;
@@ -40,6 +41,7 @@ pub struct MetadataImage {
     /// Topic names that contain '.' or '_', keyed by their form in metric names, where the two characters collide.
     pub(crate) unified_names: OrdMap<Arc<str>, OrdSet<Arc<str>>>,
     pub configs: OrdMap<ConfigResourceType, OrdMap<Arc<str>, Arc<ConfigOverrides>>>,
+    pub(crate) config_bytes: entry_sizes::ConfigBytes,
     pub brokers: OrdMap<NodeId, Arc<BrokerRegistration>>,
     pub features: OrdMap<Arc<str>, i16>,
     pub next_producer_id: ProducerId,
@@ -313,6 +315,16 @@ impl MetadataImage {
 
     pub fn security(&self) -> &SecurityImage {
         &self.security
+    }
+
+    /// The memory of the ACLs, users, quotas, delegation tokens and config values, which `memory_bytes` omits.
+    pub fn entry_bytes(&self) -> usize {
+        let configs = &self.config_bytes;
+        self.security.access_bytes()
+            + self.security.token_bytes
+            + configs.topics
+            + configs.brokers
+            + configs.clients
     }
 
     pub fn links(&self) -> &LinksImage {

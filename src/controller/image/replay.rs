@@ -9,7 +9,7 @@ use imbl::ordmap::Entry;
 
 use crate::image::delta::{ConfigResource, MetadataDelta};
 use crate::image::topic_image::{PartitionState, TopicImage};
-use crate::image::{AppliedRequest, BrokerRegistration, MetadataImage, unified};
+use crate::image::{AppliedRequest, BrokerRegistration, MetadataImage, entry_sizes, unified};
 use crate::links::LinkRecord;
 use crate::records::*;
 use dohle_base::config::ConfigOverrides;
@@ -319,11 +319,15 @@ impl MetadataImage {
             self.remove_load(&partition.replicas);
         }
         self.partition_count -= topic.partition_count();
-        let had_configs = self
+        let overrides = self
             .configs
             .get_mut(&ConfigResourceType::Topic)
             .and_then(|topics| topics.remove(&topic.name));
-        if had_configs.is_some() {
+        if let Some(overrides) = overrides {
+            for (key, value) in overrides.iter() {
+                self.config_bytes.topics -=
+                    entry_sizes::config(ConfigResourceType::Topic, &topic.name, key, value);
+            }
             self.drop_kind_without_configs(ConfigResourceType::Topic);
         }
         self.links.forget_topic(&topic.name);
@@ -343,6 +347,17 @@ impl MetadataImage {
             return Ok(());
         }
         let name = record.resource_name.as_str();
+        let [before, after] = [
+            self.configs(kind, name).get(&record.key),
+            record.value.as_ref(),
+        ]
+        .map(|value| {
+            value.map_or(0, |value| {
+                entry_sizes::config(kind, name, &record.key, value)
+            })
+        });
+        let total = self.config_bytes.of(kind);
+        *total = *total + after - before;
         let resources = self.configs.entry(kind).or_default();
         match (&record.value, resources.get_mut(name)) {
             (Some(value), Some(overrides)) => {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
+use crate::image::entry_sizes;
 use crate::security::client_quotas::QuotaRecord;
 use dohle_security::acl::{Acl, AclSet};
 use dohle_security::delegation_token::DelegationToken;
@@ -65,6 +66,9 @@ pub struct SecurityImage {
     server_key: Option<Arc<[u8]>>,
     quotas: Quotas,
     tokens: OrdMap<Arc<str>, Arc<DelegationToken>>,
+    /// The memory of the ACLs, credentials and quotas.
+    entry_bytes: usize,
+    pub(crate) token_bytes: usize,
 }
 
 /// Omits the key.
@@ -112,7 +116,42 @@ impl SecurityImage {
         self.server_key.as_deref()
     }
 
+    pub(crate) fn access_bytes(&self) -> usize {
+        self.entry_bytes + self.acls.pattern_count() * entry_sizes::ACL_PATTERN_BYTES
+    }
+
+    /// The memory of the stored entry that `record` changes.
+    fn stored_bytes(&self, record: &SecurityRecord) -> Option<usize> {
+        match record {
+            SecurityRecord::Acl(acl) | SecurityRecord::RemoveAcl(acl) => {
+                self.acls.contains(acl).then(|| entry_sizes::acl(acl))
+            }
+            SecurityRecord::Scram(ScramRecord {
+                user, mechanism, ..
+            }) => Some(entry_sizes::credential(user, self.scram(user, *mechanism)?)),
+            SecurityRecord::Quota(QuotaRecord { entity, key, .. }) => self
+                .quotas
+                .get(entity, *key)
+                .map(|_| entry_sizes::quota(entity)),
+            SecurityRecord::Token(DelegationToken { id, .. }) | SecurityRecord::RemoveToken(id) => {
+                Some(entry_sizes::token(self.token(id)?))
+            }
+            SecurityRecord::ServerKey(_) => None,
+        }
+    }
+
     pub fn replay(&mut self, record: &SecurityRecord) {
+        let before = self.stored_bytes(record).unwrap_or(0);
+        self.apply(record);
+        let after = self.stored_bytes(record).unwrap_or(0);
+        let total = match record {
+            SecurityRecord::Token(_) | SecurityRecord::RemoveToken(_) => &mut self.token_bytes,
+            _ => &mut self.entry_bytes,
+        };
+        *total = *total + after - before;
+    }
+
+    fn apply(&mut self, record: &SecurityRecord) {
         match record {
             SecurityRecord::Acl(acl) => self.acls.insert(acl.clone()),
             SecurityRecord::RemoveAcl(acl) => self.acls.remove(acl),

@@ -104,6 +104,8 @@ pub(super) struct Driver {
     /// The last known reason why each node is not connected.
     pub(super) refusals: BTreeMap<NodeId, String>,
     pub(super) violations: LogLimit,
+    /// Covers the history and the image's entries. The listener charges the topics.
+    pub(super) memory: dohle_base::memory::Lease,
     pub(super) scratch: Scratch,
     /// Responses that have not been sent yet.
     pub(super) unsent_responses: Vec<Response>,
@@ -292,6 +294,7 @@ impl Driver {
                 let image = Arc::new(self.committed.clone());
                 listener.on_change(&image, &MetadataDelta::whole(&image));
                 self.listener = Some(listener);
+                self.charge_memory();
                 // The caller may have stopped waiting.
                 let _ = attached.send(());
             }
@@ -528,7 +531,13 @@ impl Driver {
         Some((waiter, request.reply?))
     }
 
+    fn charge_memory(&mut self) {
+        self.memory
+            .resize(self.peer.history_bytes() + self.committed.entry_bytes());
+    }
+
     fn publish(&mut self, delta: &MetadataDelta) {
+        self.charge_memory();
         let image = Arc::new(self.committed.clone());
         if let Some(listener) = self.listener.as_mut().filter(|_| !delta.is_empty()) {
             listener.on_change(&image, delta);

@@ -51,6 +51,7 @@ use crate::wakeup_relay::WakeupRelay;
 use crate::zab_link::{LinkError, LinkEvent, LinkOptions};
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, Zxid};
@@ -609,6 +610,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         must_skip_producer_ids: false,
         diverged_from: None,
         has_ever_joined: false,
+        memory: budget().charge(Purpose::Metadata, 0),
         scratch: Default::default(),
         unsent_responses: Vec::new(),
         relay: WakeupRelay::start(Response::send_reply).map_err(ZabPeerError::Thread)?,

@@ -1,0 +1,134 @@
+//! Rejects changes that would add more ACLs, users, quotas, delegation tokens or configs than a node can load.
+//!
+//! Each kind has its own limit, so an application that leaks tokens does not lock out the operator. A change that needs no more memory is always accepted.
+
+use crate::command::{ApiError, Reply};
+use crate::decide::Decision;
+use crate::image::{MetadataImage, entry_sizes};
+use crate::partitions::replay_on_scratch;
+use crate::records::{ConfigResourceType, Record};
+use crate::security::security_changes::SecurityReply;
+use crate::security::security_image::SecurityRecord;
+use dohle_base::error::ErrorCode;
+
+/// Topic configs up to this length are always accepted. The number of topics bounds them, and an operator may need them urgently.
+const SHORT_VALUE_BYTES: usize = 64;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Access,
+    Tokens,
+    TopicConfigs,
+    ClientConfigs,
+}
+
+impl Kind {
+    /// Each kind with its name, and the divisor of the budget that gives its limit.
+    const ALL: [(Self, &'static str, usize); 4] = [
+        (Self::Access, "ACLs, users and quotas", 4),
+        (Self::Tokens, "Delegation tokens", 16),
+        (Self::TopicConfigs, "Topic configs", 4),
+        (
+            Self::ClientConfigs,
+            "Configs of groups and client metrics",
+            8,
+        ),
+    ];
+
+    fn used_bytes(self, image: &MetadataImage) -> usize {
+        match self {
+            Self::Access => image.security.access_bytes(),
+            Self::Tokens => image.security.token_bytes,
+            Self::TopicConfigs => image.config_bytes.topics,
+            Self::ClientConfigs => image.config_bytes.clients,
+        }
+    }
+}
+
+/// The most memory that a record can add, or `None` if no limit applies to it.
+fn max_growth(record: &Record) -> Option<(Kind, usize)> {
+    Some(match record {
+        Record::Security(SecurityRecord::Acl(acl)) => (
+            Kind::Access,
+            entry_sizes::acl(acl) + entry_sizes::ACL_PATTERN_BYTES,
+        ),
+        Record::Security(SecurityRecord::Scram(scram)) => (
+            Kind::Access,
+            entry_sizes::credential(&scram.user, scram.credential.as_ref()?),
+        ),
+        Record::Security(SecurityRecord::Quota(quota)) => {
+            (Kind::Access, entry_sizes::quota(&quota.entity))
+        }
+        Record::Security(SecurityRecord::Token(token)) => (Kind::Tokens, entry_sizes::token(token)),
+        Record::Config(config) => {
+            let value = config.value.as_ref()?;
+            let kind = match config.resource_type {
+                ConfigResourceType::Topic if value.len() > SHORT_VALUE_BYTES => Kind::TopicConfigs,
+                ConfigResourceType::Group | ConfigResourceType::ClientMetrics => {
+                    Kind::ClientConfigs
+                }
+                _ => return None,
+            };
+            (
+                kind,
+                entry_sizes::config(
+                    config.resource_type,
+                    &config.resource_name,
+                    &config.key,
+                    value,
+                ),
+            )
+        }
+        _ => return None,
+    })
+}
+
+fn check(image: &MetadataImage, records: &[Record], budget_bytes: usize) -> Result<(), ApiError> {
+    for (kind, name, divisor) in Kind::ALL {
+        let growths = records.iter().filter_map(max_growth);
+        let growth: usize = growths
+            .filter_map(|(of, bytes)| (of == kind).then_some(bytes))
+            .sum();
+        let limit = budget_bytes / divisor;
+        if growth == 0 || kind.used_bytes(image) + growth <= limit {
+            continue;
+        }
+        let mut after = image.clone();
+        replay_on_scratch(&mut after, records);
+        if kind.used_bytes(&after) > limit.max(kind.used_bytes(image)) {
+            let message = format!(
+                "{name} would exceed their memory limit of {limit} bytes, which is 1/{divisor} of the controller's memory.budget.bytes. Delete unused ones, or give the nodes more memory."
+            );
+            return Err(ApiError::new(ErrorCode::PolicyViolation, message));
+        }
+    }
+    Ok(())
+}
+
+/// Turns a decision that exceeds a limit into the rejection of its whole command.
+pub(crate) fn enforce(image: &MetadataImage, decision: &mut Decision, budget_bytes: usize) {
+    fn fail<'a, T: 'a>(
+        results: impl IntoIterator<Item = &'a mut Result<T, ApiError>>,
+        error: &ApiError,
+    ) {
+        for result in results.into_iter().filter(|result| result.is_ok()) {
+            *result = Err(error.clone());
+        }
+    }
+    let Err(error) = check(image, &decision.records, budget_bytes) else {
+        return;
+    };
+    match &mut decision.reply {
+        Reply::CreateTopics(results) => fail(results, &error),
+        Reply::AlterConfigs(results)
+        | Reply::Security(
+            SecurityReply::CreateAcls(results) | SecurityReply::AlterQuotas(results),
+        ) => fail(results, &error),
+        Reply::Security(SecurityReply::AlterScram(users)) => {
+            fail(users.iter_mut().map(|(_, result)| result), &error)
+        }
+        Reply::Done(result) | Reply::Security(SecurityReply::Token(result)) => *result = Err(error),
+        _ => return,
+    }
+    decision.records.clear();
+}
