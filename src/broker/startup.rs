@@ -260,6 +260,7 @@ async fn follow_metadata(
         node.partitions
             .apply(image, delta, &live.load(), wall_clock());
         fetchers.apply(image, delta);
+        dohle_runtime::coordinators::takeover::apply(image, delta, node.id);
         node.groups.apply(image, delta);
         node.transactions.apply(image, delta);
         node.share_coordinators.apply(image, delta);

@@ -212,10 +212,11 @@ impl TxnCoordinatorShard {
     fn request(
         &mut self,
         hard: &TxnCoordinatorState,
-        request: Waiting,
+        mut request: Waiting,
         out: &mut TxnDecision,
         now: Now,
     ) {
+        hard.share_id(&mut request.request);
         let next = match &request.request {
             Request::InitProducerId(init) => producers::init(&mut self.turn(out, now), hard, init),
             Request::AddPartitions(add) => partitions::add(&mut self.turn(out, now), hard, add),

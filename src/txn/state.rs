@@ -26,6 +26,19 @@ impl TxnCoordinatorState {
         self.transactions.get(transactional_id)
     }
 
+    /// Replaces a request's transactional id with the stored one, so that timers and other soft state hold no further copies.
+    pub(crate) fn share_id(&self, request: &mut Request) {
+        let id = match request {
+            Request::InitProducerId(init) => &mut init.transactional_id,
+            Request::AddPartitions(add) => &mut add.transactional_id,
+            Request::EndTxn(end) => &mut end.transactional_id,
+            _ => return,
+        };
+        if let Some((stored, _)) = self.transactions.get_key_value(&**id) {
+            *id = Arc::clone(stored);
+        }
+    }
+
     /// Every transactional id, in order.
     pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &TransactionMetadata)> {
         self.transactions.iter()

@@ -137,8 +137,7 @@ impl<M: ShardMachine> LedShards<M> {
             partition_count: RwLock::new(0),
             begun: RwLock::new(None),
             retired: AtomicBool::new(false),
-            // More concurrent loads would starve the rest of startup or failover of CPU time.
-            loads: Arc::new(Semaphore::new(long_work::processors().max(4))),
+            loads: Arc::new(Semaphore::new(concurrent_loads())),
             steps: Arc::new(Semaphore::new(1)),
         })
     }
@@ -229,12 +228,21 @@ impl<M: ShardMachine> LedShards<M> {
 
     /// Rebuilds a partition's state, and activates it unless the leadership term has ended meanwhile.
     fn load(self: Arc<Self>, index: PartitionId, term_epoch: LeaderEpoch) {
+        if self
+            .slots
+            .read()
+            .get(&index)
+            .is_none_or(|slot| slot.reign != term_epoch)
+        {
+            return;
+        }
         let partition = match self.partitions.by_name(M::TOPIC, index) {
             Ok(partition) => partition,
             Err(code) => return self.fail(index, term_epoch, &LoadError::Read(code.to_string())),
         };
         let had_damage = partition.damage_report().is_some();
-        let state = match read_state::<M>(&partition) {
+        let empty = M::begin(&self.config.load(), term_epoch);
+        let state = match read_within_budget::<M>(&partition, &empty) {
             Ok(state) => state,
             Err(_) if had_damage || partition.collect_damage() => {
                 return self.load_after_repair(partition, term_epoch);
@@ -418,8 +426,38 @@ impl<M: ShardMachine> Slot<M> {
     }
 }
 
+/// More concurrent loads would starve the rest of startup or failover of CPU time.
+fn concurrent_loads() -> usize {
+    long_work::processors().max(4)
+}
+
+/// Like `read_state`, but charges the state while it grows, and lets only one large state grow at a time.
+///
+/// The replay of an uncompacted log passes through the largest size that the shard ever had. Shards reached those sizes at different times.
+fn read_within_budget<M: ShardMachine>(
+    partition: &Partition,
+    empty: &M::Soft,
+) -> Result<M::Hard, LoadError> {
+    static LARGE_LOAD: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    let large_bytes = budget().limit_bytes() / 8 / concurrent_loads();
+    let (mut memory, mut turn) = (budget().charge(Purpose::Coordinators, 0), None);
+    read_in_chunks::<M>(partition, |state| {
+        memory.resize(M::size_bytes(state, empty));
+        if memory.bytes() > large_bytes {
+            turn.get_or_insert_with(|| LARGE_LOAD.lock());
+        }
+    })
+}
+
 /// Reads the whole partition, from its first offset to its end.
 pub fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Hard, LoadError> {
+    read_in_chunks::<M>(partition, |_| {})
+}
+
+fn read_in_chunks<M: ShardMachine>(
+    partition: &Partition,
+    mut before_chunk: impl FnMut(&M::Hard),
+) -> Result<M::Hard, LoadError> {
     const CHUNK_BYTES: usize = 1 << 20;
     let started = std::time::Instant::now();
     let mut loader = Loader::<M>::default();
@@ -431,6 +469,7 @@ pub fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Hard, Loa
     let mut bytes = Vec::new();
     let _buffer = budget().charge(Purpose::Storage, CHUNK_BYTES);
     while next < end {
+        before_chunk(&loader.state);
         let slice = partition
             .with_log(|log| log.read(next, CHUNK_BYTES, end, true))
             .map_err(|error| LoadError::Read(error.to_string()))?;

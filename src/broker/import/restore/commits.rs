@@ -24,13 +24,25 @@ type Key = (Arc<str>, Arc<str>, i32);
 /// The offset of the record, and its value.
 type Commit = (Offset, Option<OffsetCommitValue>);
 
-#[derive(Default)]
-pub(super) struct Commits {
-    committed: BTreeMap<Key, Commit>,
-    pending: BTreeMap<ProducerId, Vec<(Key, Commit)>>,
+pub(super) struct Commits<'a> {
+    ends: &'a LogEnds,
+    /// Whether the unchanged offsets are written too.
+    writes_all: bool,
+    /// Only the offsets to write. An uncompacted log can have more keys than fit in memory.
+    committed: BTreeMap<Key, OffsetCommitValue>,
+    pending: BTreeMap<ProducerId, BTreeMap<Key, Commit>>,
 }
 
-impl Commits {
+impl<'a> Commits<'a> {
+    pub(super) fn new(ends: &'a LogEnds, writes_all: bool) -> Self {
+        Self {
+            ends,
+            writes_all,
+            committed: BTreeMap::new(),
+            pending: BTreeMap::new(),
+        }
+    }
+
     pub(super) fn replay(&mut self, batches: &[u8]) -> Result<()> {
         for (header, batch) in Batches::new(batches).map_while(std::result::Result::ok) {
             let invalid = |reason: String| {
@@ -66,13 +78,13 @@ impl Commits {
                     continue;
                 };
                 let (key, commit) = ((group, topic, partition), (record.offset, value));
-                match header.is_transactional() {
-                    true => self
-                        .pending
+                if header.is_transactional() {
+                    self.pending
                         .entry(header.producer_id)
                         .or_default()
-                        .push((key, commit)),
-                    false => self.apply(key, commit),
+                        .insert(key, commit);
+                } else {
+                    self.apply(key, commit);
                 }
             }
         }
@@ -80,35 +92,28 @@ impl Commits {
     }
 
     /// The later record wins, even if the transaction of the earlier one commits after it.
-    fn apply(&mut self, key: Key, commit: Commit) {
-        if self
-            .committed
-            .get(&key)
-            .is_none_or(|known| known.0 < commit.0)
-        {
-            self.committed.insert(key, commit);
+    fn apply(&mut self, key: Key, (position, value): Commit) {
+        for pending in self.pending.values_mut() {
+            if pending.get(&key).is_some_and(|(at, _)| *at < position) {
+                pending.remove(&key);
+            }
         }
+        match value.zip(self.ends.get(&(Arc::clone(&key.1), key.2))) {
+            Some((value, end)) if self.writes_all || value.offset > *end => {
+                self.committed.insert(key, value)
+            }
+            _ => self.committed.remove(&key),
+        };
     }
 
-    /// Returns the batches to append after `tail`, and the number of lowered offsets. With `all`, the batches also have the unchanged offsets.
-    pub(super) fn corrections(
-        self,
-        ends: &LogEnds,
-        all: bool,
-        tail: &LogTail,
-        now: TimestampMs,
-    ) -> (Vec<u8>, usize) {
+    /// Returns the batches to append after `tail`, and the number of lowered offsets.
+    pub(super) fn corrections(self, tail: &LogTail, now: TimestampMs) -> (Vec<u8>, usize) {
         let (mut batches, mut clamped, mut next) = (Vec::new(), 0, tail.end);
-        for ((group, topic, partition), (_, value)) in self.committed {
-            let end = ends.get(&(Arc::clone(&topic), partition)).copied();
-            let Some((mut value, end)) = value.zip(end) else {
-                continue;
-            };
-            if value.offset > end {
-                (value.offset, value.leader_epoch) = (end, LeaderEpoch::UNKNOWN);
+        for ((group, topic, partition), mut value) in self.committed {
+            let end = self.ends.get(&(Arc::clone(&topic), partition));
+            if let Some(end) = end.filter(|end| value.offset > **end) {
+                (value.offset, value.leader_epoch) = (*end, LeaderEpoch::UNKNOWN);
                 clamped += 1;
-            } else if !all {
-                continue;
             }
             let (key, value) = Record::OffsetCommit {
                 group,
@@ -123,5 +128,43 @@ impl Commits {
             next = next.plus(1);
         }
         (batches, clamped)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::types::TopicId;
+
+    #[test]
+    fn only_offsets_that_need_a_correction_stay_in_memory() {
+        let ends = LogEnds::from([(("t".into(), 0), Offset(10))]);
+        let key = |group: &str| -> Key { (group.into(), "t".into(), 0) };
+        let value = |offset| {
+            Some(OffsetCommitValue {
+                offset: Offset(offset),
+                leader_epoch: LeaderEpoch::UNKNOWN,
+                metadata: "".into(),
+                commit_timestamp: TimestampMs(0),
+                expire_timestamp: None,
+                topic_id: TopicId::ZERO,
+            })
+        };
+        let mut commits = Commits::new(&ends, false);
+        commits.pending.insert(
+            ProducerId(1),
+            [(key("valid"), (Offset(0), value(99)))].into(),
+        );
+        let records = [
+            ("deleted", value(11)),
+            ("deleted", None),
+            ("valid", value(10)),
+            ("ahead", value(11)),
+        ];
+        for (position, (group, value)) in (1..).zip(records) {
+            commits.apply(key(group), (Offset(position), value));
+        }
+        assert!(commits.committed.keys().eq([&key("ahead")]));
+        assert!(commits.pending[&ProducerId(1)].is_empty());
     }
 }

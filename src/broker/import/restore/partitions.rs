@@ -27,6 +27,8 @@ use dohle_tiering::{ErrorKind, TierError, TierKey};
 
 /// The number of partitions that are restored at once. Each has its own thread and several concurrent requests.
 const CONCURRENT_PARTITIONS: usize = 16;
+/// The same for `__consumer_offsets`, whose offsets take several times as much memory here as in a coordinator.
+const CONCURRENT_OFFSET_PARTITIONS: usize = 4;
 /// How often a log's download may start again because the original cluster has deleted its records.
 const MAX_RESTARTS: usize = 20;
 
@@ -79,17 +81,19 @@ impl Workers<'_> {
         items: Vec<(&Partition<'_>, T)>,
         work: impl Fn(&Partition<'_>, T) -> Result<()> + Sync,
     ) -> Result<()> {
-        dohle_base::parallel::for_each(
-            items,
-            CONCURRENT_PARTITIONS,
-            |(partition, item)| match self.check_running().and_then(|()| work(partition, item)) {
+        let threads = match items.iter().all(|(partition, _)| partition.has_commits()) {
+            true => CONCURRENT_OFFSET_PARTITIONS,
+            false => CONCURRENT_PARTITIONS,
+        };
+        dohle_base::parallel::for_each(items, threads, |(partition, item)| {
+            match self.check_running().and_then(|()| work(partition, item)) {
                 Ok(()) => self.archive.status.on_partition(),
                 Err(error) => {
                     self.failure
                         .get_or_init(|| format!("partition {}: {error}", partition.folder()));
                 }
-            },
-        );
+            }
+        });
         self.check_running()
     }
 
@@ -191,7 +195,10 @@ impl Workers<'_> {
         log.producers = producers.map_err(|error| error.to_string())?.into();
         // In a partial restore, drop the original records of `__consumer_offsets`. Only the offsets for the selected topics are written back.
         let restores_records = !partition.has_commits() || original.backup.is_full_restore;
-        let (mut tail, mut commits) = (LogTail::new(plan.local_start()), Commits::default());
+        let (mut tail, mut commits) = (
+            LogTail::new(plan.local_start()),
+            Commits::new(ends, !restores_records),
+        );
         let mut append = |data: &[u8]| -> Result<()> {
             self.check_running()?;
             let batches = tail.accept(data);
@@ -226,7 +233,7 @@ impl Workers<'_> {
             Vec::new()
         };
         log.append(&markers.concat())?;
-        let (batches, clamped_offsets) = commits.corrections(ends, !restores_records, &tail, now);
+        let (batches, clamped_offsets) = commits.corrections(&tail, now);
         log.append(&batches)?;
         let mut plan = plan.clone();
         plan.manifest
