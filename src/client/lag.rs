@@ -59,10 +59,9 @@ pub fn of_group<'a>(
             }
         }
         add_assignments(&mut partitions, group);
-        let mut groups = [(reads, partitions)];
-        complete(client, &mut groups).await;
-        let [(_, partitions)] = groups;
-        partitions
+        LogBounds::fetch(client, &[&partitions])
+            .await
+            .complete(reads, partitions)
     })
 }
 
@@ -71,6 +70,15 @@ pub fn of_groups<'a>(
     client: &'a Client,
     groups: &'a [ListedGroup],
 ) -> BoxFuture<'a, BTreeMap<String, PartitionLags>> {
+    summaries(client, groups, |partitions| partitions)
+}
+
+/// Like `of_groups`, but keeps only a summary of each group. A group has a lag in every partition of its topics, even if it has one offset.
+pub fn summaries<'a, T>(
+    client: &'a Client,
+    groups: &'a [ListedGroup],
+    summarize: impl Fn(PartitionLags) -> T + Send + 'a,
+) -> BoxFuture<'a, BTreeMap<String, T>> {
     Box::pin(async move {
         let mut by_coordinator: BTreeMap<i32, Vec<ListedGroup>> = BTreeMap::new();
         for group in groups {
@@ -81,14 +89,13 @@ pub fn of_groups<'a>(
         for groups in by_coordinator.into_values() {
             requests.push(read_coordinator(client, groups));
         }
-        let (mut names, mut found) = (Vec::new(), Vec::new());
-        for (name, reads, partitions) in join_all(requests).await.into_iter().flatten() {
-            names.push(name);
-            found.push((reads, partitions));
-        }
-        complete(client, &mut found).await;
-        let partitions = found.into_iter().map(|(_, partitions)| partitions);
-        names.into_iter().zip(partitions).collect()
+        let found: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
+        let offsets: Vec<_> = found.iter().map(|(_, _, partitions)| partitions).collect();
+        let bounds = LogBounds::fetch(client, &offsets).await;
+        found
+            .into_iter()
+            .map(|(name, reads, partitions)| (name, summarize(bounds.complete(reads, partitions))))
+            .collect()
     })
 }
 
@@ -229,43 +236,67 @@ pub(crate) async fn leaders(
 /// Each leader's partitions, keyed by broker id. The inner values repeat that id.
 type ByLeader = BTreeMap<i32, BTreeMap<TopicPartition, i32>>;
 
-/// Adds the remaining partitions of each group's topics, the end offsets and the lag.
-async fn complete(client: &Client, groups: &mut [(Reads, PartitionLags)]) {
-    let mut topics = BTreeSet::new();
-    for (_, partitions) in groups.iter() {
-        topics.extend(topics_of(partitions));
-    }
-    let leaders = soon(leaders(client, &topics)).await.unwrap_or_default();
-    let (mut all, mut uncommitted) = (ByLeader::new(), ByLeader::new());
-    for (_, partitions) in groups.iter_mut() {
-        for topic in topics_of(partitions) {
-            if leaders.deleted.contains(&topic) {
-                partitions.retain(|partition, _| partition.topic != topic);
-            }
-            for (index, leader) in leaders.by_topic.get(&topic).into_iter().flatten() {
-                let partition = TopicPartition::new(Arc::clone(&topic), *index);
-                let state = partitions.entry(partition.clone()).or_default();
-                if state.offset.is_none() {
-                    let led = uncommitted.entry(*leader).or_default();
-                    led.insert(partition.clone(), *leader);
+/// The start and end offsets that the lag of some groups depends on.
+struct LogBounds {
+    leaders: Leaders,
+    starts: BTreeMap<TopicPartition, i64>,
+    ends: BTreeMap<TopicPartition, i64>,
+}
+
+impl LogBounds {
+    async fn fetch(client: &Client, groups: &[&PartitionLags]) -> Self {
+        let mut topics = BTreeSet::new();
+        for partitions in groups {
+            topics.extend(topics_of(partitions));
+        }
+        let leaders = soon(leaders(client, &topics)).await.unwrap_or_default();
+        let (mut all, mut uncommitted) = (ByLeader::new(), ByLeader::new());
+        for partitions in groups {
+            for topic in topics_of(partitions) {
+                for (index, leader) in leaders.by_topic.get(&topic).into_iter().flatten() {
+                    let partition = TopicPartition::new(Arc::clone(&topic), *index);
+                    if partitions
+                        .get(&partition)
+                        .is_none_or(|state| state.offset.is_none())
+                    {
+                        let led = uncommitted.entry(*leader).or_default();
+                        led.insert(partition.clone(), *leader);
+                    }
+                    all.entry(*leader).or_default().insert(partition, *leader);
                 }
-                all.entry(*leader).or_default().insert(partition, *leader);
             }
+        }
+        let (starts, ends) = futures_util::future::join(
+            offsets(client, &uncommitted, When::Start),
+            offsets(client, &all, When::End),
+        )
+        .await;
+        Self {
+            leaders,
+            starts,
+            ends,
         }
     }
-    let (starts, ends) = futures_util::future::join(
-        offsets(client, &uncommitted, When::Start),
-        offsets(client, &all, When::End),
-    )
-    .await;
-    for (reads, partitions) in groups.iter_mut() {
-        for (partition, state) in partitions.iter_mut() {
-            state.end = ends.get(partition).copied();
-            // A share group completes records out of order, so only the broker can calculate its lag.
-            if *reads == Reads::Partitions || state.offset.is_none() {
-                state.lag = partition_lag(state.offset, starts.get(partition).copied(), state.end);
+
+    /// Adds the remaining partitions of a group's topics, the end offsets and the lag.
+    fn complete(&self, reads: Reads, mut partitions: PartitionLags) -> PartitionLags {
+        partitions.retain(|partition, _| !self.leaders.deleted.contains(&partition.topic));
+        for topic in topics_of(&partitions) {
+            for (index, _) in self.leaders.by_topic.get(&topic).into_iter().flatten() {
+                partitions
+                    .entry(TopicPartition::new(Arc::clone(&topic), *index))
+                    .or_default();
             }
         }
+        for (partition, state) in &mut partitions {
+            state.end = self.ends.get(partition).copied();
+            // A share group completes records out of order, so only the broker can calculate its lag.
+            if reads == Reads::Partitions || state.offset.is_none() {
+                state.lag =
+                    partition_lag(state.offset, self.starts.get(partition).copied(), state.end);
+            }
+        }
+        partitions
     }
 }
 

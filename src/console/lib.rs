@@ -28,7 +28,7 @@ use axum::response::{Redirect, Response};
 use axum::routing::get;
 
 pub use admission::password::LoginOptions;
-use admission::{login, password, quota, read_only, viewer};
+use admission::{listings, login, password, quota, read_only, viewer};
 use cluster::{access, balance, brokers, clients, findings, overview};
 use dohle_links::ClusterLinks;
 use dohle_net::http::HttpState;
@@ -78,6 +78,10 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(findings::routes())
         .merge(traffic::routes())
         .merge(actions::routes())
+        .route_layer(middleware::from_fn_with_state(
+            state.clone(),
+            listings::lease,
+        ))
         .route_layer(middleware::from_fn_with_state(state.clone(), quota::meter))
         .route_layer(middleware::from_fn(read_only::enforce))
         .route_layer(middleware::from_fn(password::enforce))

@@ -37,6 +37,7 @@ use crate::http_access::{Access, Refused, Visitor};
 use crate::http_caller::Caller;
 use crate::http_credentials::Presented;
 use crate::http_limit::Limited;
+use crate::http_responses::{self, HeldBodies};
 use crate::http_routes::{Authorization, Routes, Rules};
 use crate::https::HttpsListener;
 use crate::listener_security::ListenerSecurity;
@@ -79,7 +80,7 @@ pub async fn serve(
 ) -> std::io::Result<()> {
     let built_in = Router::new()
         .route("/", get(index))
-        .route("/metrics", get(http_metrics::scrape))
+        .route("/metrics", http_metrics::route())
         .merge(health::routes())
         .merge(balance::routes())
         .merge(loggers::routes())
@@ -126,6 +127,10 @@ pub async fn serve_routes(
         crate::external_url::normalize,
     );
     let pages = router
+        .layer(middleware::from_fn_with_state(
+            Arc::new(HeldBodies::new(budget())),
+            http_responses::charge,
+        ))
         .layer(middleware::from_fn_with_state(
             budget().clone(),
             http_bodies::charge,

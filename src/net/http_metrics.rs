@@ -1,32 +1,74 @@
 //! `/metrics`. With `http.metrics.login.required`, a user gets only the series of the topics and groups that the user may describe.
+//!
+//! The text can take an eighth of the memory budget. It is therefore rendered for one scrape at a time, and shared with the scrapes that were waiting.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
+use tokio::sync::Mutex;
 
 use crate::http::HttpState;
 use crate::http_caller::{Caller, Credentials, Denied};
+use crate::http_responses::{HeldBodies, HeldBody};
+use dohle_base::memory::budget;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-pub(crate) async fn scrape(State(state): State<HttpState>, parts: Parts) -> Response {
-    let caller = match log_in(&state, &parts).await {
-        Ok(caller) => caller,
+struct Renderer {
+    unsent: HeldBodies,
+    /// The last unfiltered text, and when its rendering began.
+    latest: Option<(Instant, Weak<HeldBody>)>,
+}
+
+pub(crate) fn route() -> MethodRouter<HttpState> {
+    let renderer = Arc::new(Mutex::new(Renderer {
+        unsent: HeldBodies::new(budget()),
+        latest: None,
+    }));
+    get(move |State(state): State<HttpState>, parts: Parts| scrape(state, parts, renderer))
+}
+
+async fn scrape(state: HttpState, parts: Parts, renderer: Arc<Mutex<Renderer>>) -> Response {
+    let arrived = Instant::now();
+    let restricted = match log_in(&state, &parts).await {
+        Ok(caller) => caller.filter(|caller| !caller.may_describe_all()),
         Err(denied) => return denied.into_response(),
     };
+    let (head, _) = [(header::CONTENT_TYPE, CONTENT_TYPE)]
+        .into_response()
+        .into_parts();
+    let mut renderer = renderer.lock_owned().await;
+    if let Some((began, body)) = &renderer.latest
+        && *began > arrived
+        && restricted.is_none()
+        && let Some(body) = body.upgrade()
+    {
+        return body.respond(head);
+    }
+    renderer.unsent.wait_for_room().await;
+    // The thread owns the lock, because it continues if the client disconnects.
     let render = move || {
-        let text = state.metrics.render();
-        match caller.filter(|caller| !caller.may_describe_all()) {
-            Some(caller) => filter(&text, |label, value| may_see(&caller, label, value)),
-            None => text,
+        let began = Instant::now();
+        let mut text = state.metrics.render();
+        if let Some(caller) = &restricted {
+            text = filter(&text, |label, value| may_see(caller, label, value));
         }
+        text.shrink_to_fit();
+        let body = renderer.unsent.hold(text.into());
+        if restricted.is_none() {
+            renderer.latest = Some((began, Arc::downgrade(&body)));
+        }
+        body
     };
     // Walking all partitions must not block a thread that serves clients.
     match tokio::task::spawn_blocking(render).await {
-        Ok(text) => ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response(),
+        Ok(body) => body.respond(head),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }

@@ -15,6 +15,7 @@ pub mod http_credentials;
 mod http_limit;
 mod http_logs;
 mod http_metrics;
+mod http_responses;
 pub mod http_routes;
 pub mod https;
 mod https_client;

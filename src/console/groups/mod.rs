@@ -140,11 +140,17 @@ async fn list(
         )));
     }
     let refreshes = groups.len() <= PAGE_SIZE;
-    let lags = lag::of_groups(&client, &groups).await;
+    let visible_total = |mut partitions: lag::PartitionLags| {
+        partitions.retain(|partition, _| viewer.may_describe(&partition.topic));
+        lag::total(&partitions)
+    };
+    let mut lags = std::collections::BTreeMap::new();
+    // The offsets of all groups might not fit in memory.
+    for chunk in groups.chunks(PAGE_SIZE) {
+        lags.extend(lag::summaries(&client, chunk, visible_total).await);
+    }
     let rows = groups.into_iter().map(|group| {
-        let partitions = lags.get(&group.group).into_iter().flatten();
-        let visible = partitions.filter(|(partition, _)| viewer.may_describe(&partition.topic));
-        let total: Lag = visible.map(|(_, partition)| partition.lag).collect();
+        let total: Lag = lags.remove(&group.group).unwrap_or_default();
         Row {
             group: group.group,
             state: group.state,

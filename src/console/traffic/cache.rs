@@ -48,6 +48,12 @@ impl<T: Send + Sync + 'static> Cache<T> {
                     latest.send_replace(Some((Instant::now(), Arc::new(value))));
                 }
                 drop(permit);
+                tokio::time::sleep(USABLE_FOR).await;
+                // Free an unusable value, without waking the requests that wait for a new one.
+                latest.send_if_modified(|entry| {
+                    entry.take_if(|(at, _)| at.elapsed() >= USABLE_FOR);
+                    false
+                });
             });
         }
         if let Some((_, value)) = entry.filter(|(at, _)| at.elapsed() < USABLE_FOR) {

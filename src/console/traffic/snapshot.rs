@@ -88,12 +88,10 @@ impl Snapshot {
         for report in reports {
             clients.extend(report.clients);
             // Two brokers report a group while its coordinator moves.
-            groups.extend(
-                report
-                    .groups
-                    .into_iter()
-                    .map(|group| (group.group, group.topics)),
-            );
+            for mut group in report.groups {
+                group.topics.shrink_to_fit();
+                groups.insert(group.group, group.topics);
+            }
             for reported in report.topics {
                 let throughput = reported.throughput.unwrap_or_default();
                 if let Some(total) = &mut self.total {
