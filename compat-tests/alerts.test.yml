@@ -199,6 +199,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: ticket, instance: "kafka-1:9404"}
             exp_annotations: {summary: "kafka-1:9404 has used up its memory budget, and is slowing clients down"}
+  - name: ClientHoldsMuchState
+    interval: 1m
+    input_series:
+      - {series: 'dohle_client_state_ratio{state="coordinators",user="jobs",client_id="worker-*",name="job-*",host="*",instance="kafka-1:9404"}', values: '0.8x10'}
+      - {series: 'dohle_client_state_ratio{state="coordinators",user="shop",client_id="shop",name="shop",host="*",instance="kafka-1:9404"}', values: '0.2x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: ClientHoldsMuchState}
+      - eval_time: 6m
+        alertname: ClientHoldsMuchState
+        exp_alerts:
+          - exp_labels: {severity: ticket, state: coordinators, user: jobs, client_id: "worker-*", name: "job-*", host: "*", instance: "kafka-1:9404"}
+            exp_annotations: {summary: "client worker-* of user jobs holds much of the coordinators limit on kafka-1:9404, with job-*: run dohle explain memory"}
   - name: RetentionOnHold
     interval: 1m
     input_series:

@@ -75,7 +75,11 @@ pub(crate) async fn change_offsets(
     request: Request,
 ) -> Reply {
     let Some(trail) = Trail::current() else {
-        return ctx.node.groups.request(group, request).await;
+        return ctx
+            .node
+            .groups
+            .request_from(ctx.sender(), group, request)
+            .await;
     };
     let topics = match &request {
         Request::OffsetCommit(commit) => {
@@ -101,7 +105,7 @@ pub(crate) async fn change_offsets(
     // Send both at once, so that pipelined commits reach the coordinator in their original order.
     let (before, reply) = join(
         offsets(ctx, &fetch),
-        ctx.node.groups.request(group, request),
+        ctx.node.groups.request_from(ctx.sender(), group, request),
     )
     .await;
     if let Some((before, after)) = before.zip(offsets(ctx, &fetch).await) {

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use crate::cluster::broker_hosts::BrokerHosts;
 use crate::records::refused_batches::RefusedBatches;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Client;
 use dohle_controller::command::ApiError;
 use dohle_replication::pace::Pace;
 use dohle_runtime::clients::client_activity::Activity;
@@ -177,6 +178,15 @@ impl RequestContext {
         self.node
             .authorizer
             .authorized_operations(acls, self.requester(), (resource, name))
+    }
+
+    /// The client that pays for the state that this request creates. `None` for a cluster node, which acts for many clients.
+    pub(crate) fn sender(&self) -> Option<Client<'_>> {
+        (!self.principal.is_server()).then(|| Client {
+            user: self.principal.name(),
+            client_id: self.client_id(),
+            host: self.client.ip(),
+        })
     }
 
     /// Empty for a client without an id, as Kafka logs and stores it.

@@ -3,6 +3,7 @@
 pub mod config;
 pub mod disk;
 pub mod error;
+pub mod fairness;
 pub mod internal_topics;
 pub mod logging;
 pub mod memory;

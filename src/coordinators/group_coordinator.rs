@@ -11,6 +11,7 @@ use arc_swap::ArcSwap;
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Client;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
@@ -93,6 +94,30 @@ impl ShardMachine for GroupCoordinator {
         hard.size_bytes()
             + soft.size_bytes()
             + hard.group_topic_count() * crate::group_lag::GROUP_TOPIC_BYTES
+    }
+
+    fn id_of_request(request: &Request) -> Option<&Arc<str>> {
+        request.enlarged_group()
+    }
+
+    fn id_of_record(record: &Record) -> Option<&Arc<str>> {
+        Some(record.group_id())
+    }
+
+    fn ids<'a>(hard: &'a Self::Hard, soft: &'a Self::Soft) -> impl Iterator<Item = &'a Arc<str>> {
+        soft.groups()
+            .map(|group| &group.group_id)
+            .chain(hard.consumer_groups().keys())
+            .chain(hard.share_groups().keys())
+            .chain(hard.streams_groups().keys())
+    }
+
+    fn is_stored(hard: &Self::Hard, id: &str) -> bool {
+        hard.knows(id)
+    }
+
+    fn entry_bytes(hard: &Self::Hard, soft: &Self::Soft, id: &Arc<str>) -> usize {
+        soft.group_bytes(hard, id, crate::group_lag::GROUP_TOPIC_BYTES)
     }
 
     fn growth(hard: &Self::Hard, soft: &Self::Soft, request: &Request) -> Growth {
@@ -238,6 +263,16 @@ impl GroupCoordinators {
 
     /// Sends a request about `group_id` to its shard.
     pub async fn request(&self, group_id: &str, request: Request) -> Reply {
+        self.request_from(None, group_id, request).await
+    }
+
+    /// Like `request`, and charges a new group to `client`.
+    pub async fn request_from(
+        &self,
+        client: Option<Client<'_>>,
+        group_id: &str,
+        request: Request,
+    ) -> Reply {
         let index = self.partition_of(group_id);
         if let Request::ConsumerGroupHeartbeat(heartbeat) = &request
             && let Ok(shard) = self.shards.shard(index)
@@ -245,18 +280,42 @@ impl GroupCoordinators {
                 shard.look(|hard, soft| soft.prepare_heartbeat(hard, heartbeat, shard.now().tick))
         {
             let shards = Arc::clone(&self.shards);
+            let client = client.map(|client| {
+                (
+                    client.user.to_owned(),
+                    client.client_id.to_owned(),
+                    client.host,
+                )
+            });
             return long_work::run(async move {
                 prepare();
-                shards.request_of(index, request).await
+                let client = client.as_ref().map(|(user, client_id, host)| Client {
+                    user,
+                    client_id,
+                    host: *host,
+                });
+                shards.request_from(client, index, request).await
             })
             .await;
         }
-        self.shards.request_of(index, request).await
+        self.shards.request_from(client, index, request).await
     }
 
     /// Like `request`, for a streams group.
     pub async fn streams(&self, group_id: &str, request: StreamsRequest) -> Option<StreamsReply> {
-        match self.request(group_id, Request::Streams(request)).await {
+        self.streams_from(None, group_id, request).await
+    }
+
+    pub async fn streams_from(
+        &self,
+        client: Option<Client<'_>>,
+        group_id: &str,
+        request: StreamsRequest,
+    ) -> Option<StreamsReply> {
+        match self
+            .request_from(client, group_id, Request::Streams(request))
+            .await
+        {
             Reply::Streams(reply) => Some(*reply),
             _ => None,
         }

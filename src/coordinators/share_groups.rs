@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use crate::ShareContext;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Client;
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_group::command::{Reply, Request};
@@ -25,9 +26,19 @@ pub type OfPlaces = BTreeMap<Place, Result<(), Refused>>;
 impl ShareContext {
     /// Sends a share group request to the local group coordinator.
     pub async fn share_group(&self, group: &str, request: ShareRequest) -> ShareReply {
+        self.share_group_from(None, group, request).await
+    }
+
+    /// Like `share_group`, and charges a new group to `client`.
+    pub async fn share_group_from(
+        &self,
+        client: Option<Client<'_>>,
+        group: &str,
+        request: ShareRequest,
+    ) -> ShareReply {
         match self
             .groups
-            .request(group, Request::Share(request.into()))
+            .request_from(client, group, Request::Share(request.into()))
             .await
         {
             Reply::Share(reply) => reply,

@@ -13,6 +13,7 @@ use super::coordinator::shards::Shard;
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Client;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
@@ -80,6 +81,29 @@ impl ShardMachine for TxnCoordinator {
 
     fn size_bytes(hard: &Self::Hard, _: &Self::Soft) -> usize {
         hard.size_bytes()
+    }
+
+    fn id_of_request(request: &Request) -> Option<&Arc<str>> {
+        match request {
+            Request::InitProducerId(init) => Some(&init.transactional_id),
+            _ => None,
+        }
+    }
+
+    fn id_of_record(record: &Record) -> Option<&Arc<str>> {
+        Some(&record.transactional_id)
+    }
+
+    fn ids<'a>(hard: &'a Self::Hard, _: &'a Self::Soft) -> impl Iterator<Item = &'a Arc<str>> {
+        hard.iter().map(|(id, _)| id)
+    }
+
+    fn is_stored(hard: &Self::Hard, id: &str) -> bool {
+        hard.get(id).is_some()
+    }
+
+    fn entry_bytes(hard: &Self::Hard, _: &Self::Soft, id: &Arc<str>) -> usize {
+        hard.idle_bytes(id)
     }
 
     fn growth(hard: &Self::Hard, _: &Self::Soft, request: &Request) -> Growth {
@@ -177,8 +201,18 @@ impl TxnCoordinators {
 
     /// Sends a request about `transactional_id` to its shard.
     pub async fn request(&self, transactional_id: &str, request: Request) -> Reply {
+        self.request_from(None, transactional_id, request).await
+    }
+
+    /// Like `request`, and charges a new transactional id to `client`.
+    pub(crate) async fn request_from(
+        &self,
+        client: Option<Client<'_>>,
+        transactional_id: &str,
+        request: Request,
+    ) -> Reply {
         let index = self.partition_of(transactional_id);
-        self.shards.request_of(index, request).await
+        self.shards.request_from(client, index, request).await
     }
 
     /// Lists the transactional ids of all local shards.

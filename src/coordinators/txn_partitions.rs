@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use crate::TxnContext;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Client;
 use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::producer_ids::is_obsolete;
 use dohle_controller::topics::TRANSACTION_STATE;
@@ -159,7 +160,11 @@ impl TxnContext {
     }
 
     /// Calls the local coordinator, and supplies a new producer id if it needs one.
-    pub async fn init_transactional_producer(&self, mut init: InitProducerId) -> Reply {
+    pub async fn init_transactional_producer(
+        &self,
+        client: Option<Client<'_>>,
+        mut init: InitProducerId,
+    ) -> Reply {
         let id = Arc::clone(&init.transactional_id);
         // Look up the current producer id only if obsolete ids exist, which is the case only after a cluster link or a restore.
         if is_obsolete(&self.cluster.metadata(), 0) {
@@ -174,7 +179,7 @@ impl TxnContext {
         }
         loop {
             let request = Request::InitProducerId(init.clone());
-            match self.transactions.request(&id, request).await {
+            match self.transactions.request_from(client, &id, request).await {
                 Ok(Answer::NeedsProducerId) if init.fresh_id.is_none() => {
                     init.fresh_id = Some(self.generate_producer_id().await?);
                 }

@@ -5,6 +5,7 @@
 
 pub mod broker;
 pub mod client;
+pub mod client_state;
 pub mod cluster;
 pub mod damage;
 pub mod dead_letters;

@@ -5,6 +5,8 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::{Finding, bytes, listed};
+use crate::client_state::{ClientState, IsVisible};
+use dohle_base::fairness::limit_of;
 use dohle_base::memory::{Purpose, Snapshot};
 
 /// The tagged field: empty in a request, a [`Report`] in the response.
@@ -32,11 +34,6 @@ const CLIENT_WORK: [Purpose; 5] = [
     Purpose::Decompression,
 ];
 
-/// The size at which the coordinators reject new groups and transactional ids. The rest of their share is for existing groups.
-pub fn coordinator_limit(share_bytes: usize) -> usize {
-    share_bytes / 4 * 3
-}
-
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
@@ -48,6 +45,9 @@ pub struct Report {
     pub system_bytes: u64,
     /// The purposes that use memory or have waited for it, largest first.
     pub purposes: Vec<PurposeUsage>,
+    /// The largest holders of each kind of state that is near its limit.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub clients: Vec<ClientState>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl Report {
                 description: usage.purpose.description().to_owned(),
                 used_bytes: usage.used_bytes as u64,
                 limit_bytes: match usage.purpose {
-                    Purpose::Coordinators => coordinator_limit(usage.share_bytes),
+                    Purpose::Coordinators => limit_of(usage.share_bytes),
                     _ => usage.share_bytes,
                 } as u64,
                 waiting: usage.waiters,
@@ -95,6 +95,13 @@ impl Report {
             resident_bytes,
             system_bytes,
             purposes,
+            clients: Vec::new(),
+        }
+    }
+
+    pub fn hide_names_unless(&mut self, is_visible: IsVisible<'_>) {
+        for client in &mut self.clients {
+            client.hide_name_unless(is_visible);
         }
     }
 
@@ -182,8 +189,17 @@ pub fn explain(report: &Report) -> Vec<Finding> {
             "keep memory.budget.bytes at or below half of the limit",
         ));
     }
+    findings.extend(
+        report
+            .clients
+            .iter()
+            .filter_map(|client| client.finding(broker)),
+    );
     for (purpose, rejected) in [
-        (Purpose::Coordinators, "groups and transactional ids"),
+        (
+            Purpose::Coordinators,
+            "groups and transactional ids of its largest clients",
+        ),
         (Purpose::StoredSchemas, "schemas"),
     ] {
         for (_, usage) in report

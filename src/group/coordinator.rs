@@ -109,8 +109,8 @@ pub enum Growth {
     None,
     /// An existing group would grow by about this many bytes.
     Existing(usize),
-    /// The request would create a group or a transactional id.
-    NewEntry,
+    /// The request would create a group or a transactional id of about this many bytes.
+    NewEntry(usize),
 }
 
 /// The state machine of one coordinator partition.

@@ -1,4 +1,4 @@
-//! Estimates how much a request would enlarge a shard's state, before the request is decided.
+//! Estimates the size of a group, and how much a request would enlarge it.
 //!
 //! Heartbeats, rebalances and commits of known members and partitions never count as growth, so running applications continue when memory is short.
 
@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use crate::command::{JoinGroup, OffsetCommit, Request, SyncGroup};
 use crate::coordinator::Growth;
-use crate::heap_size::HeapSize;
+use crate::heap_size::{HeapSize, entry_bytes};
 use crate::offset_store::ENTRY_BYTES;
-use crate::server_assigned::Group;
+use crate::server_assigned::{Group, size_bytes};
 use crate::share::command::ShareRequest;
 use crate::streams::command::StreamsRequest;
 use crate::{GroupCoordinatorShard, GroupCoordinatorState};
@@ -19,66 +19,116 @@ const MEMBER_BYTES: usize = 1 << 10;
 const ORDINARY_SUBSCRIPTION_BYTES: usize = 16 << 10;
 const ORDINARY_COMMIT_METADATA_BYTES: usize = 128;
 
+/// A partition's state in the share coordinator.
+const SHARE_STATE_BYTES: usize = 256;
+
+impl Request {
+    /// The group that this request can create or enlarge.
+    pub fn enlarged_group(&self) -> Option<&Arc<str>> {
+        Some(match self {
+            Self::JoinGroup(join) => &join.group_id,
+            Self::SyncGroup(sync) => &sync.group_id,
+            Self::OffsetCommit(commit) => &commit.group_id,
+            Self::TxnOffsetCommit(txn) => &txn.commit.group_id,
+            Self::ConsumerGroupHeartbeat(heartbeat) => &heartbeat.group_id,
+            Self::Share(request) => match &**request {
+                ShareRequest::Heartbeat(heartbeat) => &heartbeat.group_id,
+                ShareRequest::AlterOffsets(alter) => &alter.group_id,
+                _ => return None,
+            },
+            Self::Streams(StreamsRequest::Heartbeat(heartbeat)) => &heartbeat.group_id,
+            Self::Streams(StreamsRequest::UpdateDescription(update)) => &update.group_id,
+            _ => return None,
+        })
+    }
+}
+
 impl GroupCoordinatorShard {
+    /// The memory of a group with its members and offsets, or 0 if it does not exist. The driver needs `topic_bytes` for each topic with offsets.
+    pub fn group_bytes(
+        &self,
+        hard: &GroupCoordinatorState,
+        id: &Arc<str>,
+        topic_bytes: usize,
+    ) -> usize {
+        let sizes = [
+            self.group(id).map(|group| group.size_bytes()),
+            hard.groups().get(id).map(|group| entry_bytes(id, group)),
+            hard.consumer_group(id).map(|group| size_bytes(id, group)),
+            hard.share_group(id).map(|group| {
+                let topics = group
+                    .state_topics
+                    .initializing
+                    .values()
+                    .chain(group.state_topics.initialized.values());
+                size_bytes(id, group)
+                    + SHARE_STATE_BYTES * topics.map(|topic| topic.partitions.len()).sum::<usize>()
+            }),
+            hard.streams_group(id).map(|group| {
+                let description = self
+                    .streams_seen
+                    .get(id)
+                    .and_then(|seen| seen.description.as_ref());
+                size_bytes(id, group) + description.map_or(0, |description| description.size())
+            }),
+            hard.offset_store()
+                .size_of_group(id)
+                .map(|(bytes, topics)| bytes + topics * topic_bytes),
+            // A transaction's marker does not name the group, so pending offsets count as committed.
+            hard.open_transactions().of_group(id).map(|topics| {
+                topics
+                    .values()
+                    .map(|offsets| offsets.len() * ENTRY_BYTES)
+                    .sum()
+            }),
+        ];
+        sizes.into_iter().flatten().sum()
+    }
+
     pub fn growth(&self, hard: &GroupCoordinatorState, request: &Request) -> Growth {
-        match self.added_bytes(hard, request) {
-            None | Some((_, 0)) => Growth::None,
-            Some((group_id, bytes)) if hard.knows(group_id) => Growth::Existing(bytes),
-            Some(_) => Growth::NewEntry,
+        let Some(id) = request.enlarged_group() else {
+            return Growth::None;
+        };
+        match self.added_bytes(hard, id, request) {
+            0 => Growth::None,
+            bytes if hard.knows(id) => Growth::Existing(bytes),
+            bytes => Growth::NewEntry(bytes),
         }
     }
 
-    /// Returns the group id and the bytes.
-    fn added_bytes<'a>(
-        &self,
-        hard: &GroupCoordinatorState,
-        request: &'a Request,
-    ) -> Option<(&'a Arc<str>, usize)> {
-        Some(match request {
-            Request::JoinGroup(join) => (&join.group_id, self.join_bytes(hard, join)),
-            Request::SyncGroup(sync) => (&sync.group_id, assignment_bytes(hard, sync)),
-            Request::OffsetCommit(commit) => (&commit.group_id, commit_bytes(hard, commit)),
-            Request::TxnOffsetCommit(txn) => {
-                (&txn.commit.group_id, commit_bytes(hard, &txn.commit))
-            }
+    fn added_bytes(&self, hard: &GroupCoordinatorState, id: &str, request: &Request) -> usize {
+        match request {
+            Request::JoinGroup(join) => self.join_bytes(hard, join),
+            Request::SyncGroup(sync) => assignment_bytes(hard, sync),
+            Request::OffsetCommit(commit) => commit_bytes(hard, commit),
+            Request::TxnOffsetCommit(txn) => commit_bytes(hard, &txn.commit),
             Request::ConsumerGroupHeartbeat(heartbeat) => {
-                let group = hard.consumer_group(&heartbeat.group_id);
+                let group = hard.consumer_group(id);
                 let replaced =
                     group.and_then(|group| group.static_member(heartbeat.instance_id.as_ref()?));
                 let member_id = replaced.map_or(&heartbeat.member_id, |member| &member.member_id);
                 let bytes = heartbeat.subscribed_topic_names.heap_bytes();
-                (
-                    &heartbeat.group_id,
-                    heartbeat_bytes(group, member_id, heartbeat.member_epoch, bytes),
-                )
+                heartbeat_bytes(group, member_id, heartbeat.member_epoch, bytes)
             }
             Request::Share(request) => match &**request {
                 ShareRequest::Heartbeat(heartbeat) => {
-                    let group = hard.share_group(&heartbeat.group_id);
+                    let group = hard.share_group(id);
                     let bytes = heartbeat.subscribed_topic_names.heap_bytes();
-                    (
-                        &heartbeat.group_id,
-                        heartbeat_bytes(group, &heartbeat.member_id, heartbeat.member_epoch, bytes),
-                    )
+                    heartbeat_bytes(group, &heartbeat.member_id, heartbeat.member_epoch, bytes)
                 }
-                ShareRequest::AlterOffsets(alter) => {
-                    (&alter.group_id, alter.topics.len() * ENTRY_BYTES)
-                }
-                _ => return None,
+                ShareRequest::AlterOffsets(alter) => alter.topics.len() * ENTRY_BYTES,
+                _ => 0,
             },
             Request::Streams(StreamsRequest::Heartbeat(heartbeat)) => {
-                let group = hard.streams_group(&heartbeat.group_id);
+                let group = hard.streams_group(id);
                 let bytes = heartbeat.tags.heap_bytes();
-                (
-                    &heartbeat.group_id,
-                    heartbeat_bytes(group, &heartbeat.member_id, heartbeat.member_epoch, bytes),
-                )
+                heartbeat_bytes(group, &heartbeat.member_id, heartbeat.member_epoch, bytes)
             }
             Request::Streams(StreamsRequest::UpdateDescription(update)) => {
-                (&update.group_id, update.description.size())
+                update.description.size()
             }
-            _ => return None,
-        })
+            _ => 0,
+        }
     }
 
     fn join_bytes(&self, hard: &GroupCoordinatorState, join: &JoinGroup) -> usize {

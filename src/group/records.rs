@@ -114,6 +114,16 @@ pub enum RecordError {
 }
 
 impl Record {
+    pub fn group_id(&self) -> &Arc<str> {
+        match self {
+            Self::OffsetCommit { group, .. }
+            | Self::GroupMetadata { group, .. }
+            | Self::Consumer { group, .. }
+            | Self::Share { group, .. }
+            | Self::Streams { group, .. } => group,
+        }
+    }
+
     pub fn tombstone_of_offset(group: &Arc<str>, topic: &Arc<str>, partition: i32) -> Record {
         Record::OffsetCommit {
             group: group.clone(),

@@ -293,7 +293,7 @@ impl Partition {
         if wait && state.is_under_min_isr() {
             return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
         }
-        self.check_producer_memory(&state, source.origin, records, now)?;
+        self.check_producer_memory(&mut state, source, records, now)?;
         let space = state.place.dir.space();
         if !space.admits(source.origin) {
             return Err(ProduceError::DiskFull {

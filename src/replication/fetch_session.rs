@@ -13,6 +13,7 @@ use std::sync::Arc;
 use indexmap::IndexMap;
 
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::{Holder, Slots};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
 /// A session that has been unused for this long can be evicted.
@@ -266,6 +267,8 @@ pub struct SessionCache {
     sessions: BTreeMap<i32, Slot>,
     by_last_use: BTreeSet<(TimestampMs, i32)>,
     evictions: u64,
+    /// Only the sessions of consumers.
+    holders: Slots<i32>,
 }
 
 impl SessionCache {
@@ -275,6 +278,7 @@ impl SessionCache {
             sessions: BTreeMap::new(),
             by_last_use: BTreeSet::new(),
             evictions: 0,
+            holders: Slots::default(),
         }
     }
 
@@ -393,6 +397,22 @@ impl SessionCache {
         id
     }
 
+    pub fn is_full(&self) -> bool {
+        self.sessions.len() >= self.slots
+    }
+
+    /// Evicts one session of an application that has far more sessions than `holder`. Returns whether it did.
+    pub fn make_room_for(&mut self, holder: &Holder) -> bool {
+        let victim = self.holders.victim_for(holder, 1);
+        victim.inspect(|id| self.evict(*id)).is_some()
+    }
+
+    pub fn set_holder(&mut self, id: i32, holder: Holder) {
+        if self.sessions.contains_key(&id) {
+            self.holders.insert(id, holder, 1);
+        }
+    }
+
     /// Sets the attachment of a session that was just opened.
     pub fn attach(&mut self, id: i32, attachment: Box<dyn Any + Send + Sync>) {
         if let Some(Slot::Here(session)) = self.sessions.get_mut(&id) {
@@ -432,7 +452,7 @@ impl SessionCache {
     /// Evicts the least recently used session if it has been idle for long. A follower's session can also evict a consumer's, and a larger
     /// session can evict an old, smaller one.
     fn evict_for(&mut self, partitions: usize, from_follower: bool, now: TimestampMs) -> bool {
-        if self.sessions.len() < self.slots {
+        if !self.is_full() {
             return true;
         }
         let Some(&(last_used, oldest)) = self.by_last_use.first() else {
@@ -493,6 +513,7 @@ impl SessionCache {
     }
 
     fn remove(&mut self, id: i32) {
+        self.holders.remove(&id);
         match self.sessions.remove(&id) {
             Some(Slot::Here(session)) => self.by_last_use.remove(&(session.last_used, id)),
             Some(Slot::CheckedOut { last_used, .. }) => self.by_last_use.remove(&(last_used, id)),

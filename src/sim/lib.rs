@@ -16,6 +16,7 @@ mod chance;
 mod clients;
 mod damage;
 mod disk;
+mod fairness;
 mod faults;
 mod founding;
 #[cfg(test)]

@@ -9,6 +9,9 @@ use crate::records::Record;
 use dohle_group::coordinator::Growth;
 use dohle_group::heap_size::{HeapSize, entry_bytes};
 
+/// A transactional id in the map, without its text and its partitions.
+const ENTRY_BYTES: usize = size_of::<(Arc<str>, TransactionMetadata)>() * 7 / 4;
+
 impl HeapSize for TransactionMetadata {
     fn heap_bytes(&self) -> usize {
         self.partitions.heap_bytes()
@@ -36,11 +39,16 @@ impl TxnCoordinatorState {
         self.size_bytes
     }
 
+    /// The memory that a transactional id keeps between transactions, or 0 if it does not exist.
+    pub fn idle_bytes(&self, id: &Arc<str>) -> usize {
+        self.get(id).map_or(0, |_| ENTRY_BYTES + id.heap_bytes())
+    }
+
     /// The partitions of a transaction do not count as growth, because they are removed when it ends.
     pub fn growth(&self, request: &Request) -> Growth {
         match request {
             Request::InitProducerId(init) if self.get(&init.transactional_id).is_none() => {
-                Growth::NewEntry
+                Growth::NewEntry(ENTRY_BYTES)
             }
             _ => Growth::None,
         }

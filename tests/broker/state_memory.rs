@@ -16,6 +16,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_dohle");
 
 struct SmallBroker {
     process: Child,
+    command: Command,
     kafka: SocketAddr,
     http: SocketAddr,
     _dir: tempfile::TempDir,
@@ -54,17 +55,38 @@ impl SmallBroker {
             .unwrap();
         let mut broker = Self {
             process,
+            command,
             kafka,
             http,
             _dir: dir,
         };
-        while TcpStream::connect(http).is_err()
-            || !broker.http("GET /health/ready", "").contains(" 200 ")
+        broker.wait_until_ready();
+        broker
+    }
+
+    fn wait_until_ready(&mut self) {
+        while TcpStream::connect(self.http).is_err()
+            || !self.http("GET /health/ready", "").contains(" 200 ")
         {
-            assert!(broker.process.try_wait().unwrap().is_none());
+            assert!(self.process.try_wait().unwrap().is_none());
             std::thread::sleep(Duration::from_millis(50));
         }
-        broker
+    }
+
+    fn kill_and_restart(&mut self) {
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
+        self.process = self.command.spawn().unwrap();
+        self.wait_until_ready();
+    }
+
+    fn client(&self, client_id: &str) -> Client {
+        let options = ClientOptions {
+            bootstrap: servers(&self.kafka.to_string()).unwrap(),
+            client_id: client_id.to_owned(),
+            ..ClientOptions::default()
+        };
+        Client::new(options, None)
     }
 
     fn http(&self, request: &str, body: &str) -> String {
@@ -95,9 +117,9 @@ impl SmallBroker {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_state_rejects_only_new_entries_and_is_explained() {
-    let broker = SmallBroker::start();
+    let mut broker = SmallBroker::start();
     fill_registry(&broker);
-    fill_coordinator(&broker).await;
+    fill_coordinator(&mut broker).await;
 }
 
 fn fill_registry(broker: &SmallBroker) {
@@ -122,24 +144,23 @@ fn fill_registry(broker: &SmallBroker) {
     assert!(register(10, &large).contains(" 200 "));
 }
 
-async fn fill_coordinator(broker: &SmallBroker) {
-    let options = ClientOptions {
-        bootstrap: servers(&broker.kafka.to_string()).unwrap(),
-        ..ClientOptions::default()
-    };
-    let client = Client::new(options, None);
-    let init = async |number: usize| {
-        let id = TransactionalId(StrBytes::from_string(format!("{number:030000}")));
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(id))
-            .with_transaction_timeout_ms(1_000);
-        client.call(To::Any, &request).await.unwrap().error_code
-    };
+async fn init(client: &Client, id: &str) -> i16 {
+    let request = InitProducerIdRequest::default()
+        .with_transactional_id(Some(TransactionalId(StrBytes::from_string(id.to_owned()))))
+        .with_transaction_timeout_ms(1_000);
+    client.call(To::Any, &request).await.unwrap().error_code
+}
+
+fn leaked_id(number: usize) -> String {
+    format!("job-{number:030000}")
+}
+
+async fn wait_for_coordinator(client: &Client) {
     let create_topic = FindCoordinatorRequest::default()
         .with_key_type(1)
         .with_key("id".into());
     let loaded = async {
-        while init(0).await != 0 {
+        while init(client, &leaked_id(0)).await != 0 {
             client.call(To::Any, &create_topic).await.unwrap();
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -147,12 +168,31 @@ async fn fill_coordinator(broker: &SmallBroker) {
     tokio::time::timeout(Duration::from_secs(60), loaded)
         .await
         .unwrap();
+}
+
+async fn fill_coordinator(broker: &mut SmallBroker) {
+    let client = broker.client("<i>leaky-1");
+    wait_for_coordinator(&client).await;
     let mut count = 1;
-    while count < 300 && init(count).await == 0 {
+    while count < 300 && init(&client, &leaked_id(count)).await == 0 {
         count += 1;
     }
     assert!((200..220).contains(&count), "{count}");
-    assert_eq!(init(count).await, ErrorCode::CoordinatorNotAvailable.code());
-    assert_eq!(init(0).await, 0);
+    assert_eq!(init(&client, &leaked_id(0)).await, 0);
+    assert_eq!(init(&client, "shop").await, 0);
     broker.assert_finding("rejects new groups and transactional ids");
+
+    broker.kill_and_restart();
+    let client = broker.client("<i>leaky-2");
+    wait_for_coordinator(&client).await;
+    assert_eq!(
+        init(&client, &leaked_id(count)).await,
+        ErrorCode::CoordinatorNotAvailable.code()
+    );
+    assert_eq!(init(&client, "billing").await, 0);
+    assert_eq!(init(&broker.client("other"), "job-1").await, 0);
+    broker.assert_finding("leaky-*");
+    assert!(!broker.http("GET /console/memory", "").contains("<i>leaky"));
+    let labels = r#"state="coordinators",user="ANONYMOUS",client_id="<i>leaky-*",name="job-*""#;
+    assert!(broker.http("GET /metrics", "").contains(labels));
 }

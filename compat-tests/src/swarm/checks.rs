@@ -282,12 +282,20 @@ pub fn findings(output: &str) -> Vec<Value> {
 }
 
 /// The causes of the findings. After an unclean election, they omit the reminder that the backup has the lost records, which stays for a day.
+/// They also omit the limits that leaked ids have reached.
 pub fn problems(shared: &Shared, output: &str) -> Vec<String> {
     let has_loss = shared.cluster.plan.includes(Action::UncleanElection);
+    let has_leak = shared.has(Feature::LeakedIds) && shared.has(Feature::MemoryLimit);
+    let of_leak = [
+        "of the limit for",
+        "new groups and transactional ids",
+        "state fills the memory",
+    ];
     findings(output)
         .iter()
         .filter_map(|finding| finding["cause"].as_str())
         .filter(|cause| !(has_loss && cause.contains("the backup has records that were lost")))
+        .filter(|cause| !(has_leak && of_leak.iter().any(|words| cause.contains(words))))
         .map(str::to_owned)
         .collect()
 }

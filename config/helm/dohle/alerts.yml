@@ -103,6 +103,11 @@ groups:
         for: 10m
         labels: {severity: ticket}
         annotations: {summary: "{{ $labels.instance }} has used up its memory budget, and is slowing clients down"}
+      - alert: ClientHoldsMuchState
+        expr: dohle_client_state_ratio > 0.25
+        for: 5m
+        labels: {severity: ticket}
+        annotations: {summary: "client {{ or $labels.client_id `(unknown)` }} of user {{ or $labels.user `(unknown)` }} holds much of the {{ $labels.state }} limit on {{ $labels.instance }}, with {{ $labels.name }}: run dohle explain memory"}
       - alert: AuditLogFailing
         expr: increase(dohle_audit_write_errors_total[2m]) > 0
         for: 5m

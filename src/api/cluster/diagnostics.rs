@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::RequestContext;
+use dohle_explain::client_state::NameKind;
 use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::internal_topics;
@@ -53,7 +54,7 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
     if tagged_fields.contains_key(&memory::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let report = json(memory_report::of(ctx.node.id));
+        let report = json(visible_memory(ctx));
         fields.extend(report.map(|report| (memory::TAG, report.into())));
     }
     if tagged_fields.contains_key(&declared_access::TAG) {
@@ -182,6 +183,19 @@ fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {
 
 fn json(diagnostics: impl Serialize) -> Option<Vec<u8>> {
     serde_json::to_vec(&diagnostics).ok()
+}
+
+fn visible_memory(ctx: &RequestContext) -> memory::Report {
+    let mut report = memory_report::of(&ctx.node);
+    report.hide_names_unless(&|kind, name| {
+        let resource = match kind {
+            NameKind::Topic => ResourceType::Topic,
+            NameKind::Group => ResourceType::Group,
+            NameKind::TransactionalId => ResourceType::TransactionalId,
+        };
+        ctx.may(Operation::Describe, resource, name)
+    });
+    report
 }
 
 fn diagnose(ctx: &RequestContext, question: Question) -> Option<Vec<u8>> {

@@ -59,6 +59,7 @@ pub(crate) fn client(ctx: &RequestContext, id: Uuid) -> Client {
         ("client_software_name", name.to_owned()),
         ("client_software_version", version.to_owned()),
         ("client_source_address", ctx.client.ip().to_string()),
+        ("user", ctx.principal.name().to_owned()),
         ("client_source_port", ctx.client.port().to_string()),
     ];
     let attributes = attributes.into();

@@ -31,7 +31,12 @@ pub(crate) async fn handle(
             let heartbeat = translate(&ctx, &request);
             let group_id = heartbeat.group_id.clone();
             let request = Request::ConsumerGroupHeartbeat(Box::new(heartbeat));
-            match ctx.node.groups.request(&group_id, request).await {
+            match ctx
+                .node
+                .groups
+                .request_from(ctx.sender(), &group_id, request)
+                .await
+            {
                 Reply::ConsumerGroupHeartbeat(reply) => reply,
                 _ => ConsumerGroupHeartbeatReply::failed(ErrorCode::UnknownServerError),
             }

@@ -40,7 +40,12 @@ pub(crate) async fn handle(ctx: RequestContext, request: JoinGroupRequest) -> Jo
         }
         Ok(()) => {
             let request = Request::JoinGroup(join);
-            match ctx.node.groups.request(&group_id, request).await {
+            match ctx
+                .node
+                .groups
+                .request_from(ctx.sender(), &group_id, request)
+                .await
+            {
                 Reply::JoinGroup(reply) => reply,
                 _ => JoinGroupReply::failed("", ErrorCode::UnknownServerError),
             }

@@ -63,7 +63,11 @@ async fn beat(
     }
     check(request, topology.as_ref())?;
     let heartbeat = StreamsRequest::Heartbeat(Box::new(heartbeat(ctx, request, topology)?));
-    let reply = ctx.node.groups.streams(&request.group_id, heartbeat).await;
+    let reply = ctx
+        .node
+        .groups
+        .streams_from(ctx.sender(), &request.group_id, heartbeat)
+        .await;
     let Some(StreamsReply::Heartbeat(reply)) = reply else {
         return Err(plain(ErrorCode::UnknownServerError));
     };

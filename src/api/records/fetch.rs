@@ -24,6 +24,7 @@ use self::session_state::SessionState;
 use super::{long_polls, proxy};
 use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Holder;
 use dohle_base::memory::budget;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_log::FetchedSlice;
@@ -338,12 +339,25 @@ impl<'a> InSession<'a> {
     ) -> i32 {
         let mut state = SessionState::new();
         let bytes = session_bytes(answered.iter().map(|(key, ..)| key));
-        if !state.resize(self.ctx, kind.from_follower, bytes) {
+        let topic = match answered.first() {
+            Some(((FetchTopic::Name(name), _), ..)) => name.to_string(),
+            Some(((FetchTopic::Id(id), _), ..)) => id.to_string(),
+            None => String::new(),
+        };
+        let holder = Holder::new(self.ctx.sender(), &topic);
+        let mut has_memory = state.resize(self.ctx, kind.from_follower, bytes);
+        let mut sessions = self.ctx.node.fetch_sessions.lock();
+        if (!has_memory || sessions.is_full()) && sessions.make_room_for(&holder) {
+            has_memory = state.resize(self.ctx, kind.from_follower, bytes);
+        }
+        if !has_memory {
             return 0;
         }
-        let mut sessions = self.ctx.node.fetch_sessions.lock();
         let id = sessions.open(answered, kind, rand::random(), self.ctx.node.now());
         sessions.attach(id, state);
+        if !kind.from_follower {
+            sessions.set_holder(id, holder);
+        }
         id
     }
 

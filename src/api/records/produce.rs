@@ -484,7 +484,7 @@ fn append(
         let unverified = Unverified { partition, guard };
         return Ok(Appending::Postponed(unverified, records));
     }
-    append_now(&partition, &records, summary, acks, now).map(Appending::Appended)
+    append_now(&partition, &records, source(ctx, summary), acks, now).map(Appending::Appended)
 }
 
 /// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
@@ -521,7 +521,15 @@ fn append_verified(
         let (topic, index) = postponed.place;
         let partition = postponed.unverified.partition;
         let (records, summary) = (&*postponed.records, postponed.summary.as_ref());
-        let append = || append_now(&partition, records, summary, acks, ctx.node.now());
+        let append = || {
+            append_now(
+                &partition,
+                records,
+                source(ctx, summary),
+                acks,
+                ctx.node.now(),
+            )
+        };
         let answer = answer_of(verified.and_then(|()| append()), topic, index, committing);
         let Some(topic) = response.topics.get_mut(topic) else {
             continue;
@@ -540,21 +548,23 @@ fn append_verified(
     }
 }
 
+fn source<'a>(ctx: &'a RequestContext, summary: Option<&'a RecordSummary>) -> AppendSource<'a> {
+    AppendSource {
+        origin: AppendOrigin::Client,
+        summary,
+        client: ctx.sender(),
+    }
+}
+
 fn append_now(
     partition: &Arc<Partition>,
     records: &[u8],
-    summary: Option<&RecordSummary>,
+    source: AppendSource<'_>,
     acks: i16,
     now: TimestampMs,
 ) -> Result<AppendedPartition, ProducePartitionResponse> {
     let index = partition.index;
-    let origin = AppendOrigin::Client;
-    match partition.append(
-        records,
-        AppendSource { origin, summary },
-        acks == ACKS_ALL,
-        now,
-    ) {
+    match partition.append(records, source, acks == ACKS_ALL, now) {
         Ok(appended) => Ok((
             ProducePartitionResponse {
                 base_offset: appended.info.first_offset,

@@ -90,7 +90,12 @@ async fn apply_offsets(
         group_id: Arc::clone(group),
         topics,
     });
-    match ctx.node.share_group(group, share_request).await {
+    match ctx
+        .node
+        .share_context
+        .share_group_from(ctx.sender(), group, share_request)
+        .await
+    {
         ShareReply::AlterOffsets(to_make) => {
             Ok(ctx.node.initialize_share_state(group, &to_make?).await)
         }

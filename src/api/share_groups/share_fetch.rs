@@ -17,6 +17,7 @@ use super::share_acks::{AckSender, Acknowledged, Batch, acknowledge, check, lock
 use crate::groups::group_text::wire;
 use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::{Holder, pattern};
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_group::share::partition::Wanted;
 use dohle_group::share::session::{FINAL_EPOCH, INITIAL_EPOCH, Listed, Place, SessionKey};
@@ -169,10 +170,14 @@ async fn open_or_continue(
             .map(|listed_partition| listed_partition.place);
         let connection = ctx.shares.id(&ctx.node);
         let limit = usize::try_from(limit).unwrap_or(0);
+        let holder = Holder::new(ctx.sender(), &pattern(&key.group));
         let opened = shares
             .sessions
             .lock()
-            .open(key.clone(), places, connection, limit);
+            .open_for((key, holder), places, connection, limit);
+        if let Ok(Some(evicted)) = &opened {
+            shares.close(&ctx.node, evicted);
+        }
         if opened.is_err() {
             // Delay the error, because a rejected client retries immediately.
             let wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0));
@@ -180,7 +185,7 @@ async fn open_or_continue(
         } else {
             shares.opened(&ctx.node, key).await;
         }
-        return opened;
+        return opened.map(drop);
     }
     let continued =
         shares

@@ -41,7 +41,12 @@ pub(crate) async fn handle(
     };
     let group = Arc::clone(&heartbeat.group_id);
     let request = ShareRequest::Heartbeat(heartbeat);
-    let ShareReply::Heartbeat(mut reply) = ctx.node.share_group(&group, request).await else {
+    let ShareReply::Heartbeat(mut reply) = ctx
+        .node
+        .share_context
+        .share_group_from(ctx.sender(), &group, request)
+        .await
+    else {
         return answer(ShareGroupHeartbeatReply::failed(
             ErrorCode::UnknownServerError,
         ));

@@ -208,3 +208,24 @@ async fn a_memory_shortage_evicts_the_session() {
         ErrorCode::FetchSessionIdNotFound.code()
     );
 }
+
+#[tokio::test]
+async fn abandoned_sessions_make_room_for_another_application() {
+    let (mut consumer, _) = Consumer::idle().await;
+    *consumer.ctx.node.fetch_sessions.lock() =
+        dohle_replication::fetch_session::SessionCache::new(10);
+    let mut gets_session = async |client_id: &str| {
+        let topic = FetchTopic::default()
+            .with_topic(TopicName(StrBytes::from_static_str("a")))
+            .with_partitions(vec![FetchPartition::default().with_fetch_offset(1)]);
+        consumer.ctx.client_id = Some(client_id.into());
+        consumer.request = FetchRequest::default()
+            .with_session_epoch(0)
+            .with_topics(vec![topic]);
+        consumer.fetch(0, 1).await.session_id != 0
+    };
+    for job in 0..12 {
+        assert_eq!(gets_session(&format!("consumer-job-{job}")).await, job < 10);
+    }
+    assert!(gets_session("shop").await);
+}

@@ -55,7 +55,12 @@ async fn init(
         expected: (id != -1).then_some((ProducerId(id), ProducerEpoch(epoch))),
         fresh_id: None,
     };
-    match ctx.node.init_transactional_producer(init).await? {
+    match ctx
+        .node
+        .txn_context
+        .init_transactional_producer(ctx.sender(), init)
+        .await?
+    {
         Answer::Producer(id, epoch) => Ok((id, epoch)),
         _ => Err(ErrorCode::UnknownServerError),
     }

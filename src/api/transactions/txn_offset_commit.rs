@@ -70,7 +70,12 @@ pub(crate) async fn handle(
         commit,
     });
     let reply = match join(&ctx, &request).await {
-        Ok(()) => ctx.node.groups.request(&group_id, commit).await,
+        Ok(()) => {
+            ctx.node
+                .groups
+                .request_from(ctx.sender(), &group_id, commit)
+                .await
+        }
         Err(error) => commit.refuse(error),
     };
     if let Reply::OffsetCommit(replies) = reply {

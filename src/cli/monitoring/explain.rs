@@ -132,7 +132,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let findings = broker::offer_drains(&facts::drainable(client, &found).await, findings);
             let findings = facts::with_low_space(client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(client, &found, findings).await;
-            let findings = facts::with_memory(client, &found, findings).await;
+            let findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
             let findings = tiers::explain(facts::tier_problems_on(client, id).await, findings);
             Ok(Answer::of(findings, broker::healthy_summary(id)))
         }),
@@ -187,7 +187,7 @@ fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
 fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
     let (reports, findings) = context
         .cluster
-        .run(async |client| Ok(facts::memory(client).await?))?;
+        .run(async |client| Ok(facts::memory(client, &|_, _| true).await?))?;
     for report in &reports {
         if context.output.json {
             println_line(&json!(report).to_string());
@@ -259,7 +259,7 @@ fn all(context: &ExplainContext<'_>) -> Result<(), String> {
         let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
         let findings = facts::with_retention_hold(client, findings).await;
         let findings = facts::with_stalled_disks(client, &brokers, findings).await;
-        let findings = facts::with_memory(client, &brokers, findings).await;
+        let findings = facts::with_memory(client, &brokers, &|_, _| true, findings).await;
         let mut findings = tiers::explain(facts::tier_problems(client, None).await, findings);
         findings.extend(tables::explain(&facts::tables(client, None).await));
         findings.extend(facts::zone_problems(client, &brokers, &|_| true).await);

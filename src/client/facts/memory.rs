@@ -9,18 +9,22 @@ use super::soon;
 use crate::{Client, ClientError, To};
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::client_state::IsVisible;
 use dohle_explain::memory::{Report, TAG, explain, unknown};
 use dohle_protocol::messages::DescribeClusterRequest;
 
 type Diagnosis = (Vec<Report>, Vec<Finding>);
 
 /// The reports of all live brokers, ordered by id, and their findings. A missing report is a finding too.
-pub fn memory(client: &Client) -> BoxFuture<'_, Result<Diagnosis, ClientError>> {
+pub fn memory<'a>(
+    client: &'a Client,
+    is_visible: IsVisible<'a>,
+) -> BoxFuture<'a, Result<Diagnosis, ClientError>> {
     Box::pin(async move {
         let brokers = client.live_brokers().await?;
         let mut ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
         ids.sort_unstable();
-        let reports = query_brokers(client, ids.clone()).await;
+        let reports = query_brokers(client, ids.clone(), is_visible).await;
         ids.retain(|id| reports.iter().all(|report| report.broker != *id));
         let findings = reports
             .iter()
@@ -35,23 +39,27 @@ pub fn memory(client: &Client) -> BoxFuture<'_, Result<Diagnosis, ClientError>> 
 pub fn with_memory<'a>(
     client: &'a Client,
     brokers: &'a [BrokerFacts],
+    is_visible: IsVisible<'a>,
     mut findings: Vec<Finding>,
 ) -> BoxFuture<'a, Vec<Finding>> {
     let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
     let ids = alive.map(|facts| facts.id).collect();
     Box::pin(async move {
-        let reports = query_brokers(client, ids).await;
+        let reports = query_brokers(client, ids, is_visible).await;
         findings.extend(reports.iter().flat_map(explain));
         findings
     })
 }
 
-async fn query_brokers(client: &Client, ids: Vec<i32>) -> Vec<Report> {
+async fn query_brokers(client: &Client, ids: Vec<i32>, is_visible: IsVisible<'_>) -> Vec<Report> {
     let requests = ids.into_iter().map(|id| async move {
         let request = DescribeClusterRequest::default()
             .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
         let response = soon(client.call(To::Broker(id), &request)).await.ok()?;
-        serde_json::from_slice::<Report>(response.unknown_tagged_fields.get(&TAG)?).ok()
+        let mut report: Report =
+            serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()?;
+        report.hide_names_unless(is_visible);
+        Some(report)
     });
     join_all(requests).await.into_iter().flatten().collect()
 }

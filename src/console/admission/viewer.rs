@@ -11,6 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use crate::render::response::PageError;
 use crate::state::ConsoleState;
 use dohle_client::ClientError;
+use dohle_explain::client_state::NameKind;
 use dohle_net::http::Peer;
 use dohle_net::http_access::Visitor;
 use dohle_net::http_caller::{Caller, HIDDEN_DETAILS};
@@ -90,6 +91,15 @@ impl Viewer {
 
     pub(crate) fn may_describe_group(&self, group: &str) -> bool {
         self.may(Operation::Describe, ResourceType::Group, group)
+    }
+
+    pub(crate) fn may_describe_name(&self, kind: NameKind, name: &str) -> bool {
+        let resource = match kind {
+            NameKind::Topic => ResourceType::Topic,
+            NameKind::Group => ResourceType::Group,
+            NameKind::TransactionalId => ResourceType::TransactionalId,
+        };
+        self.may(Operation::Describe, resource, name)
     }
 
     pub(crate) fn may_describe_cluster(&self) -> bool {

@@ -207,7 +207,13 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let findings = with_damage(viewer, damaged, findings);
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
-    let findings = facts::with_memory(&client, &brokers, findings).await;
+    let findings = facts::with_memory(
+        &client,
+        &brokers,
+        &|kind, name| viewer.may_describe_name(kind, name),
+        findings,
+    )
+    .await;
     let mut findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
     let statuses = crate::tables::find(state, viewer, None).await?;
     findings.extend(tables::explain(&statuses));
@@ -239,7 +245,13 @@ async fn explain(
             let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let findings = facts::with_stalled_disks(&client, &found, findings).await;
-            let findings = facts::with_memory(&client, &found, findings).await;
+            let findings = facts::with_memory(
+                &client,
+                &found,
+                &|kind, name| viewer.may_describe_name(kind, name),
+                findings,
+            )
+            .await;
             Ok(Answer::of(
                 with_tiers(viewer, problems, findings),
                 all_clear,

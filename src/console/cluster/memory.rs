@@ -26,7 +26,10 @@ async fn find(
     viewer: &Viewer,
 ) -> Result<(Vec<Report>, Vec<Finding>), PageError> {
     viewer.needs_cluster()?;
-    Ok(facts::memory(&*state.client()?).await?)
+    Ok(facts::memory(&*state.client()?, &|kind, name| {
+        viewer.may_describe_name(kind, name)
+    })
+    .await?)
 }
 
 async fn as_json(

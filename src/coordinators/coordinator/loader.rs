@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::memory::Holdings;
 use super::{Decoded, RecordUnreadable, ShardMachine};
 use dohle_base::types::{Offset, ProducerId};
 use dohle_protocol::record::Records;
@@ -55,6 +56,15 @@ impl<M: ShardMachine> Default for Loader<M> {
 impl<M: ShardMachine> Loader<M> {
     /// Replays the complete batches at the start of `bytes`, from offset `from`. Returns the next offset, or `None` if there is no complete batch.
     pub fn load(&mut self, bytes: &[u8], from: Offset) -> Result<Option<Offset>, LoadError> {
+        self.load_with_holdings(bytes, from, &mut Holdings::default())
+    }
+
+    pub(super) fn load_with_holdings(
+        &mut self,
+        bytes: &[u8],
+        from: Offset,
+        holdings: &mut Holdings,
+    ) -> Result<Option<Offset>, LoadError> {
         let mut next = None;
         for batch in Batches::new(bytes) {
             let (header, batch) = match batch {
@@ -67,7 +77,7 @@ impl<M: ShardMachine> Loader<M> {
             if header.is_control() {
                 self.load_control(&header, batch)?;
             } else {
-                self.load_batch(&header, batch, from)?;
+                self.load_batch(&header, batch, from, holdings)?;
             }
         }
         Ok(next)
@@ -78,6 +88,7 @@ impl<M: ShardMachine> Loader<M> {
         header: &BatchHeader,
         batch: &[u8],
         from: Offset,
+        holdings: &mut Holdings,
     ) -> Result<(), LoadError> {
         let producer = match header.is_transactional() {
             true => header.producer_id,
@@ -85,7 +96,7 @@ impl<M: ShardMachine> Loader<M> {
         };
         for record in &Records::new(batch, MAX_DECOMPRESSED_BYTES)? {
             let record = record?;
-            let offset = record.offset;
+            let (offset, headers) = (record.offset, record.headers);
             if offset < from {
                 continue;
             }
@@ -95,6 +106,7 @@ impl<M: ShardMachine> Loader<M> {
                 Decoded::Record(record) => {
                     self.records += 1;
                     M::replay(&mut self.state, &record, offset, producer);
+                    holdings.on_loaded::<M>(&self.state, &record, headers);
                 }
                 Decoded::UnknownKey { version } => {
                     *self.skipped.entry(version).or_default() += 1;

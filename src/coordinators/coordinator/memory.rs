@@ -1,68 +1,221 @@
-//! Charges a shard's state to the memory budget, and rejects requests that would enlarge the state beyond the coordinators' limit.
+//! Charges a shard's state to the memory budget, and each group or transactional id to the client that created it. `dohle_base::fairness` decides
+//! which requests may enlarge the state. Stored state always loads, even above the limit.
 //!
-//! Stored state always loads, even above the limit. At the limit, new groups and transactional ids are rejected. Each shard may still grow by a
-//! small allowance, so that existing groups can replace their members, and a runaway group affects only its own shard.
+//! The next coordinator learns an entry's holder from a record header, which Kafka and earlier releases ignore. The header is written only for large
+//! holders, and at the limit. Other loaded entries have no known client until one uses them.
 
-use std::sync::LazyLock;
+use std::collections::HashMap;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use dohle_base::memory::{Budget, Lease, Purpose};
-use dohle_explain::memory::coordinator_limit;
+use dohle_base::fairness::{Change, Client, Demand, Holder, Holding, Pool, fingerprint, pattern};
+use dohle_base::memory::{Budget, Lease, Purpose, budget};
+use dohle_base::types::TimestampMs;
 use dohle_group::coordinator::Growth;
 use dohle_host::log_limit::LogLimit;
+use dohle_protocol::record::{Header, Headers};
 
-/// The allowances of the default 50 shards add up to the last quarter of the coordinators' share.
-const ALLOWANCES_PER_SHARE: usize = 200;
+use super::ShardMachine;
+
+const HOLDER_HEADER: &[u8] = b"dohle.holder.1";
+/// An entry of `holdings`, with its share of the unused slots.
+const HOLDING_BYTES: usize = 56;
 
 static REJECTIONS: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
 
+/// The holders of all coordinator state in this process.
+pub fn holders() -> &'static Pool {
+    static POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(budget(), Purpose::Coordinators));
+    &POOL
+}
+
+/// Charges by the fingerprint of their group or transactional id.
+#[derive(Debug, Default)]
+pub(super) struct Holdings(HashMap<u64, Holding>);
+
+impl Holdings {
+    /// Call this after the record is replayed.
+    pub fn on_loaded<M: ShardMachine>(
+        &mut self,
+        hard: &M::Hard,
+        record: &M::Record,
+        mut headers: Headers<'_>,
+    ) {
+        let Some(id) = M::id_of_record(record) else {
+            return;
+        };
+        if let Some(header) = headers.find(|header| header.key == HOLDER_HEADER) {
+            self.0.entry(fingerprint(id)).or_insert_with(|| {
+                let holder = Holder::decode(header.value.unwrap_or_default());
+                holders().charge(&holder, HOLDING_BYTES, Change::Loaded)
+            });
+        } else if !self.0.is_empty() && !M::is_stored(hard, id) {
+            self.0.remove(&fingerprint(id));
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct ShardMemory {
-    budget: Budget,
+    pool: Pool,
     lease: Lease,
-    /// The shard's size when it first saw the coordinators at their limit. `None` below the limit.
-    bytes_at_limit: Option<usize>,
+    state_bytes: usize,
+    holdings: HashMap<u64, Holding>,
+    /// The ids that the current decision may have resized.
+    touched: Vec<Arc<str>>,
+    has_new_holding: bool,
+}
+
+impl Default for ShardMemory {
+    fn default() -> Self {
+        Self::new(budget(), holders())
+    }
 }
 
 impl ShardMemory {
-    pub fn new(budget: &Budget) -> Self {
+    pub fn new(budget: &Budget, pool: &Pool) -> Self {
         Self {
-            budget: budget.clone(),
+            pool: pool.clone(),
             lease: budget.charge(Purpose::Coordinators, 0),
-            bytes_at_limit: None,
+            state_bytes: 0,
+            holdings: HashMap::new(),
+            touched: Vec::new(),
+            has_new_holding: false,
         }
     }
 
-    pub fn set_size(&mut self, bytes: usize) {
-        self.lease.resize(bytes);
+    /// Charges every loaded entry.
+    pub fn restore<M: ShardMachine>(&mut self, hard: &M::Hard, soft: &M::Soft, loaded: Holdings) {
+        self.holdings = loaded.0;
+        let mut count = 0;
+        // Ids are sorted, so most have the pattern of their predecessor.
+        let mut unknown = (String::new(), Holder::new(None, ""));
+        for id in M::ids(hard, soft) {
+            let bytes = HOLDING_BYTES + M::entry_bytes(hard, soft, id);
+            let holding = self.holdings.entry(fingerprint(id)).or_insert_with(|| {
+                let name = pattern(id);
+                if name != unknown.0 {
+                    unknown = (name.clone(), Holder::new(None, &name));
+                }
+                self.pool.charge(&unknown.1, bytes, Change::Loaded)
+            });
+            holding.resize(bytes, Change::Loaded);
+            count += 1;
+        }
+        // The offsets of an aborted transaction disappear without a tombstone.
+        if self.holdings.len() > count {
+            let stored =
+                M::ids(hard, soft).filter_map(|id| self.holdings.remove_entry(&fingerprint(id)));
+            self.holdings = stored.collect();
+        }
+        self.resize_lease();
     }
 
-    pub fn admits(&mut self, topic: &str, growth: impl FnOnce() -> Growth) -> bool {
-        let usage = self.budget.usage(Purpose::Coordinators);
-        let (used_bytes, limit_bytes) = (usage.used_bytes, coordinator_limit(usage.share_bytes));
-        if used_bytes < limit_bytes {
-            self.bytes_at_limit = None;
+    fn resize_lease(&mut self) {
+        self.lease
+            .resize(self.state_bytes + self.holdings.len() * HOLDING_BYTES);
+    }
+
+    /// If this returns true, `update` must follow the request's decision.
+    pub fn admits<M: ShardMachine>(
+        &mut self,
+        (hard, soft): (&M::Hard, &M::Soft),
+        request: &M::Request,
+        client: Option<Client<'_>>,
+        now: TimestampMs,
+    ) -> bool {
+        let Some(id) = M::id_of_request(request) else {
             return true;
-        }
-        let size = self.lease.bytes();
-        let max_size =
-            *self.bytes_at_limit.get_or_insert(size) + usage.share_bytes / ALLOWANCES_PER_SHARE;
-        let rejected = match growth() {
-            Growth::None => return true,
-            Growth::Existing(bytes) if size + bytes <= max_size => return true,
-            Growth::Existing(_) => "new members or offsets of an existing group",
-            Growth::NewEntry => "a new group or transactional id",
         };
-        if let Some(suppressed) = REJECTIONS.admit(Instant::now()) {
-            dohle_base::warn!(
-                topic,
-                rejected,
-                used_bytes,
-                limit_bytes,
-                suppressed,
-                "coordinator memory limit reached; delete unused groups, or raise memory.budget.bytes"
-            );
+        let key = fingerprint(id);
+        let bytes = || HOLDING_BYTES + M::entry_bytes(hard, soft, id);
+        let known = self
+            .holdings
+            .get(&key)
+            .map(|holding| holding.holder().clone());
+        let known = known.filter(|holder| holder.has_client() || client.is_none());
+        let is_known = known.is_some();
+        let holder = known.unwrap_or_else(|| Holder::new(client, &pattern(id)));
+        let level = self.pool.level();
+        let demand = match level.is_full().then(|| M::growth(hard, soft, request)) {
+            None | Some(Growth::None) => None,
+            Some(Growth::Existing(bytes)) => Some(Demand {
+                bytes,
+                new_id: None,
+            }),
+            Some(Growth::NewEntry(bytes)) => Some(Demand {
+                bytes: bytes + id.len(),
+                new_id: Some(key),
+            }),
+        };
+        if let Some(demand) = demand {
+            // Members of a classic group can expire without a record.
+            if let Some(holding) = self.holdings.get_mut(&key) {
+                holding.resize(bytes(), Change::Loaded);
+            }
+            if !self.pool.admits(&holder, demand, now) {
+                log_rejection(id, client, level.limit_bytes());
+                return false;
+            }
         }
-        false
+        if !is_known {
+            let change = match self.holdings.contains_key(&key) {
+                true => Change::Loaded,
+                false => Change::Requested,
+            };
+            self.holdings
+                .insert(key, self.pool.charge(&holder, bytes(), change));
+            self.has_new_holding = true;
+        }
+        self.touch(Some(id));
+        true
+    }
+
+    pub fn touch(&mut self, id: Option<&Arc<str>>) {
+        if self.touched.last() != id {
+            self.touched.extend(id.cloned());
+        }
+    }
+
+    /// The header for one record of a batch about `id`.
+    pub fn header(&self, id: Option<&Arc<str>>) -> Option<Header<'_>> {
+        let holding = self.holdings.get(&fingerprint(id?))?;
+        (holding.is_significant() && holding.holder().has_client()).then(|| Header {
+            key: HOLDER_HEADER,
+            value: Some(holding.holder().encode()),
+        })
+    }
+
+    /// Measures the entries that a decision has touched.
+    pub fn update<M: ShardMachine>(&mut self, hard: &M::Hard, soft: &M::Soft) {
+        let touched = std::mem::take(&mut self.touched);
+        let before = std::mem::replace(&mut self.state_bytes, M::size_bytes(hard, soft));
+        if !std::mem::take(&mut self.has_new_holding) && before == self.state_bytes {
+            return;
+        }
+        for id in touched {
+            let (key, bytes) = (fingerprint(&id), M::entry_bytes(hard, soft, &id));
+            if bytes == 0 {
+                self.holdings.remove(&key);
+            } else if let Some(holding) = self.holdings.get_mut(&key) {
+                holding.resize(HOLDING_BYTES + bytes, Change::Requested);
+            }
+        }
+        if self.holdings.capacity() / 4 > self.holdings.len() {
+            self.holdings.shrink_to_fit();
+        }
+        self.resize_lease();
+    }
+}
+
+fn log_rejection(id: &str, client: Option<Client<'_>>, limit_bytes: usize) {
+    if let Some(suppressed) = REJECTIONS.admit(Instant::now()) {
+        dohle_base::warn!(
+            ids = pattern(id),
+            ?client,
+            limit_bytes,
+            suppressed,
+            "coordinator memory limit reached; delete unused groups, or raise memory.budget.bytes"
+        );
     }
 }

@@ -11,6 +11,7 @@ pub mod shard;
 pub mod shards;
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
@@ -18,6 +19,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::LeaderEpoch;
 use dohle_group::coordinator::{Coordinator, Growth, ReplyToken};
 
+pub use memory::holders;
 pub use shard::{RunningShard, ShardOptions};
 pub use shards::LedShards;
 
@@ -76,6 +78,28 @@ pub trait ShardMachine:
 
     /// An estimate of the state's memory. The driver calls this after every decision, so it must use running totals.
     fn size_bytes(_hard: &Self::Hard, _soft: &Self::Soft) -> usize {
+        0
+    }
+
+    /// The group or transactional id that a request can create or enlarge.
+    fn id_of_request(_request: &Self::Request) -> Option<&Arc<str>> {
+        None
+    }
+
+    fn id_of_record(_record: &Self::Record) -> Option<&Arc<str>> {
+        None
+    }
+
+    fn ids<'a>(_hard: &'a Self::Hard, _soft: &'a Self::Soft) -> impl Iterator<Item = &'a Arc<str>> {
+        std::iter::empty()
+    }
+
+    fn is_stored(_hard: &Self::Hard, _id: &str) -> bool {
+        false
+    }
+
+    /// The memory that is charged to the holder of an id, or 0 if the id does not exist.
+    fn entry_bytes(_hard: &Self::Hard, _soft: &Self::Soft, _id: &Arc<str>) -> usize {
         0
     }
 

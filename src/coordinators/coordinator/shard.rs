@@ -22,10 +22,10 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::ShardMachine;
-use super::memory::ShardMemory;
+use super::memory::{Holdings, ShardMemory};
 use super::reachability::Reachability;
 use dohle_base::error::ErrorCode;
-use dohle_base::memory::budget;
+use dohle_base::fairness::Client;
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{AppendOrigin, Offset, ProducerId, TimestampMs};
 use dohle_group::coordinator::{
@@ -137,7 +137,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 waiting: HashMap::new(),
                 next_token: 0,
                 reachability: Reachability::default(),
-                memory: ShardMemory::new(budget()),
+                memory: ShardMemory::default(),
                 unloaded: false,
             }),
             options,
@@ -147,10 +147,23 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         shard
     }
 
+    pub(super) fn restore_holdings(&self, loaded: Holdings) {
+        let state = &mut *long_work::lock(&self.state);
+        state.memory.restore::<M>(&state.hard, &state.soft, loaded);
+    }
+
     /// Submits a request, and waits until its reply is released.
     pub async fn request(&self, request: M::Request) -> M::Reply {
+        self.request_from(None, request).await
+    }
+
+    pub(super) async fn request_from(
+        &self,
+        client: Option<Client<'_>>,
+        request: M::Request,
+    ) -> M::Reply {
         let gone = M::refuse(&request, ErrorCode::NotCoordinator);
-        match self.submit(request) {
+        match self.submit_from(client, request) {
             Some(reply) => reply.await.unwrap_or(gone),
             None => gone,
         }
@@ -158,6 +171,14 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// Returns the receiver for the reply, or `None` if the shard is unloaded.
     pub fn submit(&self, request: M::Request) -> Option<oneshot::Receiver<M::Reply>> {
+        self.submit_from(None, request)
+    }
+
+    fn submit_from(
+        &self,
+        client: Option<Client<'_>>,
+        request: M::Request,
+    ) -> Option<oneshot::Receiver<M::Reply>> {
         let mut state = long_work::lock(&self.state);
         if state.unloaded {
             return None;
@@ -169,7 +190,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let State {
             hard, soft, memory, ..
         } = &mut *state;
-        if !memory.admits(M::TOPIC, || M::growth(hard, soft, &request)) {
+        if !memory.admits::<M>((hard, soft), &request, client, self.now().wall) {
             state.answer(
                 token,
                 M::refuse(&request, ErrorCode::CoordinatorNotAvailable),
@@ -284,9 +305,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 work.extend(state.release_head(Outcome::Committed, now));
             }
         }
-        state
-            .memory
-            .set_size(M::size_bytes(&state.hard, &state.soft));
+        state.memory.update::<M>(&state.hard, &state.soft);
     }
 
     /// Appends a no-op record, whose commit confirms that this node is still the coordinator.
@@ -326,17 +345,14 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let mut commit = None;
         let mut rest = decision.records.as_slice();
         while !rest.is_empty() {
-            let limit = match decision.splittable {
-                true => self.log.max_batch_bytes(),
-                false => usize::MAX,
-            };
-            let (batch, count) = self.batch(rest, decision.transaction, limit, now);
+            let (batch, count) = self.batch(rest, decision, &state.memory, now);
             let appended = self.log_append(&batch, origin, now)?;
             let (written, later) = rest.split_at_checked(count).unwrap_or((rest, &[]));
             for (record, delta) in written.iter().zip(0..) {
                 let offset = appended.base_offset.plus(delta);
                 M::replay(&mut state.hard, record, offset, producer);
                 M::tell(record);
+                state.memory.touch(M::id_of_record(record));
             }
             rest = later;
             commit = Some(appended.into());
@@ -376,12 +392,16 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     fn batch(
         &self,
         records: &[M::Record],
-        transaction: InTransaction,
-        limit: usize,
+        decision: &DecisionOf<M>,
+        memory: &ShardMemory,
         now: Now,
     ) -> (Vec<u8>, usize) {
+        let limit = match decision.splittable {
+            true => self.log.max_batch_bytes(),
+            false => usize::MAX,
+        };
         let mut batch = BatchBuilder::new(Offset::ZERO, self.options.compression);
-        if let InTransaction::Of(producer, epoch) = transaction {
+        if let InTransaction::Of(producer, epoch) = decision.transaction {
             batch = batch
                 .producer(producer, epoch, NO_SEQUENCE)
                 .transactional(true);
@@ -394,7 +414,9 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             if count > 0 && batch.uncompressed_bytes() + size > limit {
                 break;
             }
-            batch.append(now.wall, Some(&key), value.as_deref(), &[]);
+            let id = M::id_of_record(record).filter(|_| count == 0 && value.is_some());
+            let header = memory.header(id);
+            batch.append(now.wall, Some(&key), value.as_deref(), header.as_slice());
             count += 1;
         }
         (batch.build(), count)

@@ -19,10 +19,12 @@ use tokio::sync::{Semaphore, oneshot};
 
 use super::ShardMachine;
 use super::loader::{LoadError, Loader};
+use super::memory::Holdings;
 use super::shard::{CoordinatorLog, LogAppend, RunningShard};
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Client;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, TimestampMs};
 use dohle_controller::topic_image::TopicImage;
@@ -234,7 +236,8 @@ impl<M: ShardMachine> LedShards<M> {
             Err(code) => return self.fail(index, term_epoch, &LoadError::Read(code.to_string())),
         };
         let had_damage = partition.damage_report().is_some();
-        let state = match read_state::<M>(&partition) {
+        let mut holdings = Holdings::default();
+        let state = match read_with_holdings::<M>(&partition, &mut holdings) {
             Ok(state) => state,
             Err(_) if had_damage || partition.collect_damage() => {
                 return self.load_after_repair(partition, term_epoch);
@@ -249,6 +252,7 @@ impl<M: ShardMachine> LedShards<M> {
         let config = self.config.load();
         let (options, soft) = (M::options(&config), M::begin(&config, term_epoch));
         let shard = RunningShard::start(log, options, state, soft);
+        shard.restore_holdings(holdings);
         loop {
             queued
                 .into_iter()
@@ -390,11 +394,20 @@ impl<M: ShardMachine> LedShards<M> {
 
     /// Sends a request to a partition's shard. If another node may have taken over, first waits briefly for the lease.
     pub async fn request_of(&self, index: PartitionId, request: M::Request) -> M::Reply {
+        self.request_from(None, index, request).await
+    }
+
+    pub(crate) async fn request_from(
+        &self,
+        client: Option<Client<'_>>,
+        index: PartitionId,
+        request: M::Request,
+    ) -> M::Reply {
         if self.shard(index).is_ok_and(|shard| !shard.is_sole()) {
             self.partitions.isr_changes().lease().wait().await;
         }
         match self.shard(index) {
-            Ok(shard) => shard.request(request).await,
+            Ok(shard) => shard.request_from(client, request).await,
             Err(error) => M::refuse(&request, error),
         }
     }
@@ -420,6 +433,13 @@ impl<M: ShardMachine> Slot<M> {
 
 /// Reads the whole partition, from its first offset to its end.
 pub fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Hard, LoadError> {
+    read_with_holdings::<M>(partition, &mut Holdings::default())
+}
+
+fn read_with_holdings<M: ShardMachine>(
+    partition: &Partition,
+    holdings: &mut Holdings,
+) -> Result<M::Hard, LoadError> {
     const CHUNK_BYTES: usize = 1 << 20;
     let started = std::time::Instant::now();
     let mut loader = Loader::<M>::default();
@@ -439,7 +459,7 @@ pub fn read_state<M: ShardMachine>(partition: &Partition) -> Result<M::Hard, Loa
         };
         bytes.resize(slice.len as usize, 0);
         read_exact_at(&*slice.file, &mut bytes, slice.position)?;
-        match loader.load(&bytes, next)? {
+        match loader.load_with_holdings(&bytes, next, holdings)? {
             Some(after) => next = after,
             None => break,
         }

@@ -42,8 +42,8 @@ impl HeapSize for Details {
 
 impl Entry {
     /// Shared details count for every entry, because a later commit can end the sharing.
-    fn size_bytes(&self) -> usize {
-        ENTRY_BYTES + self.details.heap_bytes()
+    fn size_bytes(&self) -> isize {
+        (ENTRY_BYTES + self.details.heap_bytes()).cast_signed()
     }
 
     fn key(&self) -> (u32, u32, i32) {
@@ -60,9 +60,16 @@ struct Details {
     topic_id: Option<TopicId>,
 }
 
+/// The running totals of one group.
+#[derive(Debug, Clone, Copy, Default)]
+struct GroupSize {
+    entry_bytes: u32,
+    topics: u32,
+}
+
 #[derive(Debug, Clone, Default)]
 pub(crate) struct OffsetStore {
-    groups: NameTable<()>,
+    groups: NameTable<GroupSize>,
     /// Each topic name is stored with the topic ID from the first offset commit for that name.
     topics: NameTable<TopicId>,
     /// Sorted by [`Entry::key`].
@@ -123,6 +130,23 @@ impl OffsetStore {
         let key = (group, topic, partition);
         let entry = self.entries.get(|entry| entry.key().cmp(&key))?;
         Some(expand(entry, self.topics.get(topic)?.1))
+    }
+
+    /// A group's bytes, and the number of its topics.
+    pub fn size_of_group(&self, group: &str) -> Option<(usize, usize)> {
+        let (_, size) = self.groups.get(self.groups.index_of(group)?)?;
+        let bytes = NameTable::<GroupSize>::name_bytes(group) + size.entry_bytes as usize;
+        Some((bytes, size.topics as usize))
+    }
+
+    /// Updates the totals of the store and of one group.
+    fn count(&mut self, group: u32, bytes: isize, topics: isize) {
+        self.entry_bytes = self.entry_bytes.saturating_add_signed(bytes);
+        self.pair_count = self.pair_count.saturating_add_signed(topics);
+        if let Some(size) = self.groups.value_mut(group) {
+            size.entry_bytes = size.entry_bytes.saturating_add_signed(bytes as i32);
+            size.topics = size.topics.saturating_add_signed(topics as i32);
+        }
     }
 
     pub fn has_group(&self, group: &str) -> bool {
@@ -196,7 +220,7 @@ impl OffsetStore {
         offset: &OffsetAndMetadata,
     ) {
         let value = &offset.value;
-        let group = self.groups.intern(group, ());
+        let group = self.groups.intern(group, GroupSize::default());
         let topic = self.topics.intern(topic, value.topic_id);
         let entry = Entry {
             group,
@@ -209,13 +233,13 @@ impl OffsetStore {
             details: self.details(topic, value),
         };
         let key = entry.key();
-        self.entry_bytes += entry.size_bytes();
+        let bytes = entry.size_bytes();
         if let Some(previous) = self.entries.put(|other| other.key().cmp(&key), entry) {
-            self.entry_bytes -= previous.size_bytes();
+            self.count(group, bytes - previous.size_bytes(), 0);
         } else {
             let pair = (topic, group);
             let previous = self.groups_by_topic.put(|other| other.cmp(&pair), pair);
-            self.pair_count += usize::from(previous.is_none());
+            self.count(group, bytes, previous.is_none().into());
         }
     }
 
@@ -243,7 +267,7 @@ impl OffsetStore {
         };
         let key = (group, topic, partition);
         let removed = self.entries.remove(|entry| entry.key().cmp(&key));
-        self.entry_bytes -= removed.as_ref().map_or(0, Entry::size_bytes);
+        self.count(group, -removed.as_ref().map_or(0, Entry::size_bytes), 0);
         let in_topic = |entry: &Entry| (entry.group, entry.topic).cmp(&(group, topic));
         if self.entries.get(in_topic).is_some() {
             return;
@@ -251,7 +275,7 @@ impl OffsetStore {
         let pair = self
             .groups_by_topic
             .remove(|pair| pair.cmp(&(topic, group)));
-        self.pair_count -= usize::from(pair.is_some());
+        self.count(group, 0, -isize::from(pair.is_some()));
         if self.entries.get(|entry| entry.group.cmp(&group)).is_none() {
             self.groups.remove(group_id);
         }

@@ -34,7 +34,7 @@ fn compare<T>(slots: &[Slot<T>], index: u32, name: &str) -> Ordering {
 }
 
 impl<T> NameTable<T> {
-    fn name_bytes(name: &str) -> usize {
+    pub fn name_bytes(name: &str) -> usize {
         size_of::<(Slot<T>, u32)>() + allocation(ARC_HEADER_BYTES + name.len())
     }
 
@@ -45,6 +45,10 @@ impl<T> NameTable<T> {
 
     pub fn get(&self, index: u32) -> Option<&(Arc<str>, T)> {
         self.slots.get(index as usize)?.as_ref()
+    }
+
+    pub fn value_mut(&mut self, index: u32) -> Option<&mut T> {
+        Some(&mut self.slots.get_mut(index as usize)?.as_mut()?.1)
     }
 
     /// In name order.

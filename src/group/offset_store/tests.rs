@@ -78,7 +78,7 @@ fn an_offset_takes_at_most_150_bytes() {
         ((2, 2_000, 1), 115),
         ((1, 2_000, 1), 150),
         ((400, 1, 10), 70),
-        ((2_000, 1, 1), 135),
+        ((2_000, 1, 1), 145),
     ] {
         for (metadata, producer) in [
             ("", ProducerId::NONE),

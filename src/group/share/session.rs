@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::{Holder, LargeHolder, Slots};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TopicId;
 
@@ -52,7 +53,10 @@ struct Session {
 }
 
 #[derive(Debug, Default)]
-pub struct ShareSessions(BTreeMap<SessionKey, Session>);
+pub struct ShareSessions {
+    sessions: BTreeMap<SessionKey, Session>,
+    holders: Slots<SessionKey>,
+}
 
 impl ShareSessions {
     /// Opens a session, replacing any existing session of the member.
@@ -63,8 +67,8 @@ impl ShareSessions {
         connection: u64,
         limit: usize,
     ) -> Result<(), ErrorCode> {
-        self.0.remove(&key);
-        if self.0.len() >= limit {
+        self.close(&key);
+        if self.sessions.len() >= limit {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
         let session = Session {
@@ -74,8 +78,33 @@ impl ShareSessions {
             rechecks: BTreeMap::new(),
             connection,
         };
-        self.0.insert(key, session);
+        self.sessions.insert(key, session);
         Ok(())
+    }
+
+    /// Like `open`. At the limit, closes and returns one session of an application that has far more sessions than `holder`.
+    pub fn open_for(
+        &mut self,
+        (key, holder): (&SessionKey, Holder),
+        places: impl Iterator<Item = Place>,
+        connection: u64,
+        limit: usize,
+    ) -> Result<Option<SessionKey>, ErrorCode> {
+        self.close(key);
+        let evicted = (self.len() >= limit)
+            .then(|| self.holders.victim_for(&holder, 1))
+            .flatten();
+        let limit = match &evicted {
+            Some(evicted) if self.close(evicted) => usize::MAX,
+            _ => limit,
+        };
+        self.open(key.clone(), places, connection, limit)?;
+        self.holders.insert(key.clone(), holder, 1);
+        Ok(evicted)
+    }
+
+    pub fn largest_holders(&self) -> Vec<LargeHolder> {
+        self.holders.largest()
     }
 
     /// Applies the next request of a session. Returns the new partitions that are listed with acknowledgements. They are not added to the session, because the
@@ -115,7 +144,7 @@ impl ShareSessions {
     /// The partition may be revoked and assigned again before the member notices. The member would not list it a second time, so the broker must ask the
     /// coordinator a few more times.
     pub fn schedule_recheck(&mut self, key: &SessionKey, place: Place, now: Tick) {
-        let Some(session) = self.0.get_mut(key) else {
+        let Some(session) = self.sessions.get_mut(key) else {
             return;
         };
         let times = session
@@ -129,7 +158,11 @@ impl ShareSessions {
     }
 
     pub fn due_rechecks(&self, key: &SessionKey, now: Tick) -> Vec<Place> {
-        let rechecks = self.0.get(key).into_iter().flat_map(|own| &own.rechecks);
+        let rechecks = self
+            .sessions
+            .get(key)
+            .into_iter()
+            .flat_map(|own| &own.rechecks);
         let due = rechecks.filter(|(_, (_, again))| *again <= now);
         due.map(|(place, _)| *place).collect()
     }
@@ -139,11 +172,11 @@ impl ShareSessions {
     pub fn limit(&mut self, key: &SessionKey, partitions: usize) -> Result<(), ErrorCode> {
         let max = partitions.saturating_add(UNKNOWN_PARTITIONS);
         if self
-            .0
+            .sessions
             .get(key)
             .is_some_and(|own| own.places.len() + own.rechecks.len() > max)
         {
-            self.0.remove(key);
+            self.close(key);
             return Err(ErrorCode::ShareSessionLimitReached);
         }
         Ok(())
@@ -151,7 +184,7 @@ impl ShareSessions {
 
     /// Adds a partition to the member's session.
     pub fn add(&mut self, key: &SessionKey, place: Place) {
-        if let Some(session) = self.0.get_mut(key) {
+        if let Some(session) = self.sessions.get_mut(key) {
             session.places.insert(place, true);
             session.rechecks.remove(&place);
         }
@@ -166,7 +199,7 @@ impl ShareSessions {
     }
 
     fn step(&mut self, key: &SessionKey, epoch: i32) -> Result<&mut Session, ErrorCode> {
-        let session = self.0.get_mut(key);
+        let session = self.sessions.get_mut(key);
         let session = session.ok_or(ErrorCode::ShareSessionNotFound)?;
         match epoch {
             FINAL_EPOCH => {}
@@ -179,7 +212,7 @@ impl ShareSessions {
 
     /// The partitions to fetch, rotated so that each one comes first in turn.
     pub fn next_places(&mut self, key: &SessionKey) -> Vec<Place> {
-        let Some(session) = self.0.get_mut(key) else {
+        let Some(session) = self.sessions.get_mut(key) else {
             return Vec::new();
         };
         let mut places: Vec<Place> = session.places.keys().copied().collect();
@@ -197,7 +230,7 @@ impl ShareSessions {
         has_records: bool,
         has_error: bool,
     ) -> bool {
-        let session = self.0.get_mut(key);
+        let session = self.sessions.get_mut(key);
         let Some(must) = session.and_then(|session| session.places.get_mut(&place)) else {
             return true;
         };
@@ -208,18 +241,19 @@ impl ShareSessions {
 
     /// Returns whether the session existed.
     pub fn close(&mut self, key: &SessionKey) -> bool {
-        self.0.remove(key).is_some()
+        self.holders.remove(key);
+        self.sessions.remove(key).is_some()
     }
 
     /// Closes the sessions opened on a connection, and returns their keys.
     pub fn disconnect(&mut self, connection: u64) -> Vec<SessionKey> {
         let own = self
-            .0
+            .sessions
             .iter()
             .filter(|(_, session)| session.connection == connection);
         let own: Vec<SessionKey> = own.map(|(key, _)| key.clone()).collect();
         for key in &own {
-            self.0.remove(key);
+            self.close(key);
         }
         own
     }
@@ -230,16 +264,16 @@ impl ShareSessions {
             group: Arc::clone(group),
             member: "".into(),
         };
-        let next = self.0.range(first..).next();
+        let next = self.sessions.range(first..).next();
         next.is_some_and(|(key, _)| key.group == *group)
     }
 
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.sessions.len()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.sessions.is_empty()
     }
 }
 
@@ -264,6 +298,23 @@ mod tests {
             place,
             is_acknowledged,
         }
+    }
+
+    #[test]
+    fn a_small_group_takes_a_session_from_the_largest() {
+        let mut sessions = ShareSessions::default();
+        let mut open = |group: &str, member: u64| {
+            let key = SessionKey {
+                group: group.into(),
+                member: member.to_string().into(),
+            };
+            let evicted =
+                sessions.open_for((&key, Holder::new(None, group)), [].into_iter(), member, 10);
+            evicted.map(|evicted| evicted.map(|key| key.group))
+        };
+        assert!((0..10).all(|member| open("leak", member) == Ok(None)));
+        assert_eq!(open("shop", 10), Ok(Some("leak".into())));
+        assert_eq!(open("leak", 11), Err(ErrorCode::ShareSessionLimitReached));
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::io;
 use crate::producers::producer_state_manager::ProducerStateError;
 use dohle_base::disk::log_dir_storage::is_disk_full;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::Client;
 use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
 use dohle_protocol::record_batch::BatchError;
 use dohle_protocol::record_summary::RecordSummary;
@@ -17,12 +18,17 @@ pub struct AppendSource<'a> {
     pub origin: AppendOrigin,
     /// Present if the records have been decoded already. The log then need not decompress them again.
     pub summary: Option<&'a RecordSummary>,
+    /// The client that pays for a new producer's state.
+    pub client: Option<Client<'a>>,
 }
 
 impl From<AppendOrigin> for AppendSource<'_> {
     fn from(origin: AppendOrigin) -> Self {
-        let summary = None;
-        Self { origin, summary }
+        Self {
+            origin,
+            summary: None,
+            client: None,
+        }
     }
 }
 

@@ -41,7 +41,9 @@ pub fn validate<'a>(
     records: &'a [u8],
     partition: &dyn Display,
     config: &LogConfig,
-    AppendSource { origin, summary }: AppendSource<'_>,
+    AppendSource {
+        origin, summary, ..
+    }: AppendSource<'_>,
     now: TimestampMs,
 ) -> Result<Validated<'a>, AppendError> {
     let (header, batch) = single_batch(records, ANY_PRODUCE_VERSION)?;

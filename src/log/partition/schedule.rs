@@ -11,8 +11,11 @@ use parking_lot::Mutex;
 
 use super::partition_log::{PartitionLog, RecentBatch};
 use crate::integrity::blocks::{BLOCK_BYTES, Block};
+use crate::producers::holders::ProducerHolders;
+use crate::producers::memory_limit::PRODUCER_BYTES;
 use crate::producers::rejected_batches::RejectedBatches;
 use crate::segment::log_segment::LogSegment;
+use dohle_base::fairness::{Client, Demand, Holder, Pool, fingerprint};
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_base::types::{PartitionId, TimestampMs, TopicId};
 use dohle_protocol::record_batch::BatchHeader;
@@ -53,6 +56,7 @@ pub struct LogSchedule {
     queues: [Mutex<Queue>; LogTask::ALL.len()],
     next_number: AtomicU64,
     budget: Budget,
+    producer_holders: Pool,
     rejected: Mutex<RejectedBatches>,
 }
 
@@ -62,12 +66,17 @@ impl LogSchedule {
             queues: Default::default(),
             next_number: AtomicU64::new(0),
             budget: budget.clone(),
+            producer_holders: Pool::new(budget, Purpose::ProducerState),
             rejected: Mutex::default(),
         }
     }
 
     pub fn budget(&self) -> &Budget {
         &self.budget
+    }
+
+    pub fn producer_holders(&self) -> &Pool {
+        &self.producer_holders
     }
 
     /// The partitions whose deadline for `task` is not after `now`.
@@ -92,6 +101,7 @@ pub(crate) struct Tracking {
     segments: Lease,
     indexes: Lease,
     producers: Lease,
+    holders: ProducerHolders,
 }
 
 impl Tracking {
@@ -131,6 +141,7 @@ impl PartitionLog {
             segments: lease(Purpose::Partitions),
             indexes: lease(Purpose::Indexes),
             producers: lease(Purpose::ProducerState),
+            holders: ProducerHolders::default(),
         }));
         for task in LogTask::ALL {
             self.reschedule(task);
@@ -207,22 +218,42 @@ impl PartitionLog {
                 indexes.offsets.heap_bytes() + indexes.times.heap_bytes()
             }) + self.recent.capacity() * size_of::<RecentBatch>(),
         );
+        let pool = &tracking.schedule.producer_holders;
         tracking
-            .producers
-            .resize(self.producers.heap_bytes() + self.verifications.heap_bytes());
+            .holders
+            .update(&self.producers, &self.topic_partition.topic, pool);
+        tracking.producers.resize(
+            self.producers.heap_bytes()
+                + self.verifications.heap_bytes()
+                + tracking.holders.heap_bytes(),
+        );
     }
 
-    /// Whether to reject the batch of a new idempotent producer: producer state has exhausted its share of the memory budget, or had at the previous batch.
-    pub fn lacks_memory_for(&self, batch: &[u8], now: TimestampMs) -> bool {
-        let (Ok(header), Some(tracking)) = (BatchHeader::parse(batch), &self.tracking) else {
-            return false;
+    /// Whether there is memory for the batch's producer. A new producer is charged to `client` once its batch is appended.
+    pub fn admit_producer(
+        &mut self,
+        batch: &[u8],
+        client: Option<Client<'_>>,
+        now: TimestampMs,
+    ) -> bool {
+        let (Ok(header), Some(tracking)) = (BatchHeader::parse(batch), &mut self.tracking) else {
+            return true;
         };
         if !header.has_producer_id() || self.producers.entry(header.producer_id).is_some() {
-            return false;
+            return true;
         }
-        let usage = tracking.schedule.budget.usage(Purpose::ProducerState);
-        let is_full = usage.used_bytes >= usage.share_bytes;
+        let holder = Holder::new(client, &self.topic_partition.topic);
+        let demand = Demand {
+            bytes: PRODUCER_BYTES,
+            new_id: Some(fingerprint(header.producer_id)),
+        };
+        let is_full = !tracking
+            .schedule
+            .producer_holders
+            .admits(&holder, demand, now);
         let mut rejected = tracking.schedule.rejected.lock();
-        rejected.rejects(tracking.number, &header, is_full, now)
+        let is_admitted = !rejected.rejects(tracking.number, &header, is_full, now);
+        tracking.holders.admitted = is_admitted.then_some((header.producer_id, holder));
+        is_admitted
     }
 }

@@ -3,36 +3,77 @@
 //! A leader limits the state by rejecting new producers. Replication, recovery and restores cannot reject a batch, so they evict producers instead.
 //! The budget's own account does not serve for that, because a log is charged only once it is open.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use super::producer_state_manager::ProducerEntry;
 use dohle_base::memory::{Purpose, budget};
+use dohle_base::types::ProducerId;
 
 /// While memory is short, producers expire after this time. It exceeds the default delivery timeouts of the Java client and librdkafka.
 pub const MIN_PRODUCER_EXPIRATION_MS: i64 = 10 * 60_000;
+/// The average memory of one producer in one log.
+pub(crate) const PRODUCER_BYTES: usize = 256;
 const MIN_KEPT: usize = 16;
-/// For this many bytes of the share, one producer is safe from eviction. Those producers take about an eighth of the share.
-const SHARE_BYTES_PER_KEPT: usize = 2048;
 
-static BYTES: AtomicUsize = AtomicUsize::new(0);
-static HOLDERS: AtomicUsize = AtomicUsize::new(0);
+/// The sums of `MemoryUse::counts` over all logs.
+static TOTALS: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 
 /// The producers that a log must evict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Eviction {
-    /// The number of most recent writers that stay, however old their clients' timestamps are. Other idle producers are evicted.
+    /// The number of producers that stay, however old their clients' timestamps are. Other idle producers are evicted.
     pub kept: usize,
-    /// The least recent quarter is evicted even if it is not idle.
+    /// The log shrinks by a quarter, even if that evicts active producers.
     pub is_forced: bool,
 }
 
 impl Eviction {
-    fn decide(bytes: usize, holders: usize, share_bytes: usize) -> Option<Self> {
-        (bytes > share_bytes / 2).then(|| Self {
-            kept: MIN_KEPT.max(share_bytes / SHARE_BYTES_PER_KEPT / holders.max(1)),
-            // The margin lets a follower keep the producers that its leader has admitted.
-            is_forced: bytes > share_bytes.saturating_add(share_bytes / 4),
+    /// `capacity` is the share in producers, and `own_active` the number of this log's active producers.
+    fn decide(
+        [logs, all, active, squares]: [u64; 4],
+        own_active: u64,
+        capacity: u64,
+    ) -> Option<Self> {
+        // `squares / active` is the size of the log that an average active producer writes to.
+        let is_large = own_active >= squares / active.max(1) / 2;
+        (all > capacity / 2).then(|| Self {
+            kept: MIN_KEPT.max((capacity / 8 / logs.max(1)) as usize),
+            // A leader admits fewer active producers than its share, so its own recovery and an equally large follower keep them all.
+            is_forced: is_large && active > capacity && all > capacity + capacity / 4
+                || active > capacity + capacity / 2,
         })
     }
+}
+
+/// Orders a log's producers so that the last one is evicted first.
+///
+/// Batches do not name their client, but the producers that one application abandons have written similar numbers of records. The largest group of
+/// similar producers therefore loses its least recent ones first.
+pub(super) fn by_priority(
+    producers: &HashMap<ProducerId, ProducerEntry>,
+) -> Vec<(u32, ProducerId)> {
+    let magnitude = |count: i32| count.saturating_add(1).leading_zeros() as u8;
+    let mut order: Vec<_> = producers
+        .iter()
+        .map(|(id, entry)| {
+            let last = entry.batches.back();
+            let group = last.map(|batch| [batch.last_sequence, batch.offset_delta].map(magnitude));
+            (
+                group,
+                Reverse(last.map_or(-1, |batch| batch.last_offset.0)),
+                *id,
+            )
+        })
+        .collect();
+    order.sort_unstable();
+    let mut ranked = Vec::with_capacity(order.len());
+    for similar in order.chunk_by(|a, b| a.0 == b.0) {
+        ranked.extend((0..).zip(similar).map(|(rank, (.., id))| (rank, *id)));
+    }
+    ranked.sort_unstable();
+    ranked
 }
 
 fn share_bytes() -> usize {
@@ -46,41 +87,69 @@ fn share_bytes() -> usize {
 /// One log's part of the total. It is no part of the producer state, so all values are equal.
 #[derive(Debug, Default)]
 pub(super) struct MemoryUse {
-    bytes: usize,
-    /// The number of producers after the last check.
-    pub checked_len: usize,
+    len: usize,
+    /// The number of producers, and of idle producers, at the last check.
+    checked_len: usize,
+    idle: usize,
 }
 
 impl MemoryUse {
-    pub fn set(&mut self, bytes: usize) {
-        let before = std::mem::replace(&mut self.bytes, bytes);
-        if before != bytes {
-            BYTES.fetch_add(bytes.wrapping_sub(before), Relaxed);
-            HOLDERS.fetch_add(bytes.min(1).wrapping_sub(before.min(1)), Relaxed);
+    fn active(&self) -> u64 {
+        self.len.saturating_sub(self.idle) as u64
+    }
+
+    /// Logs with producers, producers, active producers, and the square of the latter.
+    fn counts(&self) -> [u64; 4] {
+        let (len, active) = (self.len as u64, self.active());
+        [len.min(1), len, active, active * active]
+    }
+
+    fn set(&mut self, len: usize, idle: usize) {
+        let before = self.counts();
+        (self.len, self.idle) = (len, idle);
+        for ((total, before), after) in TOTALS.iter().zip(before).zip(self.counts()) {
+            if before != after {
+                total.fetch_add(after.wrapping_sub(before), Relaxed);
+            }
         }
     }
 
-    /// Checks only after growth by an eighth, so that the cost per producer is constant.
-    pub fn check(&mut self, len: usize) -> Option<Eviction> {
-        if len < self.checked_len + MIN_KEPT.max(self.checked_len / 8) {
-            return None;
-        }
+    pub fn set_len(&mut self, len: usize) {
+        self.set(len, self.idle);
+    }
+
+    pub fn set_checked(&mut self, len: usize, idle: usize) {
+        self.set(len, idle);
         self.checked_len = len;
-        Eviction::decide(BYTES.load(Relaxed), HOLDERS.load(Relaxed), share_bytes())
+    }
+
+    /// A check is due only after growth by an eighth, so that its cost is spread over many producers.
+    pub fn is_check_due(&self) -> bool {
+        self.len >= self.checked_len + MIN_KEPT.max(self.checked_len / 8)
+    }
+
+    pub fn eviction(&self) -> Option<Eviction> {
+        let totals = TOTALS.each_ref().map(|total| total.load(Relaxed));
+        Eviction::decide(
+            totals,
+            self.active(),
+            (share_bytes() / PRODUCER_BYTES) as u64,
+        )
     }
 }
 
 impl Clone for MemoryUse {
+    /// A copy is temporary, and must not cause the eviction of active producers, so its producers count as idle.
     fn clone(&self) -> Self {
         let mut copy = Self::default();
-        copy.set(self.bytes);
+        copy.set(self.len, self.len);
         copy
     }
 }
 
 impl Drop for MemoryUse {
     fn drop(&mut self) {
-        self.set(0);
+        self.set(0, 0);
     }
 }
 
@@ -114,22 +183,32 @@ mod tests {
     }
 
     #[test]
-    fn active_producers_are_evicted_only_beyond_the_share() {
-        let decisions =
-            [50, 51, 125, 126].map(|bytes| Some(Eviction::decide(bytes, 1, 100)?.is_forced));
-        assert_eq!(decisions, [None, Some(false), Some(false), Some(true)]);
+    fn active_producers_are_evicted_only_from_large_logs_beyond_the_share() {
+        for (all, active, own, expected) in [
+            (50, 50, 50, None),
+            (125, 125, 125, Some(false)),
+            (126, 126, 126, Some(true)),
+            (160, 100, 100, Some(false)),
+            (140, 140, 20, Some(false)),
+            (160, 160, 20, Some(true)),
+        ] {
+            let squares = own * own + (active - own) * (active - own);
+            let eviction = Eviction::decide([2, all, active, squares], own, 100);
+            assert_eq!(eviction.map(|eviction| eviction.is_forced), expected);
+        }
     }
 
     #[test]
-    fn replication_recovery_and_snapshots_keep_only_recent_writers_and_open_transactions() {
+    fn replication_recovery_and_snapshots_evict_only_leaked_producers() {
         IS_EXHAUSTED.set(true);
         for (now, limit) in [(TimestampMs(1), 34), (TimestampMs(1 << 50), 80)] {
             let [disk, other] =
                 [(); 2].map(|()| Arc::new(MemStorage::default()) as Arc<dyn Storage>);
             let (mut leader, mut follower) = (log(&disk, config()), log(&other, config()));
+            // Producer 0 has an open transaction, and producer 1 has written before.
             for id in 0..500 {
                 let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None)
-                    .producer(ProducerId(id), ProducerEpoch(0), 0)
+                    .producer(ProducerId(id), ProducerEpoch(0), i32::from(id == 1))
                     .transactional(id == 0);
                 batch.append(now, None, None, &[]);
                 leader
@@ -152,8 +231,8 @@ mod tests {
             for state in [follower.producers(), recovered.producers(), &loaded] {
                 assert!(state.len() <= limit, "{}", state.len());
                 assert!(
-                    (484..500)
-                        .chain([0])
+                    (485..500)
+                        .chain([0, 1])
                         .all(|id| state.remembers(ProducerId(id)))
                 );
             }

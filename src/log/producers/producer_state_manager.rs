@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-use super::memory_limit::{MIN_PRODUCER_EXPIRATION_MS, MemoryUse};
+use super::memory_limit::{MIN_PRODUCER_EXPIRATION_MS, MemoryUse, by_priority};
 use crate::integrity::verify::now;
 use crate::segment::transaction_index::AbortedTxn;
 use dohle_base::types::AppendOrigin;
@@ -141,42 +141,44 @@ impl ProducerStateManager {
         {
             self.unreplicated.insert(first, marker.max(next_marker));
         }
-        self.memory.set(self.heap_bytes());
-        let len = self.len();
+        self.memory.set_len(self.len());
+        if !self.memory.is_check_due() {
+            return;
+        }
+        self.count_idle();
         let Some(eviction) = self
             .memory
-            .check(len)
-            .filter(|eviction| eviction.kept < len)
+            .eviction()
+            .filter(|eviction| eviction.kept < self.len())
         else {
             return;
         };
-        // A producer has no batches after a marker that bumps its epoch, so it has nothing to retry.
-        let recency = |id: &ProducerId, entry: &ProducerEntry| {
-            (entry.batches.back().map(|batch| batch.last_offset), *id)
-        };
-        let mut order: Vec<_> = self
-            .producers
-            .iter()
-            .map(|(id, entry)| recency(id, entry))
-            .collect();
-        let first_kept = *order.select_nth_unstable(len - eviction.kept).1;
-        let first_unforced = *order
-            .select_nth_unstable(if eviction.is_forced { len / 4 } else { 0 })
-            .1;
-        let silent_since = TimestampMs(now().0 - MIN_PRODUCER_EXPIRATION_MS);
-        self.retain(|id, entry| {
-            let is_idle = entry.last_timestamp <= silent_since;
-            recency(id, entry) >= first_kept || !is_idle && recency(id, entry) >= first_unforced
-        });
+        let max_len = self.len() - usize::from(eviction.is_forced) * self.len() / 4;
+        let (mut kept, is_idle) = (0, idle_test());
+        for (_, id) in by_priority(&self.producers) {
+            let is_kept = |entry: &ProducerEntry| {
+                kept < eviction.kept
+                    || kept < max_len && !is_idle(entry)
+                    || entry.current_txn_first_offset.is_some()
+            };
+            if self.producers.get(&id).is_some_and(is_kept) {
+                kept += 1;
+            } else {
+                self.producers.remove(&id);
+            }
+        }
+        self.shrink();
     }
 
-    /// Also keeps the producers with an open transaction.
-    fn retain(&mut self, is_kept: impl Fn(&ProducerId, &ProducerEntry) -> bool) {
-        self.producers
-            .retain(|id, entry| entry.current_txn_first_offset.is_some() || is_kept(id, entry));
+    fn count_idle(&mut self) {
+        let is_idle = idle_test();
+        let idle = self.producers.values().filter(|entry| is_idle(entry));
+        self.memory.set_checked(self.producers.len(), idle.count());
+    }
+
+    fn shrink(&mut self) {
         self.producers.shrink_to(self.len() + self.len() / 4);
-        self.memory.set(self.heap_bytes());
-        self.memory.checked_len = self.len();
+        self.count_idle();
     }
 
     /// The producer state that a log starting at `offset` cannot rebuild from its own batches. The result has no open transactions: those that began
@@ -336,7 +338,7 @@ impl ProducerStateManager {
     /// Like `update`, for a leader, which rejects new producers instead of evicting known ones.
     pub(crate) fn update_without_eviction(&mut self, batch: &ProducerBatch<'_>) {
         self.apply(batch);
-        self.memory.set(self.heap_bytes());
+        self.memory.set_len(self.len());
     }
 
     fn apply(&mut self, batch: &ProducerBatch<'_>) {
@@ -429,11 +431,13 @@ impl ProducerStateManager {
 
     /// Like `expire`, but keeps every producer that has a batch at or beyond `offset`.
     pub(crate) fn expire_below(&mut self, offset: Offset, silent_since: TimestampMs) {
-        self.retain(|_, entry| {
+        self.producers.retain(|_, entry| {
             let last_batch = entry.batches.back();
             entry.last_timestamp > silent_since
                 || last_batch.is_some_and(|batch| batch.last_offset >= offset)
+                || entry.current_txn_first_offset.is_some()
         });
+        self.shrink();
     }
 
     pub(crate) fn oldest_timestamp(&self) -> Option<TimestampMs> {
@@ -449,6 +453,12 @@ impl ProducerStateManager {
         self.producers.capacity() * size_of::<(ProducerId, ProducerEntry)>() * 8 / 7
             + self.producers.len() * BATCHES_KEPT * size_of::<BatchMetadata>()
     }
+}
+
+/// Tests whether a producer has been silent for longer than clients retry.
+fn idle_test() -> impl Fn(&ProducerEntry) -> bool {
+    let silent_since = TimestampMs(now().0 - MIN_PRODUCER_EXPIRATION_MS);
+    move |entry| entry.last_timestamp <= silent_since
 }
 
 impl ProducerEntry {

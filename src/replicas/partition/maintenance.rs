@@ -9,7 +9,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, TimestampMs};
 use dohle_host::log_limit::LogLimit;
 use dohle_log::cleaner::{Cleanable, CleaningPlan};
-use dohle_log::{Deletion, FilesToDelete, LogTask};
+use dohle_log::{AppendSource, Deletion, FilesToDelete, LogTask};
 
 impl Partition {
     /// Renames expired segments for deletion, and releases unneeded reserved space. Blocks on the disk.
@@ -62,20 +62,20 @@ impl Partition {
         })
     }
 
-    /// Rejects a new producer with a retriable error while there is no memory for its state. Forgetting an active producer instead could store its retry twice.
+    /// Rejects a new producer with a retriable error while its client may not use more memory. Forgetting an active producer instead could store its retry twice.
     pub(super) fn check_producer_memory(
         &self,
-        state: &State,
-        origin: AppendOrigin,
+        state: &mut State,
+        AppendSource { origin, client, .. }: AppendSource<'_>,
         records: &[u8],
         now: TimestampMs,
     ) -> Result<(), ProduceError> {
         static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
-        if origin != AppendOrigin::Client || !state.log.lacks_memory_for(records, now) {
+        if origin != AppendOrigin::Client || state.log.admit_producer(records, client, now) {
             return Ok(());
         }
         if let Some(unlogged) = LINES.admit(Instant::now()) {
-            dohle_base::warn!(partition = %self, unlogged, "rejecting new producer ids: producer state has reached its share of memory.budget.bytes. Reuse producers, or raise the budget");
+            dohle_base::warn!(partition = %self, ?client, unlogged, "rejecting new producer ids: producer state has reached its share of memory.budget.bytes. Reuse producers, or raise the budget");
         }
         Err(ProduceError::Unavailable(ErrorCode::RequestTimedOut))
     }

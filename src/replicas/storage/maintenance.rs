@@ -11,6 +11,7 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::LogDir;
+use dohle_base::fairness::Pool;
 use dohle_base::memory::Purpose;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
@@ -133,6 +134,10 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
 }
 
 impl Partitions {
+    pub fn producer_holders(&self) -> &Pool {
+        self.upkeep.schedule.producer_holders()
+    }
+
     /// The partitions for which a task is due. Skips those of failed directories.
     pub(crate) fn due(
         &self,

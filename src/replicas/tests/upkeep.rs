@@ -60,13 +60,31 @@ fn start(disk: Arc<dyn Storage>, image: &MetadataImage) -> Partitions {
 
 /// Returns the record's offset, or `None` after a retriable error.
 fn produce(partition: &Arc<Partition>, producer: i64, sequence: i32) -> Option<i64> {
+    produce_as("producer-1", partition, producer, sequence)
+}
+
+fn produce_as(
+    client_id: &str,
+    partition: &Arc<Partition>,
+    producer: i64,
+    sequence: i32,
+) -> Option<i64> {
+    let client = dohle_base::fairness::Client {
+        user: "u",
+        client_id,
+        host: [127, 0, 0, 1].into(),
+    };
+    let source = dohle_log::AppendSource {
+        client: Some(client),
+        ..AppendOrigin::Client.into()
+    };
     let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None).producer(
         ProducerId(producer),
         ProducerEpoch(0),
         sequence,
     );
     batch.append(NOW, None, Some(b"v"), &[]);
-    let appended = partition.append(&batch.build(), AppendOrigin::Client, false, NOW);
+    let appended = partition.append(&batch.build(), source, false, NOW);
     partition.flush();
     Some(
         appended
@@ -225,6 +243,12 @@ fn producer_state_stays_within_its_share() {
     let admitted = (0..1000).map_while(|id| produce(partition, id, 0)).count();
     assert!((50..200).contains(&admitted), "{admitted}");
     assert!(produce(partition, 0, 1).is_some());
+    assert_eq!(produce_as("producer-2", partition, 2000, 0), None);
+    assert!(produce_as("shop", partition, 2001, 0).is_some());
+    assert_eq!(
+        partitions.producer_holders().largest()[0].client_id,
+        "producer-*"
+    );
     maintain(&partitions, NOW);
     assert_eq!(produce(partition, 1000, 0), None);
     maintain(&partitions, TimestampMs(DAY_MS / 24));

@@ -1,7 +1,7 @@
 //! Stores the metrics that clients push (KIP-714) and exposes them on `/metrics` until the next push, or until the client stops pushing.
 //!
 //! Subscriptions are cluster metadata; pushed values are local to this node. The caller supplies the time. Storage is bounded: with too
-//! many clients, the one closest to expiry is evicted; with too many values, the excess is dropped and counted.
+//! many clients or too many values, the application with the most loses its oldest. Dropped values are counted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use dohle_base::config::{ConfigOverrides, ConfigText};
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::{self, Holder, Slots};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::metrics::{Samples, table};
 use dohle_base::state_machine::Tick;
@@ -28,7 +29,7 @@ const MAX_VALUES: usize = 50_000;
 const MAX_VALUE_BYTES: usize = 512;
 /// The map entries of a value, and of a client.
 const VALUE_OVERHEAD_BYTES: usize = 160;
-const CLIENT_BYTES: usize = 512;
+const CLIENT_BYTES: usize = 1024;
 const MAX_CLIENT_ID_CHARS: usize = 128;
 /// A client expires after three push intervals without contact, but no sooner than this.
 const KEPT_MS: i64 = 60_000;
@@ -41,6 +42,20 @@ const ALL: &str = "*";
 pub struct Client {
     pub id: Uuid,
     pub says: BTreeMap<&'static str, String>,
+}
+
+impl Client {
+    fn holder(&self) -> Holder {
+        let property = |name| self.says.get(name).map_or("", String::as_str);
+        let client = fairness::Client {
+            user: property("user"),
+            client_id: property("client_id"),
+            host: property("client_source_address")
+                .parse()
+                .unwrap_or([0_u8; 4].into()),
+        };
+        Holder::new(Some(client), property("client_software_name"))
+    }
 }
 
 /// The metrics that a client should push, and how often.
@@ -145,6 +160,8 @@ struct State {
     subscriptions: Vec<Subscription>,
     clients: BTreeMap<Uuid, ClientInstance>,
     by_end: BTreeSet<(Tick, Uuid)>,
+    instance_holders: Slots<Uuid>,
+    value_holders: Slots<Uuid>,
     values: usize,
     left_out: u64,
 }
@@ -184,21 +201,49 @@ impl State {
         }
     }
 
-    /// Removes expired clients, then those closest to expiry until `at_most` remain.
+    /// Removes expired clients, then those of the largest holder until `at_most` remain.
     fn forget(&mut self, now: Tick, at_most: usize) {
         while let Some((end, id)) = self.by_end.first().copied()
-            && (end <= now || self.clients.len() > at_most)
+            && end <= now
         {
-            self.by_end.pop_first();
-            let removed = self.clients.remove(&id);
-            self.values -= removed.map_or(0, |known| known.values.kept.len());
+            self.remove(id);
         }
+        while self.clients.len() > at_most
+            && let Some(id) = self.instance_holders.victim()
+        {
+            self.remove(id);
+        }
+    }
+
+    fn remove(&mut self, id: Uuid) {
+        self.drop_values(id);
+        self.instance_holders.remove(&id);
+        if let Some(known) = self.clients.remove(&id) {
+            self.by_end.remove(&(known.forgotten_at, id));
+        }
+    }
+
+    /// Returns the number of dropped values.
+    fn drop_values(&mut self, id: Uuid) -> usize {
+        self.value_holders.remove(&id);
+        let Some(known) = self.clients.get_mut(&id) else {
+            return 0;
+        };
+        if let Some(lease) = &mut known.lease {
+            lease.resize(CLIENT_BYTES);
+        }
+        let count = std::mem::take(&mut known.values).kept.len();
+        self.values -= count;
+        count
     }
 
     /// Records contact from the client. If its subscription has changed, the client does not have to wait for the interval to pass.
     fn touch(&mut self, client: &Client, subscription: &Wanted, now: Tick) -> &mut ClientInstance {
         let is_new = !self.clients.contains_key(&client.id);
-        self.forget(now, MAX_CLIENTS - usize::from(is_new));
+        let max_bytes = budget().usage(Purpose::ClientMetrics).share_bytes / 2;
+        let max_clients = (max_bytes / CLIENT_BYTES).clamp(1, MAX_CLIENTS);
+        self.forget(now, max_clients - usize::from(is_new));
+        self.instance_holders.insert(client.id, client.holder(), 1);
         let known = self.clients.entry(client.id).or_default();
         known
             .lease
@@ -273,16 +318,25 @@ impl ClientMetrics {
     /// Replaces the values of the client's previous push.
     pub fn keep(&self, client: &Client, mut values: Values) {
         let state = &mut *self.0.lock();
+        state.drop_values(client.id);
+        let max_bytes = budget().usage(Purpose::ClientMetrics).share_bytes / 2;
+        let max_values = MAX_VALUES.min(max_bytes / (MAX_VALUE_BYTES + VALUE_OVERHEAD_BYTES));
+        let (holder, count) = (client.holder(), values.kept.len());
+        while state.values + count > max_values
+            && let Some(id) = state.value_holders.victim_for(&holder, count)
+        {
+            state.left_out += state.drop_values(id) as u64;
+        }
         let Some(known) = state.clients.get_mut(&client.id) else {
             return;
         };
-        let of_others = state.values - known.values.kept.len();
-        let max_bytes = budget().usage(Purpose::ClientMetrics).share_bytes / 2;
-        let max_values = MAX_VALUES.min(max_bytes / (MAX_VALUE_BYTES + VALUE_OVERHEAD_BYTES));
-        while of_others + values.kept.len() > max_values && values.kept.pop_last().is_some() {
+        while state.values + values.kept.len() > max_values && values.kept.pop_last().is_some() {
             values.left_out += 1;
         }
-        state.values = of_others + values.kept.len();
+        state.values += values.kept.len();
+        state
+            .value_holders
+            .insert(client.id, holder, values.kept.len());
         state.left_out += values.left_out;
         let sizes = values
             .kept

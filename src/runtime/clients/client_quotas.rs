@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use parking_lot::{Mutex, MutexGuard};
 
+use dohle_base::fairness::pattern;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::rate_windows::Windows;
 use dohle_base::state_machine::Tick;
@@ -43,7 +44,8 @@ fn max_bytes() -> usize {
 }
 
 impl Meters {
-    /// While active meters take `max_bytes`, the new client ids of a user share one meter. They may be throttled early, but never escape their quota.
+    /// While active meters take `max_bytes`, new client ids with the same pattern share a meter, and at a quarter more, all of a user do.
+    /// They may be throttled early, but never escape their quota.
     fn meter(
         &mut self,
         mut key: (QuotaEntity, QuotaKey),
@@ -56,7 +58,15 @@ impl Meters {
             if self.bytes >= max_bytes && now >= self.next_scan {
                 self.remove_idle(windows, now);
             }
-            if self.bytes >= max_bytes && key.0.client_id.is_some() {
+            if self.bytes >= max_bytes
+                && let Some(EntityName::Named(id)) = &mut key.0.client_id
+            {
+                *id = pattern(id);
+            }
+            if self.bytes >= max_bytes + max_bytes / 4
+                && key.0.client_id.is_some()
+                && !self.of.contains_key(&key)
+            {
                 key.0.client_id = Some(EntityName::Default);
             }
             if !self.of.contains_key(&key) {
@@ -217,6 +227,23 @@ impl ClientQuotas {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn leaked_client_ids_do_not_throttle_another_application() {
+        let (mut meters, windows) = (Meters::default(), Windows::default());
+        let mut throttle_ms = |id: String, bytes| {
+            let entity = QuotaEntity {
+                client_id: Some(EntityName::Named(id)),
+                ..QuotaEntity::default()
+            };
+            let key = (entity, QuotaKey::ProducerByteRate);
+            meters
+                .meter(key, windows, Tick(0), || 10_000)
+                .record(windows, 0, bytes, 100.0)
+        };
+        assert!((0..100).all(|job| throttle_ms(format!("job-{job}"), 1e6) > 0));
+        assert_eq!(throttle_ms("shop".to_owned(), 1.0), 0);
+    }
 
     #[test]
     fn client_ids_beyond_the_memory_limit_share_a_meter() {

@@ -47,6 +47,16 @@ impl Collect for NodeCollector {
         groups(&node, samples);
         node.shares.collect(&image, samples);
         transactions(&node, samples);
+        for held in super::memory_report::largest_clients(&node) {
+            let labels = [
+                &*held.state,
+                &held.user,
+                &held.client_id,
+                &held.name,
+                &held.host,
+            ];
+            samples.push(table::CLIENT_STATE, &labels, held.ratio());
+        }
         node.client_metrics
             .collect(samples, crate::monotonic_clock());
     }

@@ -1,16 +1,45 @@
 //! Builds this node's memory report for the console and `dohle explain`.
 
+use crate::node::Node;
 use dohle_base::memory::{budget, system_limit_bytes};
-use dohle_base::types::NodeId;
+use dohle_explain::client_state::{COORDINATORS, ClientState, PRODUCERS, SHARE_SESSIONS};
 use dohle_explain::memory::Report;
 
-pub fn of(node: NodeId) -> Report {
-    Report::new(
-        node.0,
+pub fn of(node: &Node) -> Report {
+    let mut report = Report::new(
+        node.id.0,
         &budget().snapshot(),
         resident_bytes(),
         system_limit_bytes() as u64,
-    )
+    );
+    report.clients = largest_clients(node);
+    report
+}
+
+/// The largest holders of each kind of state that is near its limit.
+pub(super) fn largest_clients(node: &Node) -> Vec<ClientState> {
+    let mut clients = Vec::new();
+    for (state, pool) in [
+        (PRODUCERS, node.partitions.producer_holders()),
+        (COORDINATORS, dohle_coordinators::coordinator::holders()),
+    ] {
+        let level = pool.level();
+        clients.extend(ClientState::near_limit(
+            state,
+            level.used_bytes,
+            level.limit_bytes(),
+            || pool.largest(),
+        ));
+    }
+    let limit = usize::try_from(node.config().group_share_max_share_sessions).unwrap_or(0);
+    let sessions = node.shares.sessions.lock();
+    clients.extend(ClientState::near_limit(
+        SHARE_SESSIONS,
+        sessions.len(),
+        limit,
+        || sessions.largest_holders(),
+    ));
+    clients
 }
 
 fn resident_bytes() -> Option<u64> {

@@ -114,7 +114,9 @@ impl Node {
     }
 
     pub async fn init_transactional_producer(&self, init: InitProducerId) -> TxnReply {
-        self.txn_context.init_transactional_producer(init).await
+        self.txn_context
+            .init_transactional_producer(None, init)
+            .await
     }
 
     pub async fn end_transaction(&self, end: EndTxn) -> TxnReply {

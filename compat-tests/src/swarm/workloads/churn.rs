@@ -75,7 +75,10 @@ fn record_ids(bytes: &[u8]) -> impl Iterator<Item = u64> {
         .filter_map(|mark| Some(u64::from_be_bytes(*bytes[mark.end()..].first_chunk()?)))
 }
 
-fn partitions_by_leader(metadata: &Metadata, topic: &str) -> Result<BTreeMap<String, Vec<i32>>> {
+pub(super) fn partitions_by_leader(
+    metadata: &Metadata,
+    topic: &str,
+) -> Result<BTreeMap<String, Vec<i32>>> {
     let mut leaders = BTreeMap::<_, Vec<_>>::new();
     for ((_, partition), state) in metadata
         .partitions

@@ -6,17 +6,26 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
+use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use kafka_protocol::messages::{ProduceRequest, TopicName};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use serde_json::json;
 
+use super::churn::partitions_by_leader;
 use super::registers::request;
 use super::{Producer, Shared, Workload};
 use crate::requests::look_up;
 use crate::spoken::{each, produce};
-use crate::swarm::client::{Client, EARLIEST, TIMEOUT};
+use crate::swarm::client::{Client, EARLIEST, TIMEOUT, succeeded, text};
 use crate::swarm::model::Violation;
+use crate::swarm::now_ms;
+use crate::swarm::plan::Feature;
 use crate::swarm::topics::{PLAIN, Topic};
 
 const SCHEMAS: &str = "_schemas";
@@ -35,8 +44,15 @@ const DECLARED_LATER: [&str; 6] = [
     "remote.storage.enable",
     "replication.transport",
 ];
-/// This is far below the brokers' limits, also with the smallest memory budget.
-const MAX_LEAKS: usize = 150;
+const LEAK_TOPIC: &str = "leaked";
+const LEAK_PARTITIONS: i32 = 16;
+const PRODUCERS_PER_OPERATION: usize = 100;
+const JOBS_PER_OPERATION: usize = 10;
+/// Long ids reach the coordinators' limit with few requests.
+const ID_BYTES: usize = 16_000;
+/// With the smallest memory budget, a broker reaches each limit only after this many leaks. An earlier error is caused by a fault.
+const MIN_PRODUCERS: usize = 1400;
+const MIN_JOBS: usize = 100;
 
 /// Removes the topic configs that the run has not declared, as Terraform and Strimzi's topic operator do.
 pub struct Reconciler;
@@ -154,25 +170,120 @@ impl Workload for Inspector {
     }
 }
 
-/// Uses a new producer id, group id and transactional id for each job.
+/// Uses a new producer id, group id and transactional id for each job. With `memory-limit`, it continues until the brokers reject them.
+///
+/// An operation succeeds only if a well-behaved application with the same client id can still start.
 #[derive(Default)]
 pub struct Leaker {
+    producers: usize,
     jobs: usize,
+    are_producers_rejected: bool,
+    are_jobs_rejected: bool,
+}
+
+fn commit(client: &mut Client, group: &str) -> Result<()> {
+    let commit = json!({"group_id": group, "topics": [{"name": PLAIN, "partitions": [{"committed_offset": 0}]}]});
+    request(&client.coordinator(0, group)?, "OffsetCommit", 8, &commit).map(drop)
+}
+
+fn init_transactions(client: &mut Client, id: &str) -> Result<()> {
+    let init = json!({"transactional_id": id, "transaction_timeout_ms": 60_000});
+    request(&client.coordinator(1, id)?, "InitProducerId", 4, &init).map(drop)
+}
+
+impl Leaker {
+    fn leak_producer(&mut self, shared: &Shared, client: &mut Client) -> Result<()> {
+        let leaders = partitions_by_leader(client.metadata()?, LEAK_TOPIC)?;
+        if leaders.is_empty() {
+            let topic = json!({"name": LEAK_TOPIC, "num_partitions": LEAK_PARTITIONS, "replication_factor": shared.cluster.nodes().min(3)});
+            request(
+                &client.any_broker()?,
+                "CreateTopics",
+                7,
+                &json!({"topics": [topic]}),
+            )?;
+            client.refresh();
+            return Ok(());
+        }
+        let id = ProducerId(Producer::init(shared, client, None)?.id);
+        let mut batch =
+            BatchBuilder::new(Offset(0), Compression::None).producer(id, ProducerEpoch(0), 0);
+        batch.append(TimestampMs(now_ms()), None, None, &[]);
+        let data = PartitionProduceData::default().with_records(Some(batch.build().into()));
+        self.producers += 1;
+        // Each batch also appears in the producer snapshots of later segments.
+        shared
+            .bulk_bytes
+            .fetch_add(LEAK_PARTITIONS as u64 * 300, Ordering::Relaxed);
+        for (leader, partitions) in leaders {
+            let partitions = partitions
+                .into_iter()
+                .map(|index| data.clone().with_index(index));
+            let topic = TopicProduceData::default()
+                .with_name(TopicName(text(LEAK_TOPIC)))
+                .with_partition_data(partitions.collect());
+            let produce = ProduceRequest::default()
+                .with_acks(1)
+                .with_topic_data(vec![topic]);
+            let topics = client.send(&leader, 9, &produce)?.responses;
+            for partition in topics.iter().flat_map(|topic| &topic.partition_responses) {
+                self.are_producers_rejected |= self.producers > MIN_PRODUCERS
+                    && partition.error_code == ErrorCode::RequestTimedOut.code();
+                succeeded(partition.error_code)
+                    .with_context(|| format!("leaked producer {}", self.producers))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn leak_job(&mut self, shared: &Shared, client: &mut Client) -> Result<()> {
+        let id = format!("job-{:0ID_BYTES$}", self.jobs);
+        shared
+            .bulk_bytes
+            .fetch_add(2 * ID_BYTES as u64, Ordering::Relaxed);
+        commit(client, &id)
+            .and_then(|()| init_transactions(client, &id))
+            .inspect_err(|error| {
+                self.are_jobs_rejected =
+                    self.jobs > MIN_JOBS && error.to_string().contains("COORDINATOR_NOT_AVAILABLE");
+            })
+            .with_context(|| format!("leaked job {}", self.jobs))?;
+        self.jobs += 1;
+        Ok(())
+    }
+
+    fn is_done(&self, shared: &Shared) -> bool {
+        match shared.has(Feature::MemoryLimit) {
+            true => self.are_producers_rejected && self.are_jobs_rejected,
+            false => self.jobs >= JOBS_PER_OPERATION,
+        }
+    }
 }
 
 impl Workload for Leaker {
     fn operate(&mut self, shared: &Shared, client: &mut Client, random: &mut StdRng) -> Result<()> {
-        if self.jobs == MAX_LEAKS {
-            return Ok(());
+        if self.is_done(shared) {
+            init_transactions(client, "shop")?;
+        } else {
+            let is_pausing = || shared.is_pausing.load(Ordering::Relaxed);
+            if !self.are_producers_rejected {
+                (0..PRODUCERS_PER_OPERATION)
+                    .take_while(|_| !is_pausing())
+                    .try_for_each(|_| self.leak_producer(shared, client))?;
+            }
+            if !self.are_jobs_rejected {
+                (0..JOBS_PER_OPERATION).try_for_each(|_| self.leak_job(shared, client))?;
+            }
         }
         let mut producer = Producer::init(shared, client, None)?;
-        self.jobs += 1;
         let batch = producer.batch(shared, (PLAIN, 0), None, random)?;
         producer.send(shared, client, &batch)?;
-        let id = format!("job-{}", self.jobs);
-        let commit = json!({"group_id": id, "topics": [{"name": PLAIN, "partitions": [{"committed_offset": 0}]}]});
-        request(&client.coordinator(0, &id)?, "OffsetCommit", 8, &commit)?;
-        let init = json!({"transactional_id": id, "transaction_timeout_ms": 60_000});
-        request(&client.coordinator(1, &id)?, "InitProducerId", 4, &init).map(drop)
+        commit(client, "shop")?;
+        let delete = json!({"groups_names": ["shop"]});
+        request(&client.coordinator(0, "shop")?, "DeleteGroups", 2, &delete).map(drop)
+    }
+
+    fn interval(&self, shared: &Shared) -> Duration {
+        Duration::from_millis(if self.is_done(shared) { 1500 } else { 50 })
     }
 }

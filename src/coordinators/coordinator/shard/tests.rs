@@ -468,21 +468,26 @@ async fn members_do_not_expire_while_the_coordinator_is_unreachable() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn at_the_memory_limit_only_existing_groups_are_served() {
+async fn at_the_memory_limit_only_large_holders_are_rejected() {
     use dohle_base::memory::{Budget, Purpose};
     let (budget, shard) = (Budget::new(4 << 20), start(&Arc::default()));
-    shard.state.lock().memory = ShardMemory::new(&budget);
+    let pool = dohle_base::fairness::Pool::new(&budget, Purpose::Coordinators);
+    shard.state.lock().memory = ShardMemory::new(&budget, &pool);
     let send =
         async |group, partitions| commit_error(shard.request(commit(group, partitions, 1)).await);
-    assert_eq!(send("g", 1_000).await, ErrorCode::None);
+    assert_eq!(send("job-1", 1_000).await, ErrorCode::None);
     assert!((50_000..100_000).contains(&budget.snapshot().used_bytes));
 
     // Another shard loads far more than the limit.
     let loaded = budget.charge(Purpose::Coordinators, 40 << 20);
-    assert_eq!(send("new", 1).await, ErrorCode::CoordinatorNotAvailable);
-    assert_eq!(send("g", 1_100).await, ErrorCode::None);
-    assert_eq!(send("g", 1_200).await, ErrorCode::CoordinatorNotAvailable);
-    assert_eq!(send("g", 1_100).await, ErrorCode::None);
+    assert_eq!(send("job-2", 1).await, ErrorCode::CoordinatorNotAvailable);
+    assert_eq!(send("job-1", 1_100).await, ErrorCode::None);
+    assert_eq!(
+        send("job-1", 1_200).await,
+        ErrorCode::CoordinatorNotAvailable
+    );
+    assert_eq!(send("job-1", 1_100).await, ErrorCode::None);
+    assert_eq!(send("shop", 1).await, ErrorCode::None);
     assert_eq!(joined(shard.request(join()).await).error, ErrorCode::None);
 
     drop(loaded);

@@ -119,12 +119,16 @@ fn no_crowd_of_clients_is_kept_whole_and_the_silent_are_forgotten() {
         metrics.0.lock().left_out,
         (pushing + MAX_VALUES_OF_A_CLIENT) as u64
     );
+    // Another application keeps its values beside the leaked instances.
+    let shop = client(1 << 20, "shop");
+    let wanted = metrics.get_subscription(&image, &shop, Tick(0)).unwrap();
+    metrics.keep(&shop, values(&names[..5], &wanted));
     for number in pushing..pushing + MAX_CLIENTS {
         metrics
             .get_subscription(&image, &client(number, "c"), Tick(1))
             .unwrap();
     }
-    assert_eq!(sizes(), (MAX_CLIENTS, 0));
+    assert_eq!(sizes(), (MAX_CLIENTS, 5));
     metrics.collect(&mut Samples::default(), Tick(1).plus_ms(KEPT_MS));
     assert_eq!(sizes(), (0, 0));
 }

@@ -1,0 +1,221 @@
+//! Decides which holder may add state that cannot be evicted. Pure; `sim/fairness.rs` tests it.
+//!
+//! Below the limit, every request is admitted. Above it, growth comes from a reserve, and each account may use only a multiple of the part that is still
+//! free. Wider accounts have larger multiples, so an application stops at the narrowest account that covers it, and leaves room for all others.
+//!
+//! Loaded and replicated state does not use the reserve, so small holders are also admitted after a failover.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::holder::{CLIENT_ID, Holder, LargeHolder, largest};
+use crate::types::TimestampMs;
+
+/// The memory of a holder and its accounts.
+const HOLDER_BYTES: usize = 512;
+/// A large holder's new id is admitted only if the client still retries after this time.
+const DELAY_MS: u64 = 500;
+const MAX_DELAYED: usize = 8192;
+const MAX_HALVINGS: usize = 4;
+
+/// The size above which only the reserve is available. The reserve is the rest of the share.
+pub fn limit_of(share_bytes: usize) -> usize {
+    share_bytes / 4 * 3
+}
+
+/// The memory that one kind of state uses, and its share of the budget.
+#[derive(Debug, Clone, Copy)]
+pub struct Level {
+    pub used_bytes: usize,
+    pub share_bytes: usize,
+}
+
+impl Level {
+    pub fn limit_bytes(self) -> usize {
+        limit_of(self.share_bytes)
+    }
+
+    pub fn is_full(self) -> bool {
+        self.used_bytes >= self.limit_bytes()
+    }
+
+    fn reserve_bytes(self) -> usize {
+        self.share_bytes / 4
+    }
+}
+
+/// The state that a request would add.
+#[derive(Debug, Clone, Copy)]
+pub struct Demand {
+    pub bytes: usize,
+    /// The fingerprint of the id that the request would create. `None` if an existing entry would grow.
+    pub new_id: Option<u64>,
+}
+
+/// Why a holder's state has grown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Change {
+    Requested,
+    /// The state was admitted earlier, or by another broker.
+    Loaded,
+}
+
+#[derive(Debug, Default)]
+pub struct Admission {
+    /// The bytes of each holder that has any.
+    holders: BTreeMap<u64, (Holder, usize)>,
+    held_bytes: usize,
+    /// Each account's growth since the limit was reached.
+    reserved: BTreeMap<u64, usize>,
+    reserved_bytes: usize,
+    /// How many times the reserve is halved.
+    halvings: usize,
+    /// When each delayed id was first requested.
+    delayed: BTreeMap<u64, TimestampMs>,
+    delay_order: VecDeque<u64>,
+}
+
+impl Admission {
+    /// Includes `own_bytes`.
+    pub fn used_bytes(&self) -> usize {
+        self.held_bytes + self.own_bytes()
+    }
+
+    pub(super) fn own_bytes(&self) -> usize {
+        self.holders.len() * HOLDER_BYTES
+    }
+
+    fn bytes_of(&self, holder: &Holder) -> usize {
+        self.holders.get(&holder.key()).map_or(0, |held| held.1)
+    }
+
+    fn reserved_by(&self, account: u64) -> usize {
+        self.reserved.get(&account).copied().unwrap_or(0)
+    }
+
+    pub(super) fn is_large(&self, holder: &Holder, level: Level) -> bool {
+        self.bytes_of(holder) > level.limit_bytes() / 32
+    }
+
+    pub fn admits(
+        &mut self,
+        holder: &Holder,
+        demand: Demand,
+        level: Level,
+        now: TimestampMs,
+    ) -> bool {
+        if !level.is_full() {
+            return true;
+        }
+        self.size_reserve(level);
+        if !self.has_reserve(holder, demand.bytes, level) {
+            return false;
+        }
+        // A delay slows a leak, but still admits an application whose four fields equal those of the leaking one.
+        match demand.new_id.filter(|_| self.is_large(holder, level)) {
+            Some(id) => {
+                level.used_bytes < level.limit_bytes() + level.reserve_bytes() / 8
+                    && self.has_waited(id, now)
+            }
+            None => true,
+        }
+    }
+
+    /// Every restart renews the reserve, so it shrinks as the loaded state exceeds the limit. It never shrinks while much of it is in use, because
+    /// that would reject small holders.
+    fn size_reserve(&mut self, level: Level) {
+        let reserve = level.reserve_bytes().max(1);
+        let excess = level
+            .used_bytes
+            .saturating_sub(level.limit_bytes() + self.reserved_bytes);
+        let halvings = (2 * excess / reserve).min(MAX_HALVINGS);
+        if halvings < self.halvings || self.reserved_bytes < (reserve >> halvings) / 8 {
+            self.halvings = halvings;
+        }
+    }
+
+    fn has_reserve(&self, holder: &Holder, bytes: usize, level: Level) -> bool {
+        let reserve = level.reserve_bytes() >> self.halvings;
+        let free = reserve.saturating_sub(self.reserved_bytes + bytes);
+        // Several leaks can fill an account that they share with a new application.
+        let factor = 1 + usize::from(self.bytes_of(holder) + bytes < reserve / 64);
+        holder
+            .accounts()
+            .into_iter()
+            .enumerate()
+            .all(|(index, account)| {
+                let allowed = match index.count_ones() {
+                    0 => free.saturating_mul(8 * factor),
+                    1 => free * 2 * factor,
+                    2 => free / 2 * factor,
+                    _ => free / 4,
+                };
+                self.reserved_by(account) + bytes <= allowed
+            })
+    }
+
+    fn has_waited(&mut self, id: u64, now: TimestampMs) -> bool {
+        if let Some(since) = self.delayed.get(&id) {
+            return since.0.abs_diff(now.0) >= DELAY_MS;
+        }
+        if self.delay_order.len() == MAX_DELAYED
+            && let Some(oldest) = self.delay_order.pop_front()
+        {
+            self.delayed.remove(&oldest);
+        }
+        self.delayed.insert(id, now);
+        self.delay_order.push_back(id);
+        false
+    }
+
+    /// The holder to charge for a new entry. Once the holders themselves take much memory, new ones are merged, unless the reserve pays for them.
+    pub fn resolve(&self, holder: &Holder, change: Change, level: Level) -> Holder {
+        let known = |holder: &Holder| Some(self.holders.get(&holder.key())?.0.clone());
+        known(holder).unwrap_or_else(|| {
+            let merged = match self.own_bytes() / (level.limit_bytes() / 64).max(64 * HOLDER_BYTES)
+            {
+                _ if change == Change::Requested && level.is_full() => holder.clone(),
+                0 => holder.clone(),
+                1 => holder.widened(CLIENT_ID),
+                _ => holder.widened(0),
+            };
+            known(&merged).unwrap_or(merged)
+        })
+    }
+
+    /// Records that one of the holder's entries has changed its size.
+    pub fn resize(
+        &mut self,
+        holder: &Holder,
+        (from, to): (usize, usize),
+        change: Change,
+        level: Level,
+    ) {
+        let (before, bytes) = (self.used_bytes(), self.bytes_of(holder) + to - from);
+        self.held_bytes = self.held_bytes + to - from;
+        match bytes {
+            0 => self.holders.remove(&holder.key()),
+            _ => self.holders.insert(holder.key(), (holder.clone(), bytes)),
+        };
+        if !level.is_full() {
+            self.reserved.clear();
+            self.reserved_bytes = 0;
+            self.halvings = 0;
+        } else if to < from || change == Change::Requested {
+            let old = self.reserved_by(holder.key());
+            let new = (old + self.used_bytes()).saturating_sub(before);
+            self.reserved_bytes = self.reserved_bytes + new - old;
+            for account in holder.accounts() {
+                match (self.reserved_by(account) + new).saturating_sub(old) {
+                    0 => self.reserved.remove(&account),
+                    bytes => self.reserved.insert(account, bytes),
+                };
+            }
+        }
+    }
+
+    /// Returns a function, so that the caller can release its lock before the holders are compared.
+    pub fn largest(&self) -> impl FnOnce() -> Vec<LargeHolder> + use<> {
+        let holders = self.holders.values().cloned().collect();
+        move || largest(holders)
+    }
+}

@@ -1,0 +1,175 @@
+//! Simulates applications that leak ids beside well-behaved ones, with restarts, failovers and expiry.
+//!
+//! Checks that a well-behaved application is admitted if one stable field distinguishes it from the leaks, and that the state stays bounded.
+
+use dohle_base::fairness::{Admission, Change, Client, Demand, Holder, Level, Slots, pattern};
+use dohle_base::types::TimestampMs;
+
+use crate::chance::Chance;
+
+const SHARE_BYTES: usize = 16 << 20;
+
+fn holder(client_id: &str, id: &str, host: u8) -> Holder {
+    let host = [10, 0, 0, host].into();
+    Holder::new(
+        Some(Client {
+            user: "ANONYMOUS",
+            client_id,
+            host,
+        }),
+        &pattern(id),
+    )
+}
+
+/// Letters in which `pattern` recognizes nothing.
+fn random_word(chance: &mut Chance) -> String {
+    (0..12)
+        .map(|_| char::from(b'g' + chance.below(20) as u8))
+        .collect()
+}
+
+/// The holder of a leaked id, and the most similar application that must not be affected.
+fn neighbors(style: u64, chance: &mut Chance) -> (Holder, Holder) {
+    let (job, word) = (format!("job-{}", chance.next()), random_word(chance));
+    let shop = |client_id, host| holder(client_id, "shop", host);
+    match style % 7 {
+        0 => (holder("rdkafka", &job, 1), shop("rdkafka", 1)),
+        1 => (
+            holder(&format!("producer-{}", chance.next()), "shop", 1),
+            shop("producer-1", 2),
+        ),
+        2 => (
+            holder("rdkafka", &job, chance.next() as u8),
+            shop("rdkafka", 1),
+        ),
+        3 => (holder(&word, &job, 1), shop("rdkafka", 1)),
+        4 => (holder("jobs", &word, 1), shop("rdkafka", 1)),
+        5 => (
+            holder(&format!("consumer-{word}-1"), &word, 1),
+            shop("consumer-shop-1", 2),
+        ),
+        _ => (holder("rdkafka", &word[..1], 1), shop("rdkafka", 1)),
+    }
+}
+
+#[derive(Default)]
+struct Broker {
+    admission: Admission,
+    entries: Vec<(Holder, usize)>,
+    now_ms: i64,
+}
+
+impl Broker {
+    fn level(&self) -> Level {
+        Level {
+            used_bytes: self.admission.used_bytes(),
+            share_bytes: SHARE_BYTES,
+        }
+    }
+
+    fn add(&mut self, holder: &Holder, bytes: usize, change: Change) {
+        let holder = self.admission.resolve(holder, change, self.level());
+        self.admission
+            .resize(&holder, (0, bytes), change, self.level());
+        self.entries.push((holder, bytes));
+    }
+
+    fn remove(&mut self, index: usize) {
+        let (holder, bytes) = self.entries.swap_remove(index);
+        self.admission
+            .resize(&holder, (bytes, 0), Change::Requested, self.level());
+    }
+
+    /// Requests a new id once per second.
+    fn create(&mut self, holder: &Holder, bytes: usize, attempts: u64) -> bool {
+        let demand = Demand {
+            bytes,
+            new_id: Some(self.now_ms as u64),
+        };
+        let is_admitted = (0..attempts).any(|_| {
+            self.now_ms += 1000;
+            self.admission
+                .admits(holder, demand, self.level(), TimestampMs(self.now_ms))
+        });
+        if is_admitted {
+            self.add(holder, bytes, Change::Requested);
+        }
+        is_admitted
+    }
+
+    fn load(&mut self, entries: Vec<(Holder, usize)>, knows_clients: bool) {
+        let unknown = Holder::new(None, "*");
+        for (holder, bytes) in &entries {
+            self.add(
+                if knows_clients { holder } else { &unknown },
+                *bytes,
+                Change::Loaded,
+            );
+        }
+    }
+}
+
+#[test]
+fn small_holders_are_admitted_and_state_stays_bounded() {
+    for seed in 0..21 {
+        let (mut chance, mut broker) = (Chance::new(seed), Broker::default());
+        for _ in 0..4 {
+            let bound = SHARE_BYTES.max(broker.level().used_bytes + SHARE_BYTES / 4);
+            let mut rejections = 0;
+            while rejections < 50 {
+                let (leak, neighbor) = neighbors(seed, &mut chance);
+                let bytes = chance.between(500, 60_000) as usize;
+                rejections += usize::from(!broker.create(&leak, bytes, chance.between(1, 2)));
+                assert!(broker.create(&neighbor, 1000, 1), "seed {seed}");
+                broker.remove(broker.entries.len() - 1);
+                assert!(broker.level().used_bytes <= bound, "seed {seed}");
+            }
+            assert!(broker.level().is_full(), "seed {seed}");
+            assert!((1..8).contains(&broker.admission.largest()().len()));
+            let entries = broker.entries.clone();
+            match chance.below(3) {
+                0 => (0..entries.len() / 3).for_each(|index| broker.remove(index)),
+                // This broker takes over from one that was equally full.
+                1 => broker.load(entries, chance.permille(500)),
+                _ => {
+                    broker = Broker::default();
+                    broker.load(entries, chance.permille(500));
+                }
+            }
+        }
+        (0..broker.entries.len()).for_each(|_| broker.remove(0));
+        assert_eq!(broker.level().used_bytes, 0);
+    }
+}
+
+#[test]
+fn a_large_holder_is_delayed_and_then_rejected_even_after_a_restart() {
+    let (mut broker, leak) = (Broker::default(), holder("rdkafka", "job-1", 1));
+    while broker.create(&leak, 10_000, 1) {}
+    assert!(broker.create(&leak, 10_000, 2));
+    while broker.create(&leak, 10_000, 2) {}
+    let mut restarted = Broker::default();
+    restarted.load(broker.entries, true);
+    assert!(!restarted.create(&leak, 10_000, 2));
+}
+
+#[test]
+fn a_full_table_evicts_only_leaked_entries() {
+    const LEAKED: u64 = 500;
+    for seed in 0..21 {
+        let (mut chance, mut slots) = (Chance::new(seed), Slots::default());
+        for key in 0..LEAKED {
+            slots.insert(key, neighbors(seed, &mut chance).0, 1);
+        }
+        for key in LEAKED..LEAKED + 5 {
+            let (leak, neighbor) = neighbors(seed, &mut chance);
+            let victim = slots.victim_for(&neighbor, 1).unwrap();
+            assert!(victim < LEAKED, "seed {seed}");
+            slots.remove(&victim);
+            slots.insert(key, neighbor, 1);
+            assert!(slots.victim_for(&leak, 1) < Some(LEAKED), "seed {seed}");
+        }
+        (0..LEAKED + 5).for_each(|key| slots.remove(&key));
+        assert_eq!((slots.victim(), slots.largest()), (None, Vec::new()));
+    }
+}
