@@ -34,7 +34,7 @@ pub struct Seen {
     pub(super) progress: OrdMap<Arc<str>, Arc<Progress>>,
     /// The warm-up tasks of the target assignment. A task warms up on at most one member.
     pub(super) warming: OrdMap<Task, Warmup>,
-    pub(super) description: Option<Arc<TopologyDescription>>,
+    pub(crate) description: Option<Arc<TopologyDescription>>,
     /// No member is asked for the description before this time.
     pub(super) next_request_at: Tick,
 }

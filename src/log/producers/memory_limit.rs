@@ -53,13 +53,17 @@ impl Eviction {
 /// similar producers therefore loses its least recent ones first.
 pub(super) fn by_priority(
     producers: &HashMap<ProducerId, ProducerEntry>,
+    is_idle: impl Fn(&ProducerEntry) -> bool,
 ) -> Vec<(u32, ProducerId)> {
     let magnitude = |count: i32| count.saturating_add(1).leading_zeros() as u8;
     let mut order: Vec<_> = producers
         .iter()
         .map(|(id, entry)| {
             let last = entry.batches.back();
-            let group = last.map(|batch| [batch.last_sequence, batch.offset_delta].map(magnitude));
+            let records =
+                last.map(|batch| [batch.last_sequence, batch.offset_delta].map(magnitude));
+            // A running producer appears idle if its records have old timestamps.
+            let group = (records, is_idle(entry));
             (
                 group,
                 Reverse(last.map_or(-1, |batch| batch.last_offset.0)),

@@ -155,7 +155,7 @@ impl ProducerStateManager {
         };
         let max_len = self.len() - usize::from(eviction.is_forced) * self.len() / 4;
         let (mut kept, is_idle) = (0, idle_test());
-        for (_, id) in by_priority(&self.producers) {
+        for (_, id) in by_priority(&self.producers, &is_idle) {
             let is_kept = |entry: &ProducerEntry| {
                 kept < eviction.kept
                     || kept < max_len && !is_idle(entry)

@@ -20,6 +20,7 @@ use serde_json::json;
 use super::churn::partitions_by_leader;
 use super::registers::request;
 use super::{Producer, Shared, Workload};
+use crate::ensemble::Nodes as _;
 use crate::requests::look_up;
 use crate::spoken::{each, produce};
 use crate::swarm::client::{Client, EARLIEST, TIMEOUT, succeeded, text};
