@@ -34,6 +34,7 @@ mod absent_brokers;
 pub mod access_syntax;
 mod access_warnings;
 mod bucket_check;
+mod capacity;
 mod certificate_names;
 mod check;
 mod declared_access;

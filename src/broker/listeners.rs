@@ -43,6 +43,16 @@ pub(crate) struct Open {
 }
 
 impl Open {
+    fn try_clone(&self) -> std::io::Result<Self> {
+        let socket = socket2::SockRef::from(&self.socket).try_clone()?;
+        Ok(Self {
+            option: self.option.clone(),
+            bound: self.bound.clone(),
+            socket: TcpListener::from_std(socket.into())?,
+            security: Arc::clone(&self.security),
+        })
+    }
+
     fn secured(&self) -> (String, Arc<ListenerSecurity>) {
         (self.bound.name.clone(), Arc::clone(&self.security))
     }
@@ -248,6 +258,35 @@ impl ClientListeners {
         &self.certificates.listeners
     }
 
+    /// Accepts clients before the service has started, and does not register the broker. The returned future closes their connections.
+    pub(crate) fn serve_temporarily(
+        &self,
+        node: &Arc<Node>,
+        stopping: watch::Receiver<bool>,
+    ) -> std::io::Result<impl Future<Output = ()> + use<>> {
+        let open: std::io::Result<Vec<Open>> =
+            self.open.lock().iter().map(Open::try_clone).collect();
+        let (metadata, secured) = (node.metadata.clone(), Arc::clone(self.secured()));
+        let listeners = Listeners::new(
+            Arc::clone(node),
+            metadata,
+            open?,
+            Arc::clone(&secured),
+            self.files,
+        );
+        let (config_changes, changed) = watch::channel(());
+        tokio::spawn(security::refresh(
+            Arc::clone(node),
+            secured,
+            changed,
+            stopping,
+        ));
+        Ok(async move {
+            listeners.close().await;
+            drop(config_changes);
+        })
+    }
+
     pub(crate) fn files(&self) -> FileShares {
         self.files
     }
@@ -351,6 +390,10 @@ impl Listeners {
                 _ = shutdown.changed() => break,
             }
         }
+        self.close().await;
+    }
+
+    async fn close(mut self) {
         for listener in &self.running {
             listener.stop.send_replace(true);
         }

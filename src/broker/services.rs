@@ -42,6 +42,7 @@ pub(crate) fn list(
             directory_reports::run(node.replicas.clone(), stop)
         })),
         Arc::new(Task(registration::keep)),
+        Arc::new(Task(crate::capacity::keep_reported)),
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
         Arc::new(Task(cluster_events::run)),

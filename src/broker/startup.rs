@@ -2,6 +2,7 @@
 //!
 //! In this module, `config` is the configuration file, and `live` also includes the dynamic configs.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +12,9 @@ use tokio::sync::watch;
 
 use crate::listeners::ClientListeners;
 use crate::registration::{self, Directories};
-use crate::{BoundListener, BrokerError, access_warnings, certificate_names, security, supervisor};
+use crate::{
+    BoundListener, BrokerError, access_warnings, capacity, certificate_names, security, supervisor,
+};
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, ReplicaSelector};
 use dohle_base::disk::storage::{RealStorage, Storage};
@@ -57,25 +60,45 @@ pub(crate) async fn start_node(
 ) -> Result<(Context, Vec<BoundListener>), BrokerError> {
     let me = NodeId(config.node_id);
     let live = Arc::new(ArcSwap::from_pointee(config.clone()));
-    let logs = open_log_dirs(config, listeners, &http.metrics)?;
+    let logs = Arc::new(open_log_dirs(config, listeners, &http.metrics)?);
     let metadata = start_peer(config, &live, &logs, http).await?;
-    let image = join(&metadata, http).await?;
+    let mut image = join(&metadata, http).await?;
     is_wanted(config, image.cluster_id())?;
     let directories = logs.claim(me, Some(image.cluster_id()))?;
     metadata_repair::discard_rescued(&logs);
     logs.copy_identities(&RealStorage);
     live.store(Arc::new(dynamic(config, &image, me)));
 
+    let mut deleted = BTreeSet::new();
+    if !capacity::can_open_logs(config, &image) {
+        // The old image would keep the deleted topics in memory.
+        drop(image);
+        listeners.settle(config, &live.load());
+        let none = Arc::new(Partitions::new(me, Arc::clone(&logs), Vec::new(), 0));
+        let mut node = new_node(config, &live, metadata.clone(), none, listeners, http);
+        node.is_admin_only = true;
+        http.readiness.wait_for_capacity(true);
+        deleted = capacity::wait_for_deletions(Arc::new(node), listeners).await?;
+        http.readiness.wait_for_capacity(false);
+        image = metadata.image();
+        live.store(Arc::new(dynamic(config, &image, me)));
+    }
+    capacity::remove_unassigned_logs(config, &logs, &metadata, &deleted).await;
+
     let ended_cleanly = logs.ended_cleanly();
     let partitions = load_partitions(config, &live, logs, &metadata, &image, http)?;
     partitions.compare_stops(&image, ended_cleanly);
     http.readiness.show_log_dirs(&partitions);
     partitions.cordon(&live.load());
-    let node = new_node(config, &live, metadata, partitions, listeners, http);
+    let node = Arc::new(new_node(
+        config, &live, metadata, partitions, listeners, http,
+    ));
     budget().register_cache(&node);
     enable_http_logins(config, &node, listeners, http);
 
     let bound = listeners.settle(config, &live.load());
+    // Report first, so that the controller never takes a new broker to be unlimited.
+    capacity::report(&node.metadata, config).await;
     // Register before the partitions see any metadata. The old metadata may still name this node as a leader or coordinator, although a crash has
     // truncated the log.
     if registration::is_broker(config) {
@@ -152,7 +175,7 @@ async fn start_peer(
 fn load_partitions(
     config: &BrokerConfig,
     live: &LiveConfig,
-    logs: LogManager,
+    logs: Arc<LogManager>,
     metadata: &MetadataHandle,
     image: &MetadataImage,
     http: &HttpState,
@@ -165,7 +188,7 @@ fn load_partitions(
     let journal_bytes = u64::try_from(config.log_durable_journal_bytes).unwrap_or(0);
     let followers_serve = config.replica_selector_class == ReplicaSelector::RackAware;
     let lag_ms = config.replica_lag_time_max_ms;
-    let partitions = Partitions::new(NodeId(config.node_id), Arc::new(logs), found, journal_bytes)
+    let partitions = Partitions::new(NodeId(config.node_id), logs, found, journal_bytes)
         .with_replica_lag(lag_ms, followers_serve, metadata.lease())
         .observing(config.observer_topics.clone());
     Ok(Arc::new(partitions))
@@ -178,7 +201,7 @@ fn new_node(
     partitions: Arc<Partitions>,
     listeners: &ClientListeners,
     http: &HttpState,
-) -> Arc<Node> {
+) -> Node {
     let me = NodeId(config.node_id);
     let secured = Arc::clone(listeners.secured());
     let mut node = Node::new(NodeParts {
@@ -201,7 +224,7 @@ fn new_node(
         links: Links::new(Arc::new(dohle_links::connect)),
     });
     node.hooks = Arc::clone(&http.access.hooks);
-    Arc::new(node)
+    node
 }
 
 fn enable_http_logins(

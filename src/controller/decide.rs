@@ -9,7 +9,7 @@ use crate::cluster::{features, producer_ids};
 use crate::command::{ApiError, Command, PaidReply, Reply};
 use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
-use crate::partitions::balance::manual;
+use crate::partitions::balance::{emptied, manual};
 use crate::partitions::{alter_partition, elect_leaders, elections, proxies, reassignment};
 use crate::records::services::ServiceCommand;
 use crate::records::{ConfigResourceType, Record};
@@ -158,7 +158,8 @@ pub struct Decision {
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
     let mut decision = dispatch(image, command, env);
     let marks = manual::records(image, command, &decision);
-    decision.records.extend(marks);
+    let emptied = emptied::record(image, command, &decision.records);
+    decision.records.extend(marks.into_iter().chain(emptied));
     proxies::raise_epochs(image, &mut decision.records);
     decision
 }

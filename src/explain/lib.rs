@@ -4,6 +4,7 @@
 //! The code is pure: findings depend only on the facts. Facts that show no problem produce no findings.
 
 pub mod broker;
+pub mod capacity;
 pub mod client;
 pub mod cluster;
 pub mod damage;

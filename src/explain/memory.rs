@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+use super::capacity::CapacityUse;
 use super::{Finding, bytes, listed};
 use dohle_base::memory::{Purpose, Snapshot};
 
@@ -41,6 +42,7 @@ pub fn coordinator_limit(share_bytes: usize) -> usize {
 #[serde(default)]
 pub struct Report {
     pub broker: i32,
+    pub partition_capacity: CapacityUse,
     pub budget_bytes: u64,
     pub used_bytes: u64,
     pub resident_bytes: Option<u64>,
@@ -90,6 +92,7 @@ impl Report {
         purposes.sort_by_key(|usage| Reverse(usage.used_bytes));
         Self {
             broker,
+            partition_capacity: CapacityUse::default(),
             budget_bytes: snapshot.limit_bytes as u64,
             used_bytes: snapshot.used_bytes as u64,
             resident_bytes,
@@ -203,6 +206,7 @@ pub fn explain(report: &Report) -> Vec<Finding> {
             findings.push(report.finding(cause, advice(purpose)));
         }
     }
+    findings.extend(report.partition_capacity.finding(broker));
     let state_bytes: u64 = report
         .among(&STATE)
         .map(|(_, usage)| usage.used_bytes)

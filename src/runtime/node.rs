@@ -118,6 +118,8 @@ pub struct Node {
     pub own_keys: OwnKeys,
     /// Empty until the startup code assigns the hooks that the HTTP server already uses.
     pub hooks: Arc<crate::hooks::Hooks>,
+    /// The broker has opened no logs, because they do not fit into its memory.
+    pub is_admin_only: bool,
     pub metadata: MetadataHandle,
     check_listeners: CheckListeners,
 }
@@ -177,6 +179,7 @@ impl Node {
             rates: Rates::default(),
             balancing: Balancing::default(),
             hooks: Arc::default(),
+            is_admin_only: false,
             links,
             own_keys,
             metrics,

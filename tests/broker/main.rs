@@ -27,6 +27,7 @@ mod link_oauth;
 mod listeners;
 mod login;
 mod metadata_formats;
+mod partition_capacity;
 mod quotas;
 mod registry;
 mod replica_sessions;

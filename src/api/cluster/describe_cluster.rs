@@ -45,6 +45,14 @@ pub(crate) async fn handle(
             let placed = placed(&status.voters, &ctx.node.config(), &ctx.broker_hosts);
             voters(&placed, [ctx.node.controller_id(), ctx.node.id])
         }
+        // Clients must find this broker even if it is fenced.
+        None if ctx.node.is_admin_only && !request.include_fenced_brokers => {
+            let mut listed = brokers(&image, &ctx.listener, &ctx.broker_hosts, true);
+            listed.retain_mut(|broker| {
+                !std::mem::take(&mut broker.is_fenced) || broker.broker_id.0 == ctx.node.id.0
+            });
+            (controller(&ctx, &image), listed)
+        }
         None => (
             controller(&ctx, &image),
             brokers(

@@ -15,8 +15,8 @@ use dohle_explain::tables::{self, TableStatus};
 use dohle_explain::tiers::{self, Query, Subject};
 use dohle_explain::{declared_access, low_space, memory, stalled_disk, traffic, zones};
 use dohle_runtime::coordinators::internal_topics::missing_replicas;
-use dohle_runtime::monitoring::memory_report;
 use dohle_runtime::monitoring::tiers::remote_usages;
+use dohle_runtime::monitoring::{memory_report, partition_capacity};
 use dohle_runtime::storage::disk_monitor;
 use dohle_runtime::storage::repairs::status::damaged_replicas;
 use dohle_security::authorizer::CLUSTER;
@@ -53,7 +53,10 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
     if tagged_fields.contains_key(&memory::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {
-        let report = json(memory_report::of(ctx.node.id));
+        let report = json(memory::Report {
+            partition_capacity: partition_capacity::of(&ctx.node),
+            ..memory_report::of(ctx.node.id)
+        });
         fields.extend(report.map(|report| (memory::TAG, report.into())));
     }
     if tagged_fields.contains_key(&declared_access::TAG) {

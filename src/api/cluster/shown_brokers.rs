@@ -27,6 +27,9 @@ pub(crate) fn shown<'a>(
 
 /// The broker to which clients of this listener send controller requests.
 pub(crate) fn controller(ctx: &RequestContext, image: &MetadataImage) -> BrokerId {
+    if ctx.node.is_admin_only {
+        return BrokerId(ctx.node.id.0);
+    }
     let is_lost = |id| ctx.node.has_lost(id);
     let wanted = [ctx.node.controller_id(), ctx.node.id];
     BrokerId(choose(image, &ctx.listener, wanted, is_lost).0)

@@ -287,7 +287,11 @@ fn refuse(ctx: &RequestContext, request: &MetadataRequest, code: ErrorCode) -> M
 pub(crate) fn with_brokers(ctx: &RequestContext) -> MetadataResponse {
     let image = ctx.node.metadata();
     let known = shown(&image, &ctx.listener, true);
-    let alive = known.filter(|(broker, _)| !broker.fenced || ctx.node.has_just_died(broker.id));
+    // A client needs a broker for its admin requests, even if all brokers are fenced for lack of capacity.
+    let is_admin_only = |id| ctx.node.is_admin_only && id == ctx.node.id;
+    let alive = known.filter(|(broker, _)| {
+        !broker.fenced || is_admin_only(broker.id) || ctx.node.has_just_died(broker.id)
+    });
     let brokers = alive.map(|(broker, endpoint)| {
         MetadataResponseBroker::default()
             .with_node_id(BrokerId(broker.id.0))

@@ -46,6 +46,8 @@ metrics! {
     MEMORY_USED: Gauge "dohle_memory_used_bytes" ["purpose"] "Memory that is charged to the budget";
     MEMORY_WAITERS: Gauge "dohle_memory_waiters" ["purpose"] "Requests and tasks that are waiting for memory";
     MEMORY_WAITS: Counter "dohle_memory_waits_total" ["purpose"] "Times that a request or task had to wait for memory";
+    PARTITION_CAPACITY: Gauge "dohle_partition_capacity_bytes" [] "The memory that this node has for replicas and metadata (see memory.partitions.bytes)";
+    PARTITION_CAPACITY_USED: Gauge "dohle_partition_capacity_used_bytes" [] "The part of the partition capacity that existing topics use";
     CERTIFICATE_ENDS: Gauge "dohle_certificate_end_time_seconds" ["listener"] "Expiration time of a listener's certificate, as a Unix timestamp. The listener ensemble stands for peer connections";
     READY: Gauge "dohle_ready" [] "1 if the node is fully able to serve clients, so that /health/ready returns 200";
     RECOVERY_LOGS: Gauge "dohle_recovery_logs_left" [] "Logs that remain to be opened before this node starts serving";

@@ -1,5 +1,6 @@
 //! `dohle balance` shows and pauses automatic rebalancing. `dohle drain` moves all replicas off a broker.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ pub(crate) fn balance(
         return Ok(());
     }
     let status = fetch(config)?;
-    print_text(&text(&status.spread));
+    print_text(&text(&status.spread, &status.leaders));
     if !dohle_runtime::legacy::is_enabled() {
         print_text(&overview_text(&status.overview));
     }
@@ -71,6 +72,7 @@ pub(crate) fn drain(
         let Status {
             spread: shown,
             overview,
+            ..
         } = fetch(config)?;
         if overview.replicas_without_space > 0 && !std::mem::replace(&mut has_warned, true) {
             println_added(
@@ -186,7 +188,7 @@ fn fetch(config: &BrokerConfig) -> Result<Status, String> {
     serde_json::from_str(&response.body).map_err(|error| format!("{http}: {error}"))
 }
 
-fn text(shown: &Spread) -> String {
+fn text(shown: &Spread, leaders: &BTreeMap<i32, u32>) -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     let _ = writeln!(
@@ -201,7 +203,7 @@ fn text(shown: &Spread) -> String {
             broker.id,
             broker.rack.as_deref().unwrap_or("-"),
             broker.replicas,
-            broker.preferred_leaders,
+            leaders.get(&broker.id).unwrap_or(&broker.preferred_leaders),
             state(broker),
         );
     }
@@ -340,14 +342,15 @@ mod tests {
         });
         let expected = "  node  rack          replicas   leaders  state\n     1  a                   12         4  active\n     2  -                    3         0  draining\n     3  b                    0         0  observer\npartitions moving: 2, pending: 4, replicas to copy: 5; paused\n";
         let mut shown: Spread = serde_json::from_value(shown).unwrap();
-        assert_eq!(text(&shown), expected);
+        assert_eq!(text(&shown, &BTreeMap::new()), expected);
+        assert!(text(&shown, &[(1, 7)].into()).contains(" 7  active"));
         assert_eq!(capacity_advice(&shown), "Add another node first");
         shown.brokers[0].fenced = true;
         assert!(capacity_advice(&shown).starts_with("Broker 1 is fenced: start it"));
         shown.brokers[1].replicas = 0;
         assert_eq!(state(&shown.brokers[1]), "drained");
         shown.leaderless = true;
-        assert!(text(&shown).ends_with(
+        assert!(text(&shown, &BTreeMap::new()).ends_with(
             "; paused\nthe ensemble leader is not responding; showing the last known state\n"
         ));
     }

@@ -43,7 +43,14 @@ async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Vi
     html_response(&viewer, Section::Brokers, shown)
 }
 
-fn template(viewer: &Viewer, Status { spread, overview }: &Status) -> Markup {
+fn template(
+    viewer: &Viewer,
+    Status {
+        spread,
+        overview,
+        leaders,
+    }: &Status,
+) -> Markup {
     html! { div id="balance" data-refresh {
         div.switch {
             p { (if spread.paused { "Automatic rebalancing is paused." } else { "Automatic rebalancing is on." }) }
@@ -52,7 +59,7 @@ fn template(viewer: &Viewer, Status { spread, overview }: &Status) -> Markup {
         @for note in &overview.notes { p { (note) } }
         div.wide { table {
             thead { tr {
-                th.number { "Broker" } th { "Rack" } th.number { "Replicas" } th.number { "Preferred leaders" }
+                th.number { "Broker" } th { "Rack" } th.number { "Replicas" } th.number { "Leaders" } th.number { "Preferred leaders" }
                 th.number { "Size" } th.number { "Target size" } th.number { "Disk used" } th.number { "Traffic" }
             } }
             tbody { @for broker in &spread.brokers {
@@ -61,6 +68,7 @@ fn template(viewer: &Viewer, Status { spread, overview }: &Status) -> Markup {
                     td.number { a href={ "/console/brokers/" (broker.id) } { (broker.id) } }
                     td { (broker.rack.as_deref().unwrap_or("–")) }
                     td.number { (grouped(broker.replicas)) }
+                    td.number { (grouped(leaders.get(&broker.id).copied().unwrap_or(0))) }
                     td.number { (grouped(broker.preferred_leaders)) }
                     @if let Some(load) = load {
                         td.number { (bytes(load.bytes as f64)) }

@@ -1,6 +1,7 @@
 //! Broker registration, fencing, controlled shutdown and removal. Error codes and messages follow Kafka's `ClusterControlManager`.
 //! Failure detection is in `sessions`.
 
+pub mod capacity;
 pub(crate) mod directories;
 pub mod disk_health;
 pub mod lease;

@@ -4,7 +4,7 @@ use super::MetadataImage;
 use super::topic_image::PartitionState;
 
 /// The state itself, and the log directories of three replicas.
-const PARTITION_BYTES: usize = size_of::<PartitionState>() + 200;
+pub(crate) const PARTITION_BYTES: usize = size_of::<PartitionState>() + 200;
 /// A topic with its name, its entries in the indexes, and its first chunk of partitions.
 const TOPIC_BYTES: usize = 512;
 /// The config overrides of one resource, or one broker's registration.
@@ -17,6 +17,7 @@ impl MetadataImage {
         self.partition_count * PARTITION_BYTES
             + self.topics.len() * TOPIC_BYTES
             + (configured + self.brokers.len()) * RESOURCE_BYTES
+            + self.config_bytes
             + self.tiers.len() * TIER_BYTES
     }
 }

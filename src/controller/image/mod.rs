@@ -4,7 +4,7 @@
 //! loads, colliding topic names), so that no decision has to scan 100,000 partitions. This module makes no decisions.
 
 pub mod delta;
-mod memory;
+pub(crate) mod memory;
 pub mod node_list;
 pub(crate) mod replay;
 pub mod snapshot;
@@ -49,6 +49,8 @@ pub struct MetadataImage {
     pub requests: OrdMap<NodeId, AppliedRequest>,
     pub loads: OrdMap<NodeId, BrokerLoad>,
     pub partition_count: usize,
+    /// The total length of the values in `configs`.
+    pub(crate) config_bytes: usize,
     pub security: SecurityImage,
     pub links: LinksImage,
     pub(crate) tiers: Tiers,

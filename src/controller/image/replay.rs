@@ -323,7 +323,9 @@ impl MetadataImage {
             .configs
             .get_mut(&ConfigResourceType::Topic)
             .and_then(|topics| topics.remove(&topic.name));
-        if had_configs.is_some() {
+        if let Some(configs) = had_configs {
+            let removed: usize = configs.values().map(|value| value.len()).sum();
+            self.config_bytes = self.config_bytes.saturating_sub(removed);
             self.drop_kind_without_configs(ConfigResourceType::Topic);
         }
         self.links.forget_topic(&topic.name);
@@ -343,6 +345,12 @@ impl MetadataImage {
             return Ok(());
         }
         let name = record.resource_name.as_str();
+        let values = [
+            self.configs(kind, name).get(&record.key),
+            record.value.as_ref(),
+        ];
+        let [removed, added] = values.map(|value| value.map_or(0, |value| value.len()));
+        self.config_bytes = self.config_bytes.saturating_sub(removed) + added;
         let resources = self.configs.entry(kind).or_default();
         match (&record.value, resources.get_mut(name)) {
             (Some(value), Some(overrides)) => {

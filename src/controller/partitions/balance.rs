@@ -13,6 +13,7 @@ pub mod directories;
 pub mod disks;
 pub mod drain_blockers;
 pub mod elections;
+pub(crate) mod emptied;
 mod imbalance;
 mod leaders;
 pub mod load;
@@ -21,16 +22,18 @@ pub mod overview;
 pub mod rebalancer;
 pub mod reports;
 mod rollout;
+mod slots;
 pub mod steps;
 mod transfers;
 mod weighted;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::disks::{Disk, FULL_WEIGHT};
 use self::load::Level;
 use self::overview::Reason;
+use crate::brokers::capacity::{self, Limit};
 use crate::image::MetadataImage;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
@@ -91,6 +94,11 @@ struct Member<'a> {
     accepts_replicas: bool,
     replicas: u32,
     leaders: u32,
+    /// The partition capacity, without and with the reserve for repairs.
+    max_replicas: u32,
+    max_repair_replicas: u32,
+    /// A user has emptied the broker, so only a repair may move replicas to it.
+    is_emptied: bool,
     /// Replica counts are proportional to this weight.
     weight: u32,
     /// `None` in a plan that uses only counts.
@@ -99,6 +107,17 @@ struct Member<'a> {
     traffic: Level,
     /// The indexes of the broker's partitions that have bytes or traffic.
     loaded: BTreeSet<usize>,
+}
+
+impl Member<'_> {
+    /// Whether an optional move may bring a replica here.
+    fn has_capacity(&self) -> bool {
+        !self.is_emptied && self.replicas < self.max_replicas
+    }
+
+    fn can_repair(&self, placed: &PlacedPartition) -> bool {
+        placed.is_exempt || self.replicas < self.max_repair_replicas
+    }
 }
 
 #[derive(Default)]
@@ -119,6 +138,8 @@ struct PlacedPartition {
     leaderless: bool,
     /// The topic matches `auto.rebalance.exclude.topics`.
     is_excluded: bool,
+    /// Partition capacity does not limit the repair of this topic.
+    is_exempt: bool,
     /// A user chose the replicas.
     is_manual: bool,
     /// The partition does not move for the sake of traffic or bytes.
@@ -165,6 +186,8 @@ struct Spread<'a> {
     spare_bytes: f64,
     /// The number of replicas that must move but fit on no disk.
     without_space: usize,
+    /// The number of replicas that must move but exceed the partition capacity of their destination.
+    without_capacity: usize,
     /// The work that the current search for transfers has done.
     examined: usize,
 }
@@ -180,6 +203,7 @@ impl<'a> Spread<'a> {
         let mut ids: BTreeSet<NodeId> = image.brokers().map(|broker| broker.id).collect();
         ids.extend(states().flat_map(|(_, state)| state.replicas.iter()));
         let has_racks = image.has_racks();
+        let emptied = emptied::brokers(image);
         let members = ids.iter().map(|id| {
             let broker = image.broker(*id);
             let stays = broker.is_some() && !leaving.contains(id);
@@ -189,6 +213,9 @@ impl<'a> Spread<'a> {
                 rack: broker.and_then(|broker| broker.rack.as_deref().filter(|_| has_racks)),
                 stays,
                 accepts_replicas: stays && takes,
+                max_replicas: capacity::max_replicas(image, *id, 0, Limit::Capacity),
+                max_repair_replicas: capacity::max_replicas(image, *id, 0, Limit::WithReserve),
+                is_emptied: emptied.contains(id),
                 weight: FULL_WEIGHT,
                 ..Member::default()
             }
@@ -214,6 +241,7 @@ impl<'a> Spread<'a> {
                     replicas,
                     bytes: bytes(image.id, partition),
                     moving: state.is_reassigned(),
+                    is_exempt: capacity::is_exempt(&image.name, image.partition_count()),
                     leaderless: state.leader == NodeId::NONE,
                     ..PlacedPartition::default()
                 };
@@ -283,9 +311,12 @@ impl<'a> Spread<'a> {
         let rated = free.map(|(at, member)| {
             let neighbours = self.neighbours(placed, position, member.rack);
             let bytes = placed.bytes as f64;
-            let lacks_space = member
-                .disk
-                .map(|disk| (!disk.fits(bytes), !disk.has_room(bytes, None)));
+            let lacks_space = (
+                !member.can_repair(placed),
+                member.disk.map(|disk| !disk.fits(bytes)),
+                !member.has_capacity(),
+                member.disk.map(|disk| !disk.has_room(bytes, None)),
+            );
             let counts = [self.of_topic(placed.topic, at), member.replicas]
                 .map(|count| count * FULL_WEIGHT / member.weight);
             (neighbours, (lacks_space, counts), at)
@@ -365,6 +396,10 @@ impl<'a> Spread<'a> {
                 continue;
             }
             match self.best(placed, position, 0..self.members.len()) {
+                Some((_, to)) if !self.members.get(to).is_some_and(|to| to.can_repair(placed)) => {
+                    stuck.push((member.id, placed.topic_id, placed.partition));
+                    self.without_capacity += 1;
+                }
                 Some((_, to)) if self.fits(placed, to) => {
                     self.replace(index, position, to, Reason::Drain)
                 }
@@ -403,6 +438,7 @@ impl<'a> Spread<'a> {
             if let Some((fewer, to)) = self.best(placed, position, 0..self.members.len())
                 && fewer < neighbours
                 && self.fits(placed, to)
+                && self.members.get(to).is_some_and(Member::has_capacity)
             {
                 self.replace(index, position, to, Reason::Racks);
             }
@@ -457,15 +493,40 @@ impl<'a> Spread<'a> {
 
     /// The target replica count of each broker. Targets for equal disks differ by at most one, and minimize movement.
     fn shares(&self) -> Vec<u32> {
+        let mut limited = BTreeMap::new();
+        loop {
+            let shares = self.shares_beside(&limited);
+            let members = self.members.iter().zip(&shares).enumerate();
+            let before = limited.len();
+            limited.extend(members.filter_map(|(at, (member, share))| {
+                let max = if member.is_emptied {
+                    member.replicas
+                } else {
+                    member.max_replicas
+                };
+                (*share > max).then_some((at, max))
+            }));
+            if limited.len() == before {
+                return shares;
+            }
+        }
+    }
+
+    /// Divides the replicas that remain when the `limited` brokers have the given counts.
+    fn shares_beside(&self, limited: &BTreeMap<BrokerIndex, u32>) -> Vec<u32> {
         let staying = || {
             self.members
                 .iter()
                 .enumerate()
-                .filter(|(_, member)| member.stays)
+                .filter(|(at, member)| member.stays && !limited.contains_key(at))
         };
-        let total: u64 = staying()
-            .map(|(_, member)| u64::from(member.replicas))
+        let all: u32 = self
+            .members
+            .iter()
+            .filter(|member| member.stays)
+            .map(|member| member.replicas)
             .sum();
+        let total = u64::from(all.saturating_sub(limited.values().sum()));
         let weights: u64 = staying().map(|(_, member)| u64::from(member.weight)).sum();
         let rounded_down = staying().map(|(at, member)| {
             let share = (total * u64::from(member.weight) / weights) as u32;
@@ -473,8 +534,11 @@ impl<'a> Spread<'a> {
         });
         let mut by_surplus: Vec<(i64, BrokerIndex, u32)> = rounded_down.collect();
         by_surplus.sort_unstable_by(|a, b| b.cmp(a));
-        let remainder: i64 = by_surplus.iter().map(|(surplus, ..)| surplus).sum();
-        let mut shares = vec![0; self.members.len()];
+        let divided: u64 = by_surplus.iter().map(|(.., share)| u64::from(*share)).sum();
+        let remainder = total - divided;
+        let mut shares = Vec::from_iter(
+            (0..self.members.len()).map(|at| limited.get(&at).copied().unwrap_or(0)),
+        );
         for ((_, at, rounded_down), rank) in by_surplus.into_iter().zip(0..) {
             if let Some(share) = shares.get_mut(at) {
                 *share = rounded_down + u32::from(rank < remainder);

@@ -13,6 +13,7 @@ pub mod reassignment;
 
 use std::collections::BTreeSet;
 
+use crate::brokers::capacity::{self, Limit};
 use crate::command::{ApiError, CreatePartitions, CreatePartitionsTopic};
 use crate::decide::Environment;
 use crate::image::MetadataImage;
@@ -174,6 +175,8 @@ pub(crate) fn add_to_topic(
             EvenlyError::NoActiveBroker(error) => error,
         })?,
     };
+    let replicas = placed.iter().flat_map(|(replicas, _)| replicas.iter());
+    capacity::check(image, &topic.name, additional, replicas, Limit::Capacity)?;
     Ok(records(topic.id, existing, placed))
 }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::brokers::capacity::{self, Limit};
 use crate::command::{AlterReassignments, ApiError, Reassignment};
 use crate::decide::Settings;
 use crate::image::MetadataImage;
@@ -53,13 +54,29 @@ fn alter_one(
     let mut change = PartitionChange::new(state, rules).with_disk_health(image);
     match &requested.replicas {
         Some(replicas) => {
-            check_manual_assignment(image, replicas, None)?;
+            let is_automatic = command.throttled == Some(true);
+            let added = replicas.iter().filter(|id| !state.replicas.contains(id));
+            let added: Vec<NodeId> = added.copied().collect();
+            // A remaining replica on a cordoned or unregistered broker must not block the repair of another replica.
+            let checked = if is_automatic && !added.is_empty() {
+                &added
+            } else {
+                replicas
+            };
+            check_manual_assignment(image, checked, None)?;
             if !command.allow_replication_factor_change {
                 check_factor(state, replicas.len())?;
             }
             policy.check_reassignment(name, state, replicas.len())?;
+            // The planner decides which of its moves may use the reserve.
+            let limit = if is_automatic {
+                Limit::WithReserve
+            } else {
+                Limit::Capacity
+            };
+            capacity::check(image, name, 0, added.iter(), limit)?;
             change.election = Election::Online;
-            change.throttled = command.throttled.unwrap_or(false);
+            change.throttled = is_automatic;
             begin(&mut change, replicas);
         }
         None if !state.is_reassigned() => return Err(ErrorCode::NoReassignmentInProgress.into()),

@@ -26,7 +26,7 @@ use crate::tiers::{self, TierCommand, TierHead};
 use crate::{ConfigResource, MetadataDelta, MetadataImage, ReplayError};
 use dohle_base::config::ConfigText;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{PartitionId, TopicId};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// The resource type of commands, and of the entries in `MetadataDelta::configs` that stand for records.
 const CARRIER: ConfigResourceType = ConfigResourceType::BrokerLogger;
@@ -84,6 +84,16 @@ impl RecordKey for String {
 
     fn from_text(text: &str) -> Option<Self> {
         Some(text.to_owned())
+    }
+}
+
+impl RecordKey for NodeId {
+    fn to_text(&self) -> String {
+        self.to_string()
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        text.parse().ok().map(NodeId)
     }
 }
 

@@ -3,7 +3,9 @@
 //! Clients remember the highest leader epoch that they have seen and ignore metadata with a lower one. Consumers also need a new epoch
 //! to detect that a log was truncated. Every partition therefore continues with an epoch far above the one in the backup.
 
+use crate::balance::emptied::EmptiedBrokers;
 use crate::balance::manual::ManualPlacement;
+use crate::brokers::capacity::Capacity;
 use crate::cluster::controller_key::ControllerKey;
 use crate::image::MetadataImage;
 use crate::records::services::ServiceRecord;
@@ -56,9 +58,11 @@ pub fn hold_retention() -> Record {
 
 /// Whether a record describes the current processes, disks, placement or retention hold. A cluster that is restored from the bucket has its own.
 pub fn is_transient(record: &Record) -> bool {
-    const KEYS: [&str; 5] = [
+    const KEYS: [&str; 7] = [
+        Capacity::NAME,
         ClaimedWarehouse::NAME,
         ControllerKey::NAME,
+        EmptiedBrokers::NAME,
         ManualPlacement::NAME,
         TableOwner::NAME,
         retention_hold::OPTION,

@@ -9,6 +9,7 @@ pub mod topic_policy;
 
 use std::collections::BTreeMap;
 
+use crate::brokers::capacity::{self, Limit};
 use crate::command::{
     ApiError, ConfigEntry, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment,
 };
@@ -186,6 +187,8 @@ pub(crate) fn create_one(
     };
     let factor = placed.first().map_or(0, |(replicas, _)| replicas.len());
     policy.check_new_topic(name, placed.len(), factor, &overrides)?;
+    let replicas = placed.iter().flat_map(|(replicas, _)| replicas.iter());
+    capacity::check(image, name, placed.len(), replicas, Limit::Capacity)?;
     env.mutations.charge(image, placed.len())?;
     let created = CreatedTopic {
         id,

@@ -7,10 +7,11 @@
 //! Weights make counts proportional to disk sizes, and steer partitions away from brokers with more than their share of bytes or traffic.
 //!
 //! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Brokers whose log directories are
-//! all cordoned are never used.
+//! all cordoned are never used. A broker at its partition capacity is the last choice, which the caller then rejects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::brokers::capacity::{self, Limit};
 use crate::image::node_list::NodeList;
 use crate::image::topic_image::TopicImage;
 use crate::image::{BrokerRegistration, MetadataImage};
@@ -88,6 +89,7 @@ struct Candidate<'a> {
     topic_replicas: u32,
     leaders: u32,
     replicas: u32,
+    max_replicas: u32,
     taken: bool,
 }
 
@@ -122,7 +124,7 @@ impl<'a> Placer<'a> {
         seed: u128,
     ) -> Result<Vec<NodeList>, PlacementError> {
         let image = self.image;
-        let mut candidates = candidates(image, existing);
+        let mut candidates = candidates(image, existing, count);
         for candidate in &mut candidates {
             let weight = self.weights.and_then(|weights| weights.get(&candidate.id));
             candidate.weight = weight.copied().unwrap_or_default();
@@ -152,7 +154,11 @@ impl<'a> Placer<'a> {
     }
 }
 
-fn candidates<'a>(image: &'a MetadataImage, existing: Option<&TopicImage>) -> Vec<Candidate<'a>> {
+fn candidates<'a>(
+    image: &'a MetadataImage,
+    existing: Option<&TopicImage>,
+    count: usize,
+) -> Vec<Candidate<'a>> {
     let has_racks = image.has_racks();
     let mut candidates: Vec<Candidate<'_>> = image
         .brokers()
@@ -169,6 +175,7 @@ fn candidates<'a>(image: &'a MetadataImage, existing: Option<&TopicImage>) -> Ve
                 topic_replicas: 0,
                 leaders: load.preferred_leaders,
                 replicas: load.replicas,
+                max_replicas: capacity::max_replicas(image, broker.id, count, Limit::Capacity),
                 taken: false,
             }
         })
@@ -226,7 +233,8 @@ fn place_one(candidates: &mut [Candidate<'_>], wanted: usize, seed: u64) -> Node
                 } else {
                     weight.is_filling
                 };
-                let avoided = (candidate.passive, is_avoided);
+                let is_full = candidate.replicas >= candidate.max_replicas;
+                let avoided = (is_full, candidate.passive, is_avoided);
                 if position == 0 {
                     // Balance leaders first, because they do most of the work: within the topic, then across the cluster.
                     let leaders = [
@@ -239,7 +247,13 @@ fn place_one(candidates: &mut [Candidate<'_>], wanted: usize, seed: u64) -> Node
                     } else {
                         leaders
                     };
-                    (0, avoided, leaders, [replicas, topic_replicas], tie)
+                    (
+                        usize::from(candidate.passive),
+                        avoided,
+                        leaders,
+                        [replicas, topic_replicas],
+                        tie,
+                    )
                 } else {
                     let same_rack = racks.iter().filter(|rack| **rack == candidate.rack);
                     (

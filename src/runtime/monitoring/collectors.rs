@@ -32,6 +32,13 @@ impl Collect for NodeCollector {
         let image = node.metadata();
         samples.push(table::TOPICS, &[], image.topic_count() as f64);
         samples.push(table::PARTITIONS, &[], image.partition_count() as f64);
+        let capacity = super::partition_capacity::of(&node);
+        samples.push(table::PARTITION_CAPACITY, &[], capacity.limit_bytes as f64);
+        samples.push(
+            table::PARTITION_CAPACITY_USED,
+            &[],
+            capacity.used_bytes as f64,
+        );
         let is_held = u8::from(node.config().log_retention_hold_enable);
         samples.push(table::RETENTION_HOLD, &[], f64::from(is_held));
         spread(&node, &image, samples);

@@ -2,6 +2,7 @@
 
 pub mod collectors;
 pub mod memory_report;
+pub mod partition_capacity;
 pub mod rates;
 pub mod readiness;
 pub mod tiers;

@@ -32,6 +32,7 @@ pub enum Phase {
 pub struct Readiness {
     phase: AtomicU8,
     lacks_topics: AtomicBool,
+    lacks_capacity: AtomicBool,
     pub recovery: Arc<RecoveryProgress>,
     partitions: OnceLock<Weak<Partitions>>,
     metadata: OnceLock<MetadataHandle>,
@@ -61,6 +62,11 @@ impl Readiness {
         self.lacks_topics.store(is_waiting, Ordering::Release);
     }
 
+    /// Sets whether the startup waits for topics to be deleted.
+    pub fn wait_for_capacity(&self, is_waiting: bool) {
+        self.lacks_capacity.store(is_waiting, Ordering::Release);
+    }
+
     /// Adds the state of the log directories to the report.
     pub fn show_log_dirs(&self, partitions: &Arc<Partitions>) {
         // A node has the same partition table for its whole lifetime.
@@ -75,6 +81,7 @@ impl Readiness {
     fn status(&self) -> &'static str {
         let contact = self.metadata.get().map(MetadataHandle::contact);
         match status(self.phase(), contact.unwrap_or_default()) {
+            _ if self.lacks_capacity.load(Ordering::Acquire) => "over partition capacity",
             READY if self.has_degraded_disk() => "stalled disk",
             READY if self.lacks_topics.load(Ordering::Acquire) => "waiting for declared topics",
             status => status,

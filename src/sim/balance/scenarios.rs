@@ -12,8 +12,8 @@ use dohle_controller::command::{AlterReassignments, Command, MarkBrokers, Reassi
 use dohle_controller::placement::Placer;
 use dohle_controller::testing::fence;
 
-const DISK: f64 = 100.0 * GIB;
-const EVEN: Load = Load {
+pub(super) const DISK: f64 = 100.0 * GIB;
+pub(super) const EVEN: Load = Load {
     bytes: GIB,
     traffic: MIB,
 };
@@ -25,7 +25,7 @@ fn even_cluster(replicas: i16) -> World {
     world
 }
 
-fn has_note(world: &World, text: &str) -> bool {
+pub(super) fn has_note(world: &World, text: &str) -> bool {
     world
         .overview()
         .notes

@@ -15,7 +15,7 @@ use dohle_controller::balance::reports::{
 use dohle_controller::command::{Command, MarkBrokers};
 use dohle_controller::node_list::NodeList;
 use dohle_controller::records::PartitionChangeRecord;
-use dohle_controller::testing::{cluster_of, commit, make, registration, run, topic};
+use dohle_controller::testing::{cluster_of, commit, make, registration, restarted, run, topic};
 use dohle_controller::{MetadataImage, PartitionState, Record};
 
 pub(super) const MIB: f64 = 1024.0 * 1024.0;
@@ -61,6 +61,9 @@ pub(super) struct World {
     /// The probability of each lost command, lost report and controller failover.
     pub faults_permille: u64,
     pub totals: Totals,
+    pub gone: BTreeSet<NodeId>,
+    /// The partitions whose moves copy nothing.
+    pub stalled: BTreeSet<PartitionKey>,
     racks: i32,
     copied: BTreeMap<PartitionKey, f64>,
     /// The files of removed replicas: their broker, their size, and when they are deleted.
@@ -80,6 +83,8 @@ impl World {
             step_ms: MINUTE,
             faults_permille: 0,
             totals: Totals::default(),
+            gone: BTreeSet::new(),
+            stalled: BTreeSet::new(),
             racks,
             copied: BTreeMap::new(),
             deleted: Vec::new(),
@@ -121,6 +126,28 @@ impl World {
             unsettled: None,
         };
         run(&mut self.image, Command::MarkBrokers(mark));
+    }
+
+    /// The broker's replicas catch up at once.
+    pub fn restart(&mut self, id: i32) {
+        restarted(&mut self.image, id, registration(id, None).directories);
+        let changes = self.loads.keys().map(|key| {
+            let state = self.state(*key);
+            let complete = state
+                .replicas
+                .iter()
+                .filter(|id| !state.adding_replicas().contains(id));
+            let mut change = PartitionChangeRecord::new(key.0, key.1);
+            change.isr = Some(complete.copied().collect());
+            Record::PartitionChange(change)
+        });
+        let changes: Vec<Record> = changes.collect();
+        commit(&mut self.image, &changes);
+    }
+
+    fn is_copying(&self, key: PartitionKey) -> bool {
+        let mut destinations = self.state(key).adding_replicas().iter();
+        !self.stalled.contains(&key) && destinations.all(|id| self.image.is_active(*id))
     }
 
     pub fn add_topic(
@@ -209,7 +236,7 @@ impl World {
         self.machine.overview(&Inputs {
             image: &self.image,
             config: &self.config,
-            gone: &BTreeSet::new(),
+            gone: &self.gone,
             now: Tick(self.now),
         })
     }
@@ -244,8 +271,16 @@ impl World {
         if self.chance.permille(self.faults_permille) {
             self.machine = Rebalancer::default();
         }
+        let before = self.copied.len();
         while self.drive() {}
-        assert!(self.copied.len() <= self.config.auto_rebalance_partitions_at_once as usize);
+        let own = self
+            .copied
+            .keys()
+            .filter(|key| self.is_copying(**key) && self.state(**key).is_throttled());
+        // Re-replication has its own slots.
+        let lanes = 1 + usize::from(!self.gone.is_empty());
+        let max_moves = lanes * self.config.auto_rebalance_partitions_at_once as usize;
+        assert!(self.copied.len() <= before || own.count() <= max_moves);
     }
 
     /// Returns whether to continue without a pause.
@@ -258,7 +293,7 @@ impl World {
         let inputs = Inputs {
             image: &self.image,
             config: &self.config,
-            gone: &BTreeSet::new(),
+            gone: &self.gone,
             now,
         };
         if let Some(round) = round {
@@ -307,6 +342,7 @@ impl World {
         self.deleted.retain(|(.., at)| *at > self.now);
         for (key, copied) in std::mem::take(&mut self.copied) {
             let (state, load) = (self.state(key).clone(), self.loads[&key]);
+            let rate = rate * f64::from(self.is_copying(key));
             let copied = copied + (rate - load.traffic / 3.0).max(0.0) * seconds;
             if copied < load.bytes {
                 self.copied.insert(key, copied);
@@ -327,8 +363,13 @@ impl World {
                 .filter(|id| !state.removing_replicas().contains(id))
                 .collect();
             let mut change = PartitionChangeRecord::new(key.0, key.1);
-            change.leader = (!kept.contains(&state.leader)).then(|| kept[0]);
-            (change.isr, change.replicas) = (Some(kept.clone()), Some(kept));
+            let isr: NodeList = kept
+                .iter()
+                .copied()
+                .filter(|id| self.image.is_active(*id))
+                .collect();
+            change.leader = (!kept.contains(&state.leader)).then(|| isr[0]);
+            (change.isr, change.replicas) = (Some(isr), Some(kept));
             (change.adding_replicas, change.removing_replicas) =
                 (Some(NodeList::EMPTY), Some(NodeList::EMPTY));
             commit(&mut self.image, &[Record::PartitionChange(change)]);
@@ -352,7 +393,11 @@ impl World {
                 .push((*key, *load));
             self.totals.samples += 1;
         }
-        let reports = self.brokers.iter_mut().map(|(id, broker)| {
+        let active = self
+            .brokers
+            .iter_mut()
+            .filter(|(id, _)| self.image.is_active(NodeId(**id)));
+        let reports = active.map(|(id, broker)| {
             let free_bytes =
                 broker.disk_bytes - broker.other_files_bytes - used[&broker.file_system];
             assert!(free_bytes > 0.0, "the disk of broker {id} is full");

@@ -6,6 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use super::steps::can_progress;
+use crate::brokers::capacity::{self, Limit};
 use crate::command::{
     AlterConfigOp, AlterReassignments, AlterResourceConfigs, Command, IncrementalAlterConfigs,
     OpType, Reassignment,
@@ -51,7 +53,8 @@ pub fn lacking_replicas(
         let wanted = usize::try_from((topic.layout)(config).replication_factor).ok()?;
         let states = image.topic(topic.name)?.partitions();
         let replicas = states.map(|(_, state)| &state.replicas).filter(|replicas| {
-            replicas.len() < wanted && next_replica(image, replicas, &BTreeMap::new()).is_some()
+            replicas.len() < wanted
+                && next_replica(image, replicas, &BTreeMap::new(), &BTreeMap::new()).is_some()
         });
         Some((
             topic.name,
@@ -62,7 +65,7 @@ pub fn lacking_replicas(
     lacking.collect()
 }
 
-/// Adds missing replicas, keeping the number of reassignments in the cluster, including those of users, at or below `max_moves`. `wanted` lists
+/// Adds missing replicas, to at most `max_moves` partitions at a time. Other reassignments do not count, because this is a repair. `wanted` lists
 /// topics and their target replication factors, which apply if there are enough brokers.
 pub fn missing_copies(
     image: &MetadataImage,
@@ -71,12 +74,25 @@ pub fn missing_copies(
 ) -> Option<Command> {
     let mut lacking = Vec::new();
     let mut given: BTreeMap<NodeId, u32> = BTreeMap::new();
+    let limit = |id: &NodeId| {
+        (
+            *id,
+            capacity::max_replicas(image, *id, 0, Limit::WithReserve),
+        )
+    };
+    let (limited, unlimited) = (image.brokers.keys().map(limit).collect(), BTreeMap::new());
     for (name, factor) in wanted {
+        let count = image.topic(name).map_or(0, |topic| topic.partition_count());
+        let limits = if capacity::is_exempt(name, count) {
+            &unlimited
+        } else {
+            &limited
+        };
         let partitions = image.topic(name).into_iter().flat_map(|t| t.partitions());
         for (partition, state) in partitions.filter(|(_, state)| !state.is_reassigned()) {
             let mut replicas: Vec<NodeId> = state.replicas.iter().copied().collect();
             while replicas.len() < usize::try_from(*factor).unwrap_or(0) {
-                let Some(next) = next_replica(image, &replicas, &given) else {
+                let Some(next) = next_replica(image, &replicas, &given, limits) else {
                     break;
                 };
                 *given.entry(next).or_default() += 1;
@@ -95,8 +111,10 @@ pub fn missing_copies(
         return None;
     }
     let states = image.topics().flat_map(|topic| topic.partitions());
-    let moving = states.filter(|(_, state)| state.is_reassigned()).count();
-    lacking.truncate(max_moves.saturating_sub(moving));
+    let growing = states.filter(|(_, state)| {
+        state.is_throttled() && state.removing_replicas().is_empty() && can_progress(image, state)
+    });
+    lacking.truncate(max_moves.saturating_sub(growing.count()));
     let command = AlterReassignments {
         partitions: lacking,
         allow_replication_factor_change: true,
@@ -192,20 +210,26 @@ fn next_replica(
     image: &MetadataImage,
     replicas: &[NodeId],
     given: &BTreeMap<NodeId, u32>,
+    max_replicas: &BTreeMap<NodeId, u32>,
 ) -> Option<NodeId> {
     let rack = |id: NodeId| image.broker(id)?.rack.as_deref();
     let racks: Vec<_> = match image.has_racks() {
         true => replicas.iter().filter_map(|id| rack(*id)).collect(),
         false => Vec::new(),
     };
+    let load = |id| image.load(id).replicas + given.get(&id).copied().unwrap_or(0);
     let free = image.brokers().filter(|broker| {
-        broker.is_active() && broker.takes_replicas() && !replicas.contains(&broker.id)
+        broker.is_active()
+            && broker.takes_replicas()
+            && !replicas.contains(&broker.id)
+            && max_replicas
+                .get(&broker.id)
+                .is_none_or(|max| load(broker.id) < *max)
     });
     let best = free.min_by_key(|broker| {
         let rack = rack(broker.id);
         let neighbours = racks.iter().filter(|known| Some(**known) == rack).count();
-        let more = given.get(&broker.id).copied().unwrap_or(0);
-        (neighbours, image.load(broker.id).replicas + more, broker.id)
+        (neighbours, load(broker.id), broker.id)
     });
     best.map(|broker| broker.id)
 }

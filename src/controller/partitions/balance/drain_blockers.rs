@@ -23,6 +23,7 @@ pub struct DrainBlockers {
 
 pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> DrainBlockers {
     let mut staying = DrainBlockers::default();
+    let stuck: BTreeSet<_> = plan.stuck.iter().copied().collect();
     for topic in image.topics() {
         for (partition, state) in topic.partitions() {
             if !state.replicas.contains(&broker) {
@@ -30,7 +31,7 @@ pub fn staying(image: &MetadataImage, plan: &Plan, broker: NodeId) -> DrainBlock
             }
             if state.leader == NodeId::NONE {
                 staying.leaderless.push((topic.id, partition));
-            } else if plan.stuck.contains(&(broker, topic.id, partition)) {
+            } else if stuck.contains(&(broker, topic.id, partition)) {
                 staying.nowhere.push((topic.id, partition));
             }
         }
@@ -90,6 +91,7 @@ fn check(image: &MetadataImage, brokers: &[NodeId]) -> Result<(), ApiError> {
 
 /// Names a fenced broker only if it could take one of the `stuck` replicas.
 fn next_step(image: &MetadataImage, stuck: &[(TopicId, PartitionId)]) -> String {
+    const NO_CAPACITY: &str = "The other brokers lack partition capacity (memory.partitions.bytes): add another node first, or delete topics";
     const ADD_NODE: &str = "another node first, or reduce the replication factor of these topics";
     let mut useful: BTreeSet<NodeId> = BTreeSet::new();
     let mut needs_new_node = false;
@@ -98,6 +100,13 @@ fn next_step(image: &MetadataImage, stuck: &[(TopicId, PartitionId)]) -> String 
         let Some(state) = topic.and_then(|topic| topic.partition(*partition)) else {
             continue;
         };
+        let mut others = image
+            .brokers()
+            .filter(|broker| !state.replicas.contains(&broker.id));
+        // Only partition capacity keeps the plan from using such a broker.
+        if others.any(|broker| broker.is_active() && broker.takes_replicas()) {
+            return NO_CAPACITY.to_owned();
+        }
         let fenced = image.brokers().filter(|broker| {
             broker.fenced && broker.takes_replicas() && !state.replicas.contains(&broker.id)
         });

@@ -3,7 +3,7 @@
 //! Traffic is the bytes that clients produce to and consume from a partition's leader. It is attributed to the preferred leader, so a restart
 //! does not look like an imbalance. Only a round of reports that includes idle partitions visits every partition.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::disks::{self, Disk, DiskLimit};
 use super::reports::{FileSystem, LoadReport, NoReport, PartitionKey, ReportRequest};
@@ -77,6 +77,7 @@ pub(super) struct Usage {
     pub bytes: Level,
     pub traffic: Level,
     pub latest_traffic: Level,
+    /// For display: the traffic of the partitions that the broker leads now.
     pub recent_traffic: f64,
 }
 
@@ -90,6 +91,8 @@ pub(super) struct ClusterLoad {
     pub usage: BTreeMap<NodeId, Usage>,
     /// The brokers that did not report in the last round.
     pub missing: BTreeMap<NodeId, NoReport>,
+    /// The brokers that have no share, because a user has emptied them.
+    pub emptied: BTreeSet<NodeId>,
     pub reported_at: Option<Tick>,
     pub cluster_uptime_ms: u64,
     /// The time that the reports to this controller cover.
@@ -187,6 +190,7 @@ impl ClusterLoad {
             self.sum_bytes(image);
         }
         self.sum_traffic(image);
+        self.emptied = super::emptied::brokers(image);
         self.assign_shares(image, |usage| &mut usage.bytes, |disk| disk.size);
         self.assign_shares(image, |usage| &mut usage.traffic, |_| 1.0);
         self.assign_shares(image, |usage| &mut usage.latest_traffic, |_| 1.0);
@@ -274,14 +278,17 @@ impl ClusterLoad {
             };
         }
         self.rates.retain(|key, rates| {
-            let Some(leader) = state_of(image, *key).and_then(|state| state.replicas.first())
-            else {
+            let Some(state) = state_of(image, *key) else {
                 return false;
             };
-            let usage = self.usage.entry(*leader).or_default();
-            usage.traffic.load += rates.long_term;
-            usage.latest_traffic.load += rates.latest;
-            usage.recent_traffic += rates.recent;
+            if let Some(preferred) = state.replicas.first() {
+                let usage = self.usage.entry(*preferred).or_default();
+                usage.traffic.load += rates.long_term;
+                usage.latest_traffic.load += rates.latest;
+            }
+            if let Some(usage) = self.usage.get_mut(&state.leader) {
+                usage.recent_traffic += rates.recent;
+            }
             true
         });
     }
@@ -300,7 +307,7 @@ impl ClusterLoad {
                 level(usage),
                 self.disks
                     .get(id)
-                    .filter(|_| takes_part)
+                    .filter(|_| takes_part && !self.emptied.contains(id))
                     .map_or(0.0, weight),
             )
         });

@@ -13,7 +13,8 @@ use super::overview::{BrokerUsage, Cause, Overview};
 use super::reports::{NoReport, ReportRequest};
 use super::rollout::{Rollout, cancel_moves_without_space};
 use super::weighted::{self, Request};
-use super::{Scope, steps};
+use super::{Scope, emptied, steps};
+use crate::brokers::capacity::Capacity;
 use crate::command::{Command, MarkBrokers};
 use crate::image::MetadataImage;
 use crate::topics::placement::BrokerWeights;
@@ -28,6 +29,8 @@ const PROGRESS_INTERVAL_MS: i64 = 1_000;
 const MAX_REPORT_INTERVAL_MS: i64 = 60_000;
 /// How long a drain or a new broker waits for missing reports before the plan uses only counts.
 const MAX_REPORT_WAIT_MS: i64 = 15_000;
+/// How often a repair that the current plan omits is planned again. Other moves can keep that plan from ever finishing.
+const REPAIR_RETRY_MS: i64 = 60_000;
 /// The change in a broker's relative load or disk use after which a plan without moves is computed again.
 const SIGNIFICANT_CHANGE: f64 = 0.02;
 /// An estimate of the planner's working memory for a partition with three replicas.
@@ -58,6 +61,8 @@ struct Premises {
     leaving: BTreeSet<NodeId>,
     /// Each broker's rack, whether it accepts replicas, and whether it is unsettled.
     brokers: Vec<(NodeId, Option<String>, bool, bool)>,
+    capacities: Vec<(NodeId, Capacity)>,
+    emptied: BTreeSet<NodeId>,
     partition_count: usize,
     /// Rebalancing is paused, so the plan is only displayed.
     is_preview: bool,
@@ -87,6 +92,8 @@ pub struct Rebalancer {
     known_filling: BTreeSet<NodeId>,
     stuck: Vec<(NodeId, TopicId, PartitionId)>,
     without_space: usize,
+    without_capacity: usize,
+    planned_at: Tick,
     /// When to request the sizes of idle partitions again.
     sizes_due: Tick,
     /// All sizes have been requested since the last step.
@@ -177,8 +184,10 @@ impl Rebalancer {
         let has_fresh_sizes = std::mem::take(&mut self.has_fresh_sizes);
         self.observe(inputs, &mut actions);
         actions.commands.extend(self.cancel_moves(inputs));
-        if self.without_space > 0 && steps::task(image, inputs.gone, true).is_none() {
-            self.without_space = 0;
+        if self.without_space + self.without_capacity > 0
+            && steps::task(image, inputs.gone, true).is_none()
+        {
+            (self.without_space, self.without_capacity) = (0, 0);
         }
         let Some(premises) = self.premises(inputs) else {
             (self.current, self.is_about_to_plan) = (None, false);
@@ -191,7 +200,7 @@ impl Rebalancer {
             .is_some_and(|(known, _)| *known == premises);
         let filling = self.filling();
         self.known_filling.retain(|id| filling.contains(id));
-        if !is_current || filling != self.known_filling {
+        if !is_current || filling != self.known_filling || self.is_repair_overdue(inputs) {
             if config.auto_rebalance_mode == RebalanceMode::Load {
                 let is_late = self
                     .unreachable_since
@@ -218,6 +227,26 @@ impl Rebalancer {
         }
         actions.commands.extend(self.drop_spare_replicas(inputs));
         actions
+    }
+
+    fn is_repair_overdue(&self, inputs: &Inputs<'_>) -> bool {
+        let image = inputs.image;
+        self.current.as_ref().is_some_and(|(premises, rollout)| {
+            let must_leave =
+                |id: &NodeId| premises.leaving.contains(id) || image.broker(*id).is_none();
+            let needs_relief = premises.cause == Cause::FillingDisk
+                && inputs.now >= self.relief_due
+                && !self.known_filling.is_empty();
+            inputs.now >= self.planned_at.plus_ms(REPAIR_RETRY_MS)
+                && !premises.is_preview
+                && !rollout.is_finished()
+                && !rollout.is_repairing()
+                && (needs_relief
+                    || image
+                        .loads
+                        .iter()
+                        .any(|(id, load)| load.replicas > 0 && must_leave(id)))
+        })
     }
 
     fn observe(&mut self, inputs: &Inputs<'_>, actions: &mut Actions) {
@@ -325,6 +354,8 @@ impl Rebalancer {
                     broker.unsettled,
                 )
             })),
+            capacities: image.service_records().collect(),
+            emptied: emptied::brokers(image),
             partition_count: image.partition_count(),
             is_preview,
             is_enabled,
@@ -384,7 +415,8 @@ impl Rebalancer {
             None => local_bytes(topic, partition),
         };
         let outcome = weighted::plan(inputs.image, inputs.config, &request, &bytes);
-        let mut rollout = Rollout::new(inputs.image, premises.cause, outcome.moves);
+        let evacuated = &premises.leaving | &filling;
+        let mut rollout = Rollout::new(inputs.image, premises.cause, outcome.moves, &evacuated);
         if let Some((_, replaced)) = self
             .current
             .as_ref()
@@ -394,6 +426,7 @@ impl Rebalancer {
                 (replaced.completed_moves, replaced.completed_bytes);
         }
         (self.stuck, self.without_space) = (outcome.stuck, outcome.without_space);
+        (self.without_capacity, self.planned_at) = (outcome.without_capacity, inputs.now);
         self.known_filling = filling;
         self.is_about_to_plan = false;
         self.dead_ends
@@ -413,15 +446,9 @@ impl Rebalancer {
         }
         match premises.cause {
             Cause::Requested if !rollout.is_partial && !premises.is_preview => {
-                let settled = inputs
-                    .image
-                    .brokers()
-                    .filter(|broker| broker.unsettled && broker.is_active());
-                actions.commands.push(Command::MarkBrokers(MarkBrokers {
-                    ids: settled.map(|broker| broker.id).collect(),
-                    draining: None,
-                    unsettled: Some(false),
-                }));
+                actions
+                    .commands
+                    .push(end_requested_rebalance(inputs.image, &premises.emptied));
                 actions.elects_leaders = true;
                 self.imbalances = Imbalances::default();
                 return;
@@ -494,6 +521,15 @@ impl Rebalancer {
                 self.without_space
             ));
         }
+        if self.without_capacity > 0 {
+            notes.push(format!(
+                "No broker has partition capacity (memory.partitions.bytes) for {} of the replicas that must move. Delete topics, or add a broker.",
+                self.without_capacity
+            ));
+        }
+        notes.extend(self.load.emptied.iter().map(|id| {
+            format!("Broker {id} was emptied by a manual reassignment. To refill it, run `dohle balance --now`.")
+        }));
         if self.current.is_some() {
             return notes;
         }
@@ -518,6 +554,29 @@ impl Rebalancer {
         }
         notes
     }
+}
+
+/// A broker that is down has missed the rebalance. It is marked as unsettled first, so that its return starts another.
+fn end_requested_rebalance(image: &MetadataImage, emptied: &BTreeSet<NodeId>) -> Command {
+    let missed = image.brokers().filter(|broker| {
+        !broker.is_active()
+            && !broker.unsettled
+            && broker.takes_replicas()
+            && !emptied.contains(&broker.id)
+    });
+    let mut ids: Vec<NodeId> = missed.map(|broker| broker.id).collect();
+    let unsettled = Some(!ids.is_empty());
+    if ids.is_empty() {
+        let settled = image
+            .brokers()
+            .filter(|broker| broker.unsettled && broker.is_active());
+        ids.extend(settled.map(|broker| broker.id));
+    }
+    Command::MarkBrokers(MarkBrokers {
+        ids,
+        draining: None,
+        unsettled,
+    })
 }
 
 fn are_all_running(image: &MetadataImage) -> bool {

@@ -3,12 +3,13 @@
 //! A move counts as started only once the image shows it, so a lost command is repeated. A move is dropped if its partition has been reassigned
 //! since the plan was computed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Move;
 use super::load::{ClusterLoad, state_of, target_replicas};
 use super::overview::{Cause, ListedMove, MAX_LISTED_MOVES, Progress, Reason};
 use super::reports::PartitionKey;
+use super::slots::{Lane, Slots, Urgency};
 use super::steps::{TURNS, can_progress};
 use super::weighted::max_produce_rate;
 use crate::command::{AlterReassignments, Command, Reassignment};
@@ -27,6 +28,7 @@ struct Entry {
     from: NodeList,
     to: NodeList,
     reason: Reason,
+    lane: Lane,
     attempts: u8,
 }
 
@@ -62,18 +64,29 @@ pub(super) struct Rollout {
 }
 
 impl Rollout {
-    pub fn new(image: &MetadataImage, cause: Cause, moves: Vec<(Reason, Move)>) -> Self {
+    /// `evacuated` has the brokers that are leaving, or whose disks are filling up.
+    pub fn new(
+        image: &MetadataImage,
+        cause: Cause,
+        moves: Vec<(Reason, Move)>,
+        evacuated: &BTreeSet<NodeId>,
+    ) -> Self {
         let pending = moves.into_iter().filter_map(|(reason, planned)| {
             let key = (planned.topic_id, planned.partition);
-            let from = target_replicas(state_of(image, key)?).collect();
+            let from: NodeList = target_replicas(state_of(image, key)?).collect();
+            let sources = from.iter().filter(|id| !planned.replicas.contains(id));
+            let lane = Urgency::of(image, evacuated, sources).lane(image, key);
             Some(Entry {
                 key,
                 from,
                 to: planned.replicas.as_slice().into(),
                 reason,
+                lane,
                 attempts: 0,
             })
         });
+        let mut pending: Vec<Entry> = pending.collect();
+        pending.sort_by_key(|entry| entry.lane.urgency);
         let mut running = Vec::new();
         for topic in image.topics() {
             for (partition, state) in topic
@@ -84,18 +97,23 @@ impl Rollout {
                     .replicas
                     .iter()
                     .filter(|id| !state.adding_replicas().contains(id));
+                let urgency = match state.is_throttled() {
+                    true => Urgency::of(image, evacuated, state.removing_replicas().iter()),
+                    false => Urgency::Manual,
+                };
                 running.push(Entry {
                     key: (topic.id, partition),
                     from: from.copied().collect(),
                     to: target_replicas(state).collect(),
                     reason: Reason::StartedEarlier,
+                    lane: urgency.lane(image, (topic.id, partition)),
                     attempts: 0,
                 });
             }
         }
         Self {
             cause,
-            pending: pending.collect(),
+            pending,
             completed_moves: 0,
             completed_bytes: 0,
             is_partial: !running.is_empty(),
@@ -106,6 +124,12 @@ impl Rollout {
 
     pub fn is_finished(&self) -> bool {
         self.pending.is_empty() && self.running.is_empty()
+    }
+
+    /// Whether the plan still has a repair that no user's throttle delays.
+    pub fn is_repairing(&self) -> bool {
+        let mut entries = self.running.iter().chain(&self.pending);
+        entries.any(|entry| entry.lane.is_repair() && !entry.lane.has_topic_throttle)
     }
 
     pub fn running(&self) -> impl Iterator<Item = PartitionKey> {
@@ -131,8 +155,12 @@ impl Rollout {
                 self.is_partial = true;
             }
         }
-        self.running.retain(|entry| {
+        self.running.retain_mut(|entry| {
             let state = state_of(image, entry.key);
+            if state.is_some_and(|state| !state.is_throttled()) {
+                // A user has replaced the move, or it is complete.
+                entry.lane.urgency = Urgency::Manual;
+            }
             if state.is_some_and(|state| state.replicas == entry.to && !state.is_reassigned()) {
                 self.completed_moves += 1;
                 self.completed_bytes += entry.bytes(load);
@@ -153,7 +181,8 @@ impl Rollout {
         load: &ClusterLoad,
     ) -> Option<Command> {
         let max_moves = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
-        let (mut free_slots, mut free_turns) = (max_moves.saturating_sub(self.copying), TURNS);
+        let lanes = self.running.iter().map(|entry| entry.lane);
+        let (mut slots, mut free_turns) = (Slots::new(max_moves, self.copying, lanes), TURNS);
         let mut in_flight = InFlight::default();
         for entry in &self.running {
             in_flight.add(entry, config, load);
@@ -161,12 +190,12 @@ impl Rollout {
         let mut partitions = Vec::new();
         for entry in &mut self.pending {
             let copies = entry.added().next().is_some();
-            let free = if copies {
-                &mut free_slots
+            let is_free = if copies {
+                slots.has_free(entry.lane)
             } else {
-                &mut free_turns
+                free_turns > 0
             };
-            if *free == 0 {
+            if !is_free {
                 continue;
             }
             if copies && !in_flight.admits(entry, config, load) {
@@ -174,7 +203,11 @@ impl Rollout {
                 entry.attempts += u8::from(in_flight.bytes.is_empty());
                 continue;
             }
-            *free -= 1;
+            if copies {
+                slots.take(entry.lane);
+            } else {
+                free_turns -= 1;
+            }
             entry.attempts += 1;
             in_flight.add(entry, config, load);
             partitions.extend(image.topic_by_id(entry.key.0).map(|topic| Reassignment {
@@ -291,6 +324,12 @@ pub(super) fn cancel_moves_without_space(
 struct InFlight {
     /// The bytes that have yet to arrive, by `Disk::pool`.
     bytes: BTreeMap<Option<usize>, f64>,
+    /// By `Lane::has_topic_throttle`, so that moves under a user's throttle delay no others.
+    rates: BTreeMap<bool, RateUse>,
+}
+
+#[derive(Default, Clone, Copy)]
+struct RateUse {
     produce_rate: f64,
     /// The producers of a moving partition exceed the throttled rate. Such a move may never finish, so `produce_rate` excludes it.
     has_stalled_move: bool,
@@ -302,19 +341,29 @@ impl InFlight {
         for id in entry.added() {
             let pool = load.disks.get(&id).map(|disk| disk.pool);
             *self.bytes.entry(pool).or_default() += load.uncopied_bytes(id, entry.key) as f64;
+            // The throttled rate does not apply to users' reassignments.
+            if entry.lane.urgency == Urgency::Manual {
+                continue;
+            }
+            let used = self.rates.entry(entry.lane.has_topic_throttle).or_default();
             if rate > config.auto_rebalance_throttled_rate as f64 {
-                self.has_stalled_move = true;
+                used.has_stalled_move = true;
             } else {
-                self.produce_rate += rate;
+                used.produce_rate += rate;
             }
         }
     }
 
     fn admits(&self, entry: &Entry, config: &BrokerConfig, load: &ClusterLoad) -> bool {
         let rate = load.rates(entry.key).recent_produced;
-        let can_catch_up = self.produce_rate == 0.0 && !self.has_stalled_move
+        let used = self
+            .rates
+            .get(&entry.lane.has_topic_throttle)
+            .copied()
+            .unwrap_or_default();
+        let can_catch_up = used.produce_rate == 0.0 && !used.has_stalled_move
             || rate == 0.0
-            || self.produce_rate + rate <= max_produce_rate(config);
+            || used.produce_rate + rate <= max_produce_rate(config);
         let mut disks = entry.added().filter_map(|id| load.disks.get(&id));
         can_catch_up
             && disks.all(|disk| {

@@ -41,6 +41,8 @@ pub(super) struct Outcome {
     pub stuck: Vec<(NodeId, TopicId, PartitionId)>,
     /// The number of replicas that must move but fit on no disk.
     pub without_space: usize,
+    /// The number of `stuck` replicas for which no broker has partition capacity.
+    pub without_capacity: usize,
 }
 
 /// `bytes` gives a partition's size, where known.
@@ -74,6 +76,7 @@ pub(super) fn plan(
         moves: spread.moves(image),
         stuck,
         without_space: spread.without_space,
+        without_capacity: spread.without_capacity,
     }
 }
 
@@ -157,7 +160,7 @@ impl Spread<'_> {
         let size = |member: &Member<'_>| {
             member
                 .disk
-                .filter(|_| member.accepts_replicas)
+                .filter(|_| member.accepts_replicas && !member.is_emptied)
                 .map_or(0.0, |disk| disk.size)
         };
         let bytes = self.members.iter_mut().map(|member| {
@@ -216,8 +219,10 @@ impl Spread<'_> {
         from: BrokerIndex,
         to: BrokerIndex,
     ) -> bool {
-        self.disk(to)
-            .is_none_or(|disk| disk.has_room(placed.bytes as f64, self.disk(from)))
+        self.members.get(to).is_some_and(Member::has_capacity)
+            && self
+                .disk(to)
+                .is_none_or(|disk| disk.has_room(placed.bytes as f64, self.disk(from)))
     }
 
     fn relieve_disks(&mut self) {
@@ -269,10 +274,14 @@ impl Spread<'_> {
             let disk = self
                 .disk(to)
                 .filter(|disk| disk.can_relieve(bytes, source))?;
+            let member = self
+                .members
+                .get(to)
+                .filter(|member| member.can_repair(placed))?;
             self.keeps_racks(placed, position, to)
-                .then(|| (disk.used_fraction_with(bytes), to))
+                .then(|| (!member.has_capacity(), disk.used_fraction_with(bytes), to))
         });
-        let (_, to) = destinations.min_by(|a, b| a.0.total_cmp(&b.0))?;
+        let (.., to) = destinations.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)))?;
         Some((position, to))
     }
 
@@ -336,7 +345,12 @@ impl Spread<'_> {
             return None;
         }
         let bytes = placed.bytes as f64;
-        match self.evens_bytes(placed, from, to) || self.members.get(to)?.bytes.share == 0.0 {
+        let source = self.members.get(from)?;
+        let is_over_capacity = source.replicas > source.max_replicas;
+        match is_over_capacity
+            || self.evens_bytes(placed, from, to)
+            || self.members.get(to)?.bytes.share == 0.0
+        {
             true => Some(0.0),
             false => (bytes <= self.spare_bytes).then_some(bytes),
         }

@@ -22,6 +22,7 @@ mod relocated;
 mod start;
 mod strays;
 pub(crate) mod summary;
+mod unassigned;
 
 use std::collections::HashMap;
 use std::io;

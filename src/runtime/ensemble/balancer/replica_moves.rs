@@ -13,6 +13,7 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::balance::coordinators::grow;
 use dohle_controller::balance::overview::Overview;
 use dohle_controller::balance::rebalancer::{Actions, Inputs, Rebalancer};
+use dohle_controller::balance::steps;
 use dohle_controller::cluster::controller_key::ControllerKey;
 use dohle_controller::command::{Command, MarkBrokers};
 use dohle_controller::image::MetadataImage;
@@ -70,7 +71,11 @@ impl Driver<'_> {
             let max_moves = usize::try_from(config.auto_rebalance_partitions_at_once).unwrap_or(1);
             if let Some(command) = grow(&image, &config, max_moves) {
                 submit(self.node, command).await;
-                return CHECK_INTERVAL;
+                // A rebalance waits for the new replicas, but a repair does not.
+                let has_started = !self.node.metadata().shows_the_same_as(&image);
+                if has_started && gone.is_empty() && steps::task(&image, &gone, false).is_none() {
+                    return CHECK_INTERVAL;
+                }
             }
             if let Some(command) = mark_unsettled(&image, &gone) {
                 submit(self.node, command).await;

@@ -1,5 +1,7 @@
 //! The data for `/balance`, `dohle balance` and the console: the counts in this node's metadata, and the controller's overview.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::exchange::received_overview;
@@ -16,6 +18,9 @@ pub struct Status {
     /// Empty if the node or the controller runs an earlier release, and on a standby controller.
     #[serde(flatten)]
     pub overview: Overview,
+    /// The number of partitions that each broker leads now. Empty if the node runs an earlier release.
+    #[serde(default)]
+    pub leaders: BTreeMap<i32, u32>,
 }
 
 impl Status {
@@ -47,7 +52,17 @@ impl Status {
             }
             (spread.partitions_to_come, spread.copies_to_come) = (moves, copies);
         }
-        Self { spread, overview }
+        let mut leaders = BTreeMap::from_iter(spread.brokers.iter().map(|broker| (broker.id, 0)));
+        for (_, state) in image.topics().flat_map(|topic| topic.partitions()) {
+            leaders
+                .entry(state.leader.0)
+                .and_modify(|count| *count += 1);
+        }
+        Self {
+            spread,
+            overview,
+            leaders,
+        }
     }
 
     /// Removes the names of the partitions that the caller may not describe. The totals still include those partitions.

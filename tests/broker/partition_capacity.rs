@@ -1,0 +1,97 @@
+//! A broker process at its partition capacity, and one that restarts with too little memory for its partitions.
+
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_dohle");
+
+struct Process {
+    child: Child,
+    kafka: SocketAddr,
+    http: SocketAddr,
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+impl Process {
+    fn start(dir: &Path, [kafka, http]: [SocketAddr; 2], option: &str) -> Self {
+        let child = Command::new(BINARY)
+            .args(["--set", &format!("listeners=PLAINTEXT://{kafka}")])
+            .args(["--set", &format!("http.listen={http}")])
+            .args(["--set", "log.dirs=data", "--set", option])
+            .current_dir(dir)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        Self { child, kafka, http }
+    }
+
+    fn wait_for(&self, path: &str, text: &str) {
+        let (started, mut response) = (Instant::now(), String::new());
+        while !response.contains(text) {
+            assert!(started.elapsed() < Duration::from_secs(60), "{response}");
+            std::thread::sleep(Duration::from_millis(50));
+            response.clear();
+            if let Ok(mut stream) = TcpStream::connect(self.http) {
+                write!(stream, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+                stream.read_to_string(&mut response).unwrap();
+            }
+        }
+    }
+
+    fn run(&self, command: &str, expected: &str) {
+        let output = Command::new(BINARY)
+            .args(command.split(' '))
+            .args(["-b", &self.kafka.to_string()])
+            .output()
+            .unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(text.contains(expected), "{command}: {text}");
+    }
+}
+
+#[test]
+fn a_broker_over_its_capacity_lets_the_operator_delete_topics() {
+    // No other test binds this address, so the ports stay free.
+    let addresses = [(); 2]
+        .map(|()| TcpListener::bind("127.0.0.79:0").unwrap())
+        .map(|listener| listener.local_addr().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let broker = Process::start(dir.path(), addresses, "memory.partitions.bytes=140000");
+    broker.wait_for("/health/ready", " 200 ");
+    broker.run("topics create orders -p 1", "created");
+    broker.run("topics create wide -p 20", "created");
+    broker.run("topics create more -p 5", "memory.partitions.bytes=140000");
+    broker.run("explain", "of its partition capacity");
+    broker.wait_for("/metrics", "dohle_partition_capacity_bytes 140000");
+    broker.run("produce orders kept", "");
+    broker.run("produce wide deleted", "");
+    drop(broker);
+
+    let broker = Process::start(
+        dir.path(),
+        addresses,
+        "memory.partitions.startup.bytes=50000",
+    );
+    broker.wait_for("/health/ready", "over partition capacity");
+    broker.run("explain memory", "serves only admin requests");
+    broker.run("topics delete wide", "deleted");
+    broker.wait_for("/health/ready", " 200 ");
+    broker.wait_for("/health/ready", "\"logs\":1,");
+    broker.run("consume orders", "kept");
+    drop(broker);
+
+    // The capacity alone never prevents a start.
+    let broker = Process::start(dir.path(), addresses, "memory.partitions.bytes=1");
+    broker.wait_for("/health/ready", " 200 ");
+    broker.run("consume orders", "kept");
+}
