@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 
+use super::capacity::CapacityUse;
 use super::{Finding, bytes, listed};
 use crate::client_state::{ClientState, IsVisible};
 use dohle_base::fairness::limit_of;
@@ -38,6 +39,7 @@ const CLIENT_WORK: [Purpose; 5] = [
 #[serde(default)]
 pub struct Report {
     pub broker: i32,
+    pub partition_capacity: CapacityUse,
     pub budget_bytes: u64,
     pub used_bytes: u64,
     pub resident_bytes: Option<u64>,
@@ -90,6 +92,7 @@ impl Report {
         purposes.sort_by_key(|usage| Reverse(usage.used_bytes));
         Self {
             broker,
+            partition_capacity: CapacityUse::default(),
             budget_bytes: snapshot.limit_bytes as u64,
             used_bytes: snapshot.used_bytes as u64,
             resident_bytes,
@@ -219,6 +222,7 @@ pub fn explain(report: &Report) -> Vec<Finding> {
             findings.push(report.finding(cause, advice(purpose)));
         }
     }
+    findings.extend(report.partition_capacity.finding(broker));
     let state_bytes: u64 = report
         .among(&STATE)
         .map(|(_, usage)| usage.used_bytes)

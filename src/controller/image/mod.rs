@@ -5,7 +5,7 @@
 
 pub mod delta;
 pub(crate) mod entry_sizes;
-mod memory;
+pub(crate) mod memory;
 pub mod node_list;
 pub(crate) mod replay;
 pub mod snapshot;

@@ -3,7 +3,9 @@
 //! Clients remember the highest leader epoch that they have seen and ignore metadata with a lower one. Consumers also need a new epoch
 //! to detect that a log was truncated. Every partition therefore continues with an epoch far above the one in the backup.
 
+use crate::balance::emptied::EmptiedBrokers;
 use crate::balance::manual::ManualPlacement;
+use crate::brokers::capacity::Capacity;
 use crate::cluster::controller_key::ControllerKey;
 use crate::deleted_records::DeletedRecords;
 use crate::image::MetadataImage;
@@ -58,11 +60,13 @@ pub fn hold_retention() -> Record {
 
 /// Whether a record describes the current processes, disks, placement or retention hold. A cluster that is restored from the bucket has its own.
 pub fn is_transient(record: &Record) -> bool {
-    const KEYS: [&str; 7] = [
+    const KEYS: [&str; 9] = [
+        Capacity::NAME,
         ClaimedWarehouse::NAME,
         ControllerKey::NAME,
         // Manifests have their own log start offset, and may be from before a truncation that reused the deleted offsets.
         DeletedRecords::NAME,
+        EmptiedBrokers::NAME,
         ManualPlacement::NAME,
         StaticRanges::NAME,
         TableOwner::NAME,

@@ -12,6 +12,7 @@ pub fn of(node: &Node) -> Report {
         resident_bytes(),
         system_limit_bytes() as u64,
     );
+    report.partition_capacity = super::partition_capacity::of(node);
     report.clients = largest_clients(node);
     report
 }

@@ -23,6 +23,7 @@ mod start;
 pub(crate) mod stopped;
 mod strays;
 pub(crate) mod summary;
+mod unassigned;
 
 use std::collections::HashMap;
 use std::io;
