@@ -14,6 +14,7 @@ use dohle_replication::pace::Pace;
 use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::clients::client_quotas::Used;
 use dohle_runtime::coordinators::share_partitions::ShareConnection;
+use dohle_runtime::sharing::Application;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::quota::QuotaKey;
@@ -177,6 +178,10 @@ impl RequestContext {
         self.node
             .authorizer
             .authorized_operations(acls, self.requester(), (resource, name))
+    }
+
+    pub(crate) fn application(&self) -> Application {
+        Application::new(self.client.ip(), self.principal.name(), self.client_id())
     }
 
     /// Empty for a client without an id, as Kafka logs and stores it.

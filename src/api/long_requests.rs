@@ -8,9 +8,13 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Api, RequestContext, ServedRequest};
+use super::{Api, Overlap, RequestContext, ServedRequest};
 use dohle_runtime::long_work;
+use dohle_runtime::sharing::Permits;
 use dohle_security::quota::QuotaKey;
+
+/// An application's overlapping requests in the queues of the controller and the coordinators. Above this, each connection gets one at a time.
+const MAX_OVERLAPPING: usize = 512;
 
 /// The body size from which a request of this API may be slow.
 fn long_from(api: &str) -> usize {
@@ -44,10 +48,26 @@ fn long_from(api: &str) -> usize {
     }
 }
 
-pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
-    if body.len() < long_from(api.name) {
+fn serve_short(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
+    static OVERLAPPING: Permits = Permits::new(MAX_OVERLAPPING);
+    if api.overlap != Overlap::Alike {
         return crate::audit::serve(api, ctx, body);
     }
+    let place = OVERLAPPING
+        .try_acquire(ctx.application())
+        .ok_or_else(|| ctx.unsettled.hold());
+    let served = crate::audit::serve(api, ctx, body);
+    Box::pin(async move {
+        let _place = place;
+        served.await
+    })
+}
+
+pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedRequest {
+    if body.len() < long_from(api.name) {
+        return serve_short(api, ctx, body);
+    }
+    let application = ctx.application();
     let (payer, unsettled) = (ctx.clone(), ctx.unsettled.hold());
     let mut served = crate::audit::serve(api, ctx, body);
     let paid_for = poll_fn(move |cx| {
@@ -60,7 +80,7 @@ pub(crate) fn serve(api: &Api, ctx: RequestContext, body: Bytes) -> ServedReques
     });
     Box::pin(async move {
         let _unsettled = unsettled;
-        long_work::run(paid_for).await
+        long_work::run_for(application, paid_for).await
     })
 }
 
@@ -82,6 +102,21 @@ mod tests {
             let heard = heard.recv_timeout(Duration::from_secs(30));
             Ok(heard.ok().map(|()| Response::default()))
         })
+    }
+
+    #[tokio::test]
+    async fn only_the_application_with_too_many_commits_stops_overlapping() {
+        let node = node(BrokerConfig::default()).await;
+        let commit = |client_id: &str| {
+            let mut ctx = context(&node, 8);
+            ctx.client_id = Some(client_id.into());
+            (
+                serve(find(8).unwrap(), ctx.clone(), Bytes::new()),
+                ctx.unsettled.is_any(),
+            )
+        };
+        let _queued: Vec<_> = (0..MAX_OVERLAPPING).map(|_| commit("flood")).collect();
+        assert!(commit("flood").1 && !commit("shop").1);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

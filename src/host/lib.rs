@@ -1,9 +1,10 @@
-//! What the machine provides to every part of a node: clocks, threads for long work, listening sockets, limits on repeated log lines, and `DOHLE_LEGACY`.
+//! What the machine provides to every part of a node: clocks, threads for long work, limits that applications share, listening sockets, limits on repeated log lines, and `DOHLE_LEGACY`.
 
 pub mod clock;
 pub mod legacy;
 pub mod listen;
 pub mod log_limit;
 pub mod long_work;
+pub mod sharing;
 
 pub use clock::{monotonic_clock, wall_clock};

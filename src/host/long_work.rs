@@ -14,7 +14,9 @@ use std::time::Duration;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
-use tokio::task::block_in_place;
+use tokio::task::{JoinError, block_in_place, spawn_blocking};
+
+use crate::sharing::{Application, Permits};
 
 /// A thread that waits longer than this for a lock first hands its connections to another thread.
 const SHORT_WAIT: Duration = Duration::from_millis(2);
@@ -36,12 +38,41 @@ fn has_threads() -> bool {
 /// Polls `work` outside the threads that serve connections. A permit is held during each poll, but not while the work is pending. The first poll
 /// happens even if the caller has stopped waiting.
 pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    run_queued(None, work).await
+}
+
+/// Like `run`, for a client's request. Applications take turns.
+pub async fn run_for<T: Send + 'static>(
+    application: Application,
+    work: impl Future<Output = T> + Send + 'static,
+) -> T {
+    run_queued(Some(application), work).await
+}
+
+/// Like `spawn_blocking`, for a client's request. One application cannot occupy the whole pool, which replication also needs.
+pub async fn block_for<T: Send + 'static>(
+    application: Application,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    static THREADS: Permits = Permits::new(16);
+    let thread = THREADS.acquire(application).await;
+    spawn_blocking(move || {
+        let _thread = thread;
+        work()
+    })
+    .await
+}
+
+async fn run_queued<T: Send + 'static>(
+    application: Option<Application>,
+    work: impl Future<Output = T> + Send + 'static,
+) -> T {
     if !has_threads() {
         return work.await;
     }
     let (wanted, _waiting) = oneshot::channel();
     // Use a separate task, because a connection may stop polling a request, which would tie up a permit.
-    match tokio::spawn(run_with_permit(work, wanted)).await {
+    match tokio::spawn(run_with_permit(application, work, wanted)).await {
         Ok(Some(outcome)) => outcome,
         Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
         // The runtime is shutting down.
@@ -50,12 +81,13 @@ pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'stat
 }
 
 async fn run_with_permit<T>(
+    application: Option<Application>,
     work: impl Future<Output = T>,
     mut wanted: oneshot::Sender<()>,
 ) -> Option<T> {
     let mut work = pin!(work);
     loop {
-        if let Poll::Ready(outcome) = step(work.as_mut()).await {
+        if let Poll::Ready(outcome) = step(application, work.as_mut()).await {
             return Some(outcome);
         }
         let mut has_waited = false;
@@ -71,9 +103,18 @@ async fn run_with_permit<T>(
     }
 }
 
-async fn step<T>(mut work: Pin<&mut impl Future<Output = T>>) -> Poll<T> {
+async fn step<T>(
+    application: Option<Application>,
+    mut work: Pin<&mut impl Future<Output = T>>,
+) -> Poll<T> {
+    static QUEUED: Permits = Permits::new(1);
+    let queued = match application {
+        Some(application) => Some(QUEUED.acquire(application).await),
+        None => None,
+    };
     // The semaphore is never closed.
     let _turn = TURNS.acquire().await;
+    drop(queued);
     poll_fn(|cx| Poll::Ready(block_in_place(|| work.as_mut().poll(cx)))).await
 }
 

@@ -31,6 +31,10 @@ pub enum Closed {
     TooManyEntries { bytes: usize },
     #[error("a connection limit is reached, and the client is not a broker")]
     OverLimit,
+    #[error(
+        "the broker is at its connection limit (see ulimit -n and memory.budget.bytes), and this client has the most idle connections"
+    )]
+    Evicted,
     #[error("the TLS session key reached its usage limit")]
     KeySpent,
     #[error(
@@ -67,7 +71,7 @@ impl Closed {
             Closed::Idle => "idle",
             Closed::Unread => "unread",
             Closed::SlowReader | Closed::SlowRequest | Closed::TooManyEntries { .. } => "memory",
-            Closed::OverLimit => "limit",
+            Closed::OverLimit | Closed::Evicted => "limit",
             Closed::KeySpent => "key_spent",
             Closed::Isolated => "isolated",
             Closed::Socket(_) => "socket",
@@ -102,6 +106,7 @@ impl Closed {
             self,
             Closed::Frame { .. }
                 | Closed::Unread
+                | Closed::Evicted
                 | Closed::SlowReader
                 | Closed::SlowRequest
                 | Closed::TooManyEntries { .. }

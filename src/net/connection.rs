@@ -6,8 +6,11 @@
 mod acks_zero;
 mod sending;
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -36,6 +39,7 @@ use dohle_replication::pace::Pace;
 use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::clients::client_quotas::Used;
 use dohle_runtime::coordinators::share_partitions::ShareConnection;
+use dohle_runtime::sharing::Application;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_security::Principal;
 use dohle_security::quota::QuotaKey;
@@ -43,6 +47,8 @@ use dohle_security::quota::QuotaKey;
 const API_VERSIONS: i16 = 18;
 /// How long a producer has to read its last response before the broker closes the socket.
 const PRODUCER_LINGER: Duration = Duration::from_secs(1);
+/// After this much work, a connection lets the others on its thread run. Tokio counts only reads, and one read can hold hundreds of requests.
+const TIME_SLICE: Duration = Duration::from_millis(1);
 
 /// Limits that are fixed for the connection's lifetime.
 #[derive(Debug, Clone, Copy)]
@@ -95,12 +101,24 @@ pub(crate) struct Connection {
     /// The client exceeded a quota. None of its requests start before this time.
     muted_until: Option<Instant>,
     last_produce_response: Option<Instant>,
+    /// The used part of `TIME_SLICE`.
+    worked: Duration,
 }
 
 async fn rest(until: Option<Instant>) {
     if let Some(until) = until {
         tokio::time::sleep_until(until.into()).await;
     }
+}
+
+/// Waits until a request has finished, or no longer blocks the next one.
+async fn progress(pipeline: &mut Pipeline, unsettled: &Unsettled) {
+    let (was_blocked, mut finish) = (unsettled.is_any(), pin!(pipeline.finish()));
+    poll_fn(|cx| match finish.as_mut().poll(cx) {
+        Poll::Pending if was_blocked && !unsettled.is_any() => Poll::Ready(()),
+        polled => polled,
+    })
+    .await;
 }
 
 /// The authentication state of a new connection, after its TLS handshake if it has one.
@@ -135,6 +153,7 @@ impl Connection {
             login,
             muted_until: None,
             last_produce_response: None,
+            worked: Duration::ZERO,
             limits,
             inbox: Inbox::new(budget()),
             memory: RequestMemory {
@@ -254,9 +273,11 @@ impl Connection {
                     return Err(ending);
                 }
             }
+            self.transport
+                .set_busy(self.muted_until.is_some() || self.pipeline.ends_with(produce::KEY));
             let may_lease = continues && self.may_start();
             tokio::select! {
-                () = self.pipeline.finish(), if !self.pipeline.is_empty() => {}
+                () = progress(&mut self.pipeline, &self.unsettled), if !self.pipeline.is_empty() => {}
                 read = self.inbox.read(&mut self.transport, may_lease), if self.refused.is_none() => {
                     let read = read?;
                     if read == 0 {
@@ -314,8 +335,13 @@ impl Connection {
 
     async fn start_buffered_requests(&mut self) {
         while self.refused.is_none() && self.may_start() {
+            if self.worked >= TIME_SLICE {
+                self.worked = Duration::ZERO;
+                tokio::task::yield_now().await;
+            }
+            let started = Instant::now();
             match self.start_next().await {
-                Ok(true) => {}
+                Ok(true) => self.worked += started.elapsed(),
                 Ok(false) => break,
                 Err(refused) => self.refused = Some(refused),
             }
@@ -375,23 +401,31 @@ impl Connection {
         self.principal = principal;
         self.has_unaudited_certificate = false;
         self.audit_login(self.login.mechanism().unwrap_or_default());
-        let client_id = self.last_client_id.as_ref();
-        self.activity.is(client_id, &self.principal);
+        self.identify();
         if self.principal.is_server() {
             self.inbox.set_from_broker();
-            self.transport.lift_buffer_limits();
+            self.transport.lift_limits();
             if let Some(slot) = self.broker_slot.take() {
                 slot.confirm();
             }
         }
     }
 
+    fn identify(&mut self) {
+        let client_id = self.last_client_id.as_ref();
+        self.activity.is(client_id, &self.principal);
+        self.transport.set_application(Application::new(
+            self.transport.peer.ip(),
+            self.principal.name(),
+            client_id.map_or("", |id| id),
+        ));
+    }
+
     fn context(&mut self, header: &RequestHeader) -> RequestContext {
         let client_id = header.client_id.as_deref();
         if self.last_client_id.as_deref() != client_id {
             self.last_client_id = client_id.map(Arc::from);
-            let client_id = self.last_client_id.as_ref();
-            self.activity.is(client_id, &self.principal);
+            self.identify();
         }
         self.context_of(header.api_version, header.correlation_id)
     }

@@ -9,6 +9,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
+use crate::frame_queue::FrameLease;
 use dohle_base::memory::{Cache, Lease, Purpose, budget};
 
 /// Allocators reuse smaller buffers well, and larger ones are rare.
@@ -89,7 +90,7 @@ pub(crate) fn take(capacity: usize) -> BytesMut {
 }
 
 /// The buffer returns to the pool, and the lease to the budget, when the last slice is dropped.
-pub(crate) fn freeze(buffer: BytesMut, lease: Lease) -> Bytes {
+pub(crate) fn freeze(buffer: BytesMut, lease: FrameLease) -> Bytes {
     Bytes::from_owner(Pooled {
         buffer,
         _lease: lease,
@@ -98,7 +99,7 @@ pub(crate) fn freeze(buffer: BytesMut, lease: Lease) -> Bytes {
 
 struct Pooled {
     buffer: BytesMut,
-    _lease: Lease,
+    _lease: FrameLease,
 }
 
 impl AsRef<[u8]> for Pooled {

@@ -148,13 +148,13 @@ pub async fn serve_routes(
     };
     match tls {
         None => {
-            axum::serve(Limited::new(socket), pages)
+            axum::serve(Limited::new(socket, SocketAddr::ip), pages)
                 .with_graceful_shutdown(stopping)
                 .await
         }
         Some(tls) => {
             let socket = HttpsListener::new(socket, tls, hooks)?;
-            axum::serve(Limited::new(socket), pages)
+            axum::serve(Limited::new(socket, |peer| peer.from.ip()), pages)
                 .with_graceful_shutdown(stopping)
                 .await
         }

@@ -40,6 +40,7 @@ use dohle_log::ZAB_DIR;
 use dohle_runtime::authorizer;
 use dohle_runtime::hooks::Hooks;
 use dohle_runtime::monitoring::log_limit::Repeated;
+use dohle_runtime::sharing::{Application, Permits};
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::sasl::check_bearer;
@@ -330,7 +331,15 @@ impl Access {
             _ => return Err(Refused::ShowsNothing),
         };
         let known = self.known.get().ok_or(Refused::TooSoon)?;
+        // Addresses take turns, and so do the users behind one address.
+        static TURNS: Permits = Permits::new(1);
+        let address = Application::at(from);
+        let turns = (
+            TURNS.acquire(address.part(&user)).await,
+            TURNS.acquire(address).await,
+        );
         let place = Arc::clone(&self.password_checks).acquire_owned().await;
+        drop(turns);
         let (users, name) = (Arc::clone(&known.users), user.clone());
         let knows = tokio::task::spawn_blocking(move || {
             let knows = match users.know(&name, &password) {

@@ -1,40 +1,46 @@
-//! Limits HTTP connections to a share of the file descriptors and of the memory budget. At the limit, a new connection evicts the oldest, so that health
-//! probes still succeed when another program leaks connections.
+//! Limits HTTP connections to a share of the file descriptors and of the memory budget. At the limit, the address with the most connections loses the one
+//! that has been idle longest, so that health probes still succeed when another program leaks connections.
 
-use std::collections::VecDeque;
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::serve::Listener;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 
 use dohle_base::disk::open_files::process_limit;
 use dohle_base::memory::budget;
+use dohle_runtime::sharing::{Application, Slot, Slots};
 
 /// The HTTP server buffers up to 400 KB per connection.
 const BUDGET_PER_CONNECTION: usize = 1 << 20;
 /// An unread response keeps a memory lease that other requests need.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) struct Limited<L> {
-    listener: L,
-    most: usize,
-    /// Oldest first. Dropping a sender closes its connection.
-    open: VecDeque<oneshot::Sender<()>>,
+pub(crate) fn max_connections() -> usize {
+    (process_limit() / 32)
+        .min(budget().limit_bytes() / BUDGET_PER_CONNECTION)
+        .clamp(32, 4096)
 }
 
-impl<L> Limited<L> {
-    pub(crate) fn new(listener: L) -> Self {
+pub(crate) struct Limited<L: Listener> {
+    listener: L,
+    ip_of: fn(&L::Addr) -> IpAddr,
+    most: usize,
+    open: Slots,
+}
+
+impl<L: Listener> Limited<L> {
+    pub(crate) fn new(listener: L, ip_of: fn(&L::Addr) -> IpAddr) -> Self {
         Self {
             listener,
-            most: (process_limit() / 32)
-                .min(budget().limit_bytes() / BUDGET_PER_CONNECTION)
-                .clamp(32, 4096),
-            open: VecDeque::new(),
+            ip_of,
+            most: max_connections(),
+            open: Slots::default(),
         }
     }
 }
@@ -44,23 +50,13 @@ impl<L: Listener> Listener for Limited<L> {
     type Addr = L::Addr;
 
     async fn accept(&mut self) -> (Self::Io, Self::Addr) {
+        // Let an evicted connection close before the next one is accepted.
+        tokio::task::yield_now().await;
         let (stream, from) = self.listener.accept().await;
-        self.open.retain(|connection| !connection.is_closed());
-        if self.open.len() >= self.most {
-            self.open.pop_front();
-            // Let the evicted connection close before the next one is accepted.
-            tokio::task::yield_now().await;
-        }
-        let (eviction, place) = oneshot::channel();
-        self.open.push_back(eviction);
-        (
-            Admitted {
-                stream,
-                place: Some(place),
-                write_deadline: None,
-            },
-            from,
-        )
+        let slot = self
+            .open
+            .take(Application::at((self.ip_of)(&from)), self.most);
+        (Admitted::new(stream, slot), from)
     }
 
     fn local_addr(&self) -> io::Result<Self::Addr> {
@@ -70,12 +66,22 @@ impl<L: Listener> Listener for Limited<L> {
 
 pub(crate) struct Admitted<S> {
     stream: S,
-    place: Option<oneshot::Receiver<()>>,
+    slot: Slot,
+    evicted: BoxFuture<'static, ()>,
     /// Set while a write waits for the client.
     write_deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: Unpin> Admitted<S> {
+    fn new(stream: S, slot: Slot) -> Self {
+        Self {
+            stream,
+            evicted: Box::pin(slot.evicted()),
+            slot,
+            write_deadline: None,
+        }
+    }
+
     /// Fails a write that has been pending for `WRITE_TIMEOUT`.
     fn with_timeout(
         &mut self,
@@ -97,12 +103,11 @@ impl<S: Unpin> Admitted<S> {
 
     /// Returns the stream, unless the connection has been evicted.
     fn kept(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
-        self.place
-            .take_if(|place| Pin::new(place).poll(cx).is_ready());
-        match self.place {
-            Some(_) => Ok(Pin::new(&mut self.stream)),
-            None => Err(io::ErrorKind::ConnectionAborted.into()),
+        if self.slot.is_evicted() || self.evicted.as_mut().poll(cx).is_ready() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
         }
+        self.slot.touch();
+        Ok(Pin::new(&mut self.stream))
     }
 }
 
@@ -161,12 +166,8 @@ mod tests {
     #[tokio::test]
     async fn a_write_times_out_if_the_client_does_not_read() {
         let (stream, _client) = tokio::io::duplex(1);
-        let (_eviction, place) = oneshot::channel();
-        let mut server = Admitted {
-            stream,
-            place: Some(place),
-            write_deadline: None,
-        };
+        let slot = Slots::default().add(Application::at([127, 0, 0, 1].into()));
+        let mut server = Admitted::new(stream, slot);
         assert!(futures_util::FutureExt::now_or_never(server.write_all(b"ab")).is_none());
         let deadline = server.write_deadline.as_mut().unwrap();
         deadline.as_mut().reset(tokio::time::Instant::now());
@@ -175,11 +176,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_oldest_connection_makes_way() {
+    async fn an_idle_connection_is_evicted_before_an_older_active_one() {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut limited = Limited {
             most: 2,
-            ..Limited::new(socket)
+            ..Limited::new(socket, std::net::SocketAddr::ip)
         };
         let (mut clients, mut served) = (Vec::new(), Vec::new());
         for _ in 0..3 {
@@ -189,9 +190,11 @@ mod tests {
             client.write_u8(7).await.unwrap();
             clients.push(client);
             served.push(limited.accept().await.0);
+            sleep(Duration::from_millis(3)).await;
+            served[0].write_u8(1).await.unwrap();
         }
         for (at, connection) in served.iter_mut().enumerate() {
-            assert_eq!(connection.read_u8().await.ok(), (at > 0).then_some(7));
+            assert_eq!(connection.read_u8().await.ok(), (at != 1).then_some(7));
         }
     }
 }

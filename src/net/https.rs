@@ -7,18 +7,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio_rustls::server::TlsStream;
 
 use crate::http::Peer;
+use crate::http_limit::max_connections;
 pub use crate::https_client::{Dialled, dial, dial_to_read, dial_without_key};
 use crate::listener_security::ListenerSecurity;
 use crate::login_audit;
 use dohle_audit_events::{Actor, Via};
 use dohle_runtime::hooks::Hooks;
+use dohle_runtime::sharing::{Application, Slots};
 
-/// The limit on concurrent handshakes. Further clients wait in the socket's backlog.
-const MAX_CONCURRENT_HANDSHAKES: usize = 64;
+/// The most established connections that wait for the HTTP server.
+const BACKLOG: usize = 64;
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 type TlsConnection = (TlsStream<TcpStream>, Peer);
@@ -35,7 +37,7 @@ impl HttpsListener {
         hooks: Arc<Hooks>,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
-        let (sender, completed_handshakes) = mpsc::channel(MAX_CONCURRENT_HANDSHAKES);
+        let (sender, completed_handshakes) = mpsc::channel(BACKLOG);
         tokio::spawn(tls_handshake(socket, security, hooks, sender));
         Ok(Self {
             address,
@@ -44,15 +46,15 @@ impl HttpsListener {
     }
 }
 
-/// A slow handshake does not block others.
+/// A slow handshake does not block others. At the limit, the address with the most handshakes loses its oldest.
 async fn tls_handshake(
     socket: TcpListener,
     security: Arc<ListenerSecurity>,
     hooks: Arc<Hooks>,
     shaken: mpsc::Sender<TlsConnection>,
 ) {
-    let places = Arc::new(Semaphore::new(MAX_CONCURRENT_HANDSHAKES));
-    while let Ok(place) = Arc::clone(&places).acquire_owned().await {
+    let (places, limit) = (Slots::default(), max_connections().max(BACKLOG));
+    loop {
         let accepted = tokio::select! {
             accepted = socket.accept() => accepted,
             () = shaken.closed() => return,
@@ -62,7 +64,8 @@ async fn tls_handshake(
             continue;
         };
         let (security, shaken, hooks) = (Arc::clone(&security), shaken.clone(), hooks.clone());
-        tokio::spawn(async move {
+        let place = places.take(Application::at(from.ip()), limit);
+        let handshake = async move {
             match security.tls_handshake(stream, false).await {
                 // If the receiver is gone, the HTTP server has stopped.
                 Ok((stream, _)) => {
@@ -80,8 +83,15 @@ async fn tls_handshake(
                     dohle_base::debug!(client = %from, %error, "HTTPS handshake failed");
                 }
             }
-            drop(place);
+        };
+        tokio::spawn(async move {
+            tokio::select! {
+                () = handshake => {}
+                () = place.evicted() => {}
+            }
         });
+        // Let an evicted connection close before the next one is accepted.
+        tokio::task::yield_now().await;
     }
 }
 

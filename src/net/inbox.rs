@@ -14,11 +14,13 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::closed::Closed;
 use crate::frame_pool;
+use crate::frame_queue::{self, FrameLease};
 use crate::request_memory;
 use crate::transport::Transport;
-use dohle_base::memory::{Acquire, Budget, Lease, Purpose};
+use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_protocol::frame::{self, LENGTH_BYTES};
 use dohle_protocol::produce;
+use dohle_runtime::sharing::Application;
 
 /// The buffer size of an idle connection.
 const IDLE_BYTES: usize = 4 * 1024;
@@ -51,12 +53,12 @@ pub(crate) struct Inbox {
     busy: Lease,
     /// Set while `buffer` belongs to a large frame.
     large: Option<LargeFrame>,
-    queued: Option<Acquire>,
+    queued: Option<Pin<Box<dyn Future<Output = FrameLease> + Send + Sync>>>,
     is_from_broker: bool,
 }
 
 struct LargeFrame {
-    lease: Lease,
+    memory: FrameLease,
     next_check: Instant,
     received_at_check: usize,
     /// The sum of the check intervals since the frame last completed an eighth. A pause of the broker itself therefore counts as one interval.
@@ -67,7 +69,7 @@ struct LargeFrame {
 
 impl LargeFrame {
     fn is_slow(&self) -> bool {
-        self.lease.purpose() == Purpose::SlowRequests
+        self.memory.lease.purpose() == Purpose::SlowRequests
     }
 }
 
@@ -89,6 +91,11 @@ impl Inbox {
 
     pub(crate) fn waits_for_memory(&self) -> bool {
         self.queued.is_some()
+    }
+
+    /// Leaves the queue for memory. The next read queues again.
+    pub(crate) fn stop_waiting(&mut self) {
+        self.queued = None;
     }
 
     pub(crate) fn holds_lease(&self) -> bool {
@@ -161,14 +168,14 @@ impl Inbox {
         let following = self.buffer.get(end..)?;
         let (mut bytes, lease) = match self.large.take() {
             None => (self.buffer.split_to(end).freeze(), None),
-            Some(LargeFrame { lease, .. }) => {
+            Some(LargeFrame { memory, .. }) => {
                 let mut buffer = BytesMut::with_capacity(self.small_capacity());
                 buffer.extend_from_slice(following);
                 std::mem::swap(&mut self.buffer, &mut buffer);
                 buffer.truncate(end);
                 match key {
-                    produce::KEY => (frame_pool::freeze(buffer, lease), None),
-                    _ => (buffer.freeze(), Some(lease)),
+                    produce::KEY => (frame_pool::freeze(buffer, memory), None),
+                    _ => (buffer.freeze(), Some(memory.lease)),
                 }
             }
         };
@@ -193,7 +200,9 @@ impl Inbox {
                 if !may_lease || self.holds_whole_frame() {
                     return std::future::pending().await;
                 }
-                self.lease_frame().await;
+                transport.set_busy(true);
+                self.lease_frame(transport.application()).await;
+                transport.set_busy(false);
             }
             let Some(large) = &self.large else {
                 let read = transport.read(&mut self.buffer).await?;
@@ -251,21 +260,16 @@ impl Inbox {
         }
     }
 
-    async fn lease_frame(&mut self) {
+    async fn lease_frame(&mut self, application: Application) {
         let (purpose, capacity) = (self.purpose(), self.large_capacity());
         let bytes = match purpose {
             Purpose::Requests => frame_pool::allocated_bytes(capacity),
             _ => request_memory::expected_bytes(&self.budget, capacity),
         };
-        let lease = match self.is_from_broker {
-            true => self.budget.charge(Purpose::Replication, capacity),
-            false => {
-                Pin::new(
-                    self.queued
-                        .get_or_insert_with(|| self.budget.acquire(purpose, bytes)),
-                )
-                .await
-            }
+        let acquire = || frame_queue::acquire(self.budget.clone(), application, purpose, bytes);
+        let memory = match self.is_from_broker {
+            true => self.budget.charge(Purpose::Replication, capacity).into(),
+            false => self.queued.get_or_insert_with(|| Box::pin(acquire())).await,
         };
         self.queued = None;
         self.move_to(match purpose {
@@ -275,7 +279,7 @@ impl Inbox {
         });
         self.busy.resize(0);
         self.large = Some(LargeFrame {
-            lease,
+            memory,
             next_check: Instant::now() + CHECK_INTERVAL,
             received_at_check: self.buffer.len(),
             stalled_for: Duration::ZERO,
@@ -294,7 +298,7 @@ impl Inbox {
         else {
             return false;
         };
-        large.lease = self.budget.charge(Purpose::SlowRequests, capacity);
+        large.memory = self.budget.charge(Purpose::SlowRequests, capacity).into();
         self.move_to(BytesMut::with_capacity(capacity));
         true
     }
@@ -324,7 +328,7 @@ impl Inbox {
             return Ok(());
         }
         let is_stalled = large.stalled_for > MAX_TIME_PER_EIGHTH;
-        let usage = self.budget.usage(large.lease.purpose());
+        let usage = self.budget.usage(large.memory.lease.purpose());
         let must_close = if large.is_slow() {
             is_stalled && usage.used_bytes > usage.share_bytes / 2
         } else {

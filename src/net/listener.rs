@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use futures_util::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::sync::watch;
@@ -19,7 +20,7 @@ use crate::connection::{Authentication, Connection, Limits};
 use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
 use crate::login_audit;
-use crate::socket_buffers::SocketBuffers;
+use crate::socket_buffers::{SocketBuffers, Sockets};
 use crate::transport::Transport;
 use dohle_api::{BrokerHosts, ConnectionEndpoint};
 use dohle_base::config::BrokerConfig;
@@ -27,6 +28,7 @@ use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_runtime::clients::networks::Networks;
 use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::monitoring::log_limit::{LogLimit, Repeated};
+use dohle_runtime::sharing::{Application, Slots};
 use dohle_runtime::storage::descriptor_budget::FileShares;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_security::quota::Meter;
@@ -43,11 +45,19 @@ const MAX_DELAYED_REJECTIONS: usize = 5000;
 const CONNECTION_BYTES: usize = 10 * 1024;
 const TLS_CONNECTION_BYTES: usize = 40 * 1024;
 
+/// At a limit that no option sets, a new connection replaces one that has been idle for this long. A waiting fetch counts as idle.
+const EVICTION_IDLE_MS: u64 = 250;
+const FILE_LIMIT: &str = "ulimit -n";
+const MEMORY_LIMIT: &str = "memory.budget.bytes";
+/// The most evicted connections that may still be open.
+const MAX_EVICTING: usize = 16;
+
 /// The connection counts, in total and by address. Shared by all listeners.
 #[derive(Debug)]
 pub struct ConnectionCounts {
     files: FileShares,
-    total: AtomicUsize,
+    sockets: Arc<Sockets>,
+    clients: Slots,
     by_ip: Mutex<HashMap<IpAddr, usize>>,
     overrides: ArcSwap<Overrides>,
     /// Limits log messages about invalid client input.
@@ -97,7 +107,8 @@ impl ConnectionCounts {
     pub fn new(files: FileShares) -> Self {
         Self {
             files,
-            total: AtomicUsize::default(),
+            sockets: Arc::default(),
+            clients: Slots::default(),
             by_ip: Mutex::default(),
             overrides: ArcSwap::default(),
             bad_input: Repeated::default(),
@@ -108,7 +119,7 @@ impl ConnectionCounts {
     }
 
     fn total(&self) -> usize {
-        self.total.load(Ordering::Relaxed)
+        self.sockets.open.load(Ordering::Relaxed)
     }
 
     /// Resolves the hosts if the option has changed.
@@ -155,7 +166,7 @@ impl ConnectionCounts {
         let memory = budget().usage(Purpose::Connections);
         let mut by_ip = self.by_ip.lock();
         let of_ip = by_ip.entry(ip).or_default();
-        let total = self.total.fetch_add(1, Ordering::Relaxed);
+        let total = self.sockets.open.fetch_add(1, Ordering::Relaxed);
         let of_listener = listener.own.open.fetch_add(1, Ordering::Relaxed);
         let limits = [
             (
@@ -164,23 +175,23 @@ impl ConnectionCounts {
                 is_limited.then_some(count(config.max_connections)),
             ),
             ("max.connections", of_listener, own.map(count)),
+            ("max.connections.per.ip", *of_ip, Some(per_ip)),
             (
-                "ulimit -n",
+                FILE_LIMIT,
                 total,
                 is_limited.then_some(self.files.connections()),
             ),
-            ("max.connections.per.ip", *of_ip, Some(per_ip)),
             (
-                "memory.budget.bytes",
+                MEMORY_LIMIT,
                 memory.used_bytes / bytes,
                 Some(memory.share_bytes / 5 * 4 / bytes),
             ),
         ];
         *of_ip += 1;
+        drop(by_ip);
         let exceeded = limits.into_iter().find_map(|(limit, open, at_most)| {
-            at_most
-                .filter(|at_most| open >= *at_most)
-                .map(|at_most| Exceeded { limit, at_most })
+            let at_most = at_most.filter(|at_most| open >= *at_most)?;
+            (!self.make_room(limit, open - at_most)).then_some(Exceeded { limit, at_most })
         });
         let admission = Admission {
             counts: Arc::clone(self),
@@ -189,6 +200,15 @@ impl ConnectionCounts {
             _memory: budget().charge(Purpose::Connections, bytes),
         };
         (admission, exceeded)
+    }
+
+    /// Evicts an idle connection of one of the largest applications. Returns whether a new connection may take its place.
+    fn make_room(&self, limit: &str, excess: usize) -> bool {
+        matches!(limit, FILE_LIMIT | MEMORY_LIMIT)
+            && self
+                .clients
+                .evict(|slot| slot.idle_ms >= EVICTION_IDLE_MS && slot.held * 4 > slot.max_held)
+            && excess < MAX_EVICTING
     }
 
     fn report_refusal(&self, node: &Node, peer: SocketAddr, Exceeded { limit, at_most }: Exceeded) {
@@ -202,7 +222,7 @@ impl ConnectionCounts {
 impl Drop for Admission {
     fn drop(&mut self) {
         let mut by_ip = self.counts.by_ip.lock();
-        self.counts.total.fetch_sub(1, Ordering::Relaxed);
+        self.counts.sockets.open.fetch_sub(1, Ordering::Relaxed);
         self.of_listener.fetch_sub(1, Ordering::Relaxed);
         if let Some(here) = by_ip.get_mut(&self.ip) {
             *here -= 1;
@@ -330,7 +350,7 @@ impl Listener {
         SocketBuffers::new(
             &self.node.config(),
             budget().limit_bytes(),
-            self.counts.total(),
+            &self.counts.sockets,
         )
     }
 
@@ -380,15 +400,12 @@ impl Listener {
         connections.spawn(self.serve(stream, peer, slot, shutdown.clone()));
     }
 
-    fn serve(
+    fn broker_hosts(
         &self,
-        stream: TcpStream,
+        config: &BrokerConfig,
+        stream: &TcpStream,
         peer: SocketAddr,
-        slot: Slot,
-        shutdown: watch::Receiver<bool>,
-    ) -> impl Future<Output = ()> + use<> {
-        let config = self.node.config();
-        let (limits, buffers) = (Limits::of(&config), self.socket_buffers());
+    ) -> BrokerHosts {
         let here = stream
             .local_addr()
             .map(|local_ip| local_ip.ip().to_canonical());
@@ -398,22 +415,36 @@ impl Listener {
             // The local address is unavailable only if the client has disconnected.
             here: here.unwrap_or(peer.ip()),
         };
-        let broker_hosts = match BrokerHosts::for_connection(&config, meeting, Networks::now) {
+        match BrokerHosts::for_connection(config, meeting, Networks::now) {
             // The ensemble port is not part of any broker registration, so use the address that the client reached.
             BrokerHosts::Registered if matches!(self.socket, ConnectionSource::Ensemble(_)) => {
                 BrokerHosts::Reached(self.node.id, meeting.here)
             }
             hosts => hosts,
-        };
+        }
+    }
+
+    fn serve(
+        &self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        slot: Slot,
+        shutdown: watch::Receiver<bool>,
+    ) -> impl Future<Output = ()> + use<> {
+        let config = self.node.config();
+        let (limits, mut buffers) = (Limits::of(&config), self.socket_buffers());
+        buffers.on_accepted(&stream);
+        let broker_hosts = self.broker_hosts(&config, &stream, peer);
         let node = Arc::clone(&self.node);
         let (listener, security) = (Arc::clone(&self.name), Arc::clone(&self.security));
         let counts = Arc::clone(&self.counts);
         node.metrics.connection_opened();
         async move {
-            let broker_slot = match &slot {
-                Slot::Client { .. } => None,
-                Slot::Broker(slot, _) => Some(slot.clone()),
+            let (client_slot, broker_slot) = match &slot {
+                Slot::Client { .. } => (Some(counts.clients.add(Application::at(peer.ip()))), None),
+                Slot::Broker(slot, _) => (None, Some(slot.clone())),
             };
+            let evicted = OptionFuture::from(client_slot.as_ref().map(|slot| slot.evicted()));
             // The handshake is boxed, so that the task does not keep its memory.
             let served = std::pin::pin!(async {
                 let (transport, authentication) =
@@ -424,7 +455,7 @@ impl Listener {
                         }
                     };
                 let (node, listener) = (Arc::clone(&node), Arc::clone(&listener));
-                let transport = transport.with_buffer_limits(buffers);
+                let transport = transport.with_limits(buffers, client_slot);
                 Connection::new(
                     node,
                     transport,
@@ -438,7 +469,10 @@ impl Listener {
                 .await
             });
             let closed = match &slot {
-                Slot::Client { .. } => served.await,
+                Slot::Client { .. } => tokio::select! {
+                    closed = served => closed,
+                    _ = evicted => Closed::Evicted,
+                },
                 Slot::Broker(slot, exceeded) => {
                     let closed = tokio::select! {
                         closed = served => closed,

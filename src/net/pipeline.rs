@@ -4,6 +4,7 @@
 //! results of all earlier requests, except for those that are set aside because they have no response.
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::future::poll_fn;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -180,26 +181,36 @@ impl Pipeline {
 
     /// Waits for the oldest request, which must exist. Later requests that are ready finish too, so that one socket write sends all their responses.
     pub(crate) async fn finish(&mut self) {
+        poll_fn(|cx| self.poll(cx)).await;
+    }
+
+    /// Runs the requests while their responses cannot be sent. A request that is not polled would keep its place in a shared queue.
+    pub(crate) async fn keep_running(&mut self) -> Infallible {
         poll_fn(|cx| {
-            let mut outcome = Poll::Pending;
-            for queue in [&mut self.set_aside, &mut self.in_flight] {
-                for request in queue {
-                    if !request.poll(cx) {
-                        break;
-                    }
-                    outcome = Poll::Ready(());
-                }
-            }
-            // The newest produce request may not have appended yet. It must not hold its memory until earlier requests are replicated.
-            if self.in_flight.len() > 1
-                && let Some(last) = self.in_flight.back_mut()
-                && last.api.overlap == Overlap::Anything
-            {
-                last.poll(cx);
-            }
-            outcome
+            let _ = self.poll(cx);
+            Poll::Pending
         })
-        .await;
+        .await
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut outcome = Poll::Pending;
+        for queue in [&mut self.set_aside, &mut self.in_flight] {
+            for request in queue {
+                if !request.poll(cx) {
+                    break;
+                }
+                outcome = Poll::Ready(());
+            }
+        }
+        // The newest produce request may not have appended yet. It must not hold its memory until earlier requests are replicated.
+        if self.in_flight.len() > 1
+            && let Some(last) = self.in_flight.back_mut()
+            && last.api.overlap == Overlap::Anything
+        {
+            last.poll(cx);
+        }
+        outcome
     }
 
     /// Removes the oldest request if it is finished. No request follows an error.

@@ -20,6 +20,7 @@ use crate::outbox::{Outbox, Part, Sending};
 use crate::socket_buffers::SocketBuffers;
 use crate::tls_records::RecordReader;
 use dohle_client::tls_io;
+use dohle_runtime::sharing::{Application, Slot};
 use dohle_runtime::storage::cold_reads::ColdReads;
 
 #[derive(Debug)]
@@ -45,30 +46,32 @@ impl Stream {
 pub(crate) struct Transport {
     stream: Stream,
     pub(crate) peer: SocketAddr,
+    application: Application,
+    /// The place among the client connections of all listeners.
+    slot: Option<Slot>,
     buffers: SocketBuffers,
     /// The unread bytes of the current TLS record.
     record_remaining: usize,
 }
 
 impl Transport {
-    pub(crate) fn new(stream: TcpStream, peer: SocketAddr) -> Self {
-        let stream = Stream::Plain(stream);
+    fn of(stream: Stream, peer: SocketAddr) -> Self {
         Self {
             stream,
             peer,
+            application: Application::at(peer.ip()),
+            slot: None,
             buffers: SocketBuffers::default(),
             record_remaining: 0,
         }
     }
 
+    pub(crate) fn new(stream: TcpStream, peer: SocketAddr) -> Self {
+        Self::of(Stream::Plain(stream), peer)
+    }
+
     pub(crate) fn in_process(stream: DuplexStream, peer: SocketAddr) -> Self {
-        let stream = Stream::InProcess(stream);
-        Self {
-            stream,
-            peer,
-            buffers: SocketBuffers::default(),
-            record_remaining: 0,
-        }
+        Self::of(Stream::InProcess(stream), peer)
     }
 
     /// `by_kernel` is the key's limit in bytes, if the kernel encrypts the output.
@@ -84,26 +87,44 @@ impl Transport {
             Some(most) => Stream::KernelTls(stream, most),
             None => Stream::Tls(stream),
         };
-        Self {
-            stream,
-            peer,
-            buffers: SocketBuffers::default(),
-            record_remaining: 0,
-        }
+        Self::of(stream, peer)
     }
 
     pub(crate) fn socket(&self) -> Option<RawFd> {
         self.stream.tcp().map(AsRawFd::as_raw_fd)
     }
 
-    pub(crate) fn with_buffer_limits(self, buffers: SocketBuffers) -> Self {
-        if let Some(socket) = self.stream.tcp() {
-            buffers.limit_unsent(socket);
+    pub(crate) fn with_limits(self, buffers: SocketBuffers, slot: Option<Slot>) -> Self {
+        Self {
+            buffers,
+            slot,
+            ..self
         }
-        Self { buffers, ..self }
     }
 
-    pub(crate) fn lift_buffer_limits(&mut self) {
+    pub(crate) fn application(&self) -> Application {
+        self.application
+    }
+
+    pub(crate) fn set_application(&mut self, application: Application) {
+        self.application = application;
+        if let Some(slot) = &self.slot {
+            slot.set_application(application);
+        }
+    }
+
+    /// A busy connection is not evicted. For any other, the idle time starts now.
+    pub(crate) fn set_busy(&self, is_busy: bool) {
+        match &self.slot {
+            Some(slot) if is_busy => slot.set_busy(),
+            Some(slot) => slot.touch(),
+            None => {}
+        }
+    }
+
+    /// Exempts a broker's connection from eviction, and from the limits on buffers.
+    pub(crate) fn lift_limits(&mut self) {
+        self.slot = None;
         if let Some(socket) = self.stream.tcp() {
             self.buffers.lift(socket);
         }
@@ -129,7 +150,25 @@ impl Transport {
 
     /// Appends the available input to `buffer`. Returns 0 when the client has closed the connection.
     pub(crate) async fn read(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
-        let read = match &mut self.stream {
+        loop {
+            let recalled = self.buffers.wait_for_recall();
+            let read = tokio::select! {
+                biased;
+                read = self.read_stream(buffer) => Some(read?),
+                () = recalled => None,
+            };
+            if let Some(socket) = self.stream.tcp() {
+                self.buffers
+                    .on_read(socket, self.application, read.unwrap_or(0));
+            }
+            if let Some(read) = read {
+                return Ok(read);
+            }
+        }
+    }
+
+    async fn read_stream(&mut self, buffer: &mut BytesMut) -> io::Result<usize> {
+        match &mut self.stream {
             Stream::Plain(stream) => stream.read_buf(buffer).await,
             Stream::Tls(stream) | Stream::KernelTls(stream, _) => {
                 let (socket, session) = stream.get_mut();
@@ -143,11 +182,7 @@ impl Transport {
                 tls_io::read(&mut tokio::io::join(input, output), session, buffer).await
             }
             Stream::InProcess(stream) => stream.read_buf(buffer).await,
-        }?;
-        if let Some(socket) = self.stream.tcp() {
-            self.buffers.on_read(socket, read);
         }
-        Ok(read)
     }
 
     /// Whether a read would return data, or the end of the input.
@@ -196,6 +231,10 @@ impl Transport {
         cold: &ColdReads,
         batch_bytes: usize,
     ) -> Result<usize, Closed> {
+        self.set_busy(false);
+        if let Some(socket) = self.stream.tcp() {
+            self.buffers.limit_unsent(socket);
+        }
         match &mut self.stream {
             Stream::Plain(socket) => Ok(send_when_writable(socket, outbox).await?),
             Stream::KernelTls(stream, left) => {

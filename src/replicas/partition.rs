@@ -47,6 +47,7 @@ use super::fetch_waiter::FetchWaiter;
 use super::isr_changes::IsrChanges;
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::log_dirs::Place;
+use crate::storage::write_window::WritePermit;
 use crate::table_wait::TableWait;
 use dohle_base::config::TopicConfig;
 use dohle_base::disk::{LogDir, is_disk_full};
@@ -136,6 +137,8 @@ struct State {
     queued_to_flush: bool,
     /// See `FlushStep::Files`.
     is_flushing_files: bool,
+    /// Each is released when the log is durable up to its offset.
+    write_permits: Vec<(Offset, WritePermit)>,
     /// The `flush.ms` timer is running.
     flush_timer: bool,
     /// Waiters for the high watermark or, on a follower, for the flush.
@@ -211,6 +214,7 @@ impl Partition {
                 flushed_bytes: FlushedBytes::default(),
                 queued_to_flush: false,
                 is_flushing_files: false,
+                write_permits: Vec::new(),
                 flush_timer: false,
                 commits: VecDeque::new(),
                 flush_listener: None,

@@ -132,3 +132,24 @@ async fn changes_require_data_ownership_or_alter_on_the_cluster() {
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_handshakes_do_not_block_a_health_probe() {
+    let dir = tempfile::tempdir().unwrap();
+    let own = store(dir.path(), "own.pem");
+    let broker = TestNode::start(&[
+        ("http.listen", "127.0.0.1:0"),
+        ("http.tls", "true"),
+        ("ssl.keystore.location", &own),
+        ("login.timeout.ms", "600000"),
+    ]);
+    let address = broker.http.unwrap();
+    let _stalled = [address; 100].map(|address| std::net::TcpStream::connect(address).unwrap());
+    let probe = Command::new(env!("CARGO_BIN_EXE_dohle"))
+        .args(["health", "--set", "http.tls=true"])
+        .args(["--set", &format!("http.listen={address}")])
+        .args(["--set", &format!("ssl.keystore.location={own}")])
+        .output()
+        .unwrap();
+    assert!(probe.status.success(), "{probe:?}");
+}

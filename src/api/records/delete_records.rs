@@ -26,6 +26,7 @@ use dohle_controller::deleted_records::DeletedRecords;
 use dohle_controller::tiers::TierChange;
 use dohle_controller::topics::is_internal;
 use dohle_log::CheckpointKind;
+use dohle_runtime::long_work;
 use dohle_runtime::replicas::partition::Partition;
 use dohle_security::{Operation, ResourceType};
 
@@ -135,7 +136,7 @@ async fn checkpoint_log_starts(
     let mut dirs: BTreeSet<PathBuf> = moved.map(|log| log.dir().path().to_owned()).collect();
     while !dirs.is_empty() {
         let (partitions, mut failed) = (Arc::clone(&ctx.node.partitions), dirs.clone());
-        let written = tokio::task::spawn_blocking(move || {
+        let written = long_work::block_for(ctx.application(), move || {
             failed.retain(|dir| !partitions.checkpoint_dir(CheckpointKind::LogStartOffset, dir));
             failed
         });

@@ -21,6 +21,7 @@ use dohle_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use dohle_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use dohle_runtime::long_work;
 use dohle_runtime::replicas::leadership_check::Certain;
 use dohle_runtime::replicas::partition::{LogView, Partition};
 use dohle_security::{Operation, ResourceType};
@@ -63,7 +64,9 @@ pub(crate) async fn handle(
     let mut response = if partitions().any(|requested| is_searched_for(requested.timestamp)) {
         // A search may read a lot from disk.
         let (ctx, request) = (ctx.clone(), request.clone());
-        let searched = tokio::task::spawn_blocking(move || answer_all(&ctx, &request, &certain));
+        let searched = long_work::block_for(ctx.application(), move || {
+            answer_all(&ctx, &request, &certain)
+        });
         // The task is cancelled only when the process exits.
         searched.await.unwrap_or_default()
     } else {
@@ -278,7 +281,7 @@ pub(super) async fn search_follower(
     leader_latest: Option<Offset>,
 ) -> ListOffsetsPartitionResponse {
     let timestamp = requested.timestamp;
-    let searched = tokio::task::spawn_blocking(move || {
+    let searched = long_work::block_for(ctx.application(), move || {
         run_search(&partition, timestamp, |from| {
             let offsets = partition.offsets();
             partition.with_log(|log| {

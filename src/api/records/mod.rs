@@ -16,3 +16,4 @@ pub(crate) mod produce;
 mod proxy;
 pub(crate) mod refused_batches;
 pub(crate) mod transactional_produce;
+mod write_admission;

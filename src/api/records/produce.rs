@@ -4,7 +4,7 @@
 //! transaction (KIP-890); v13 topic ids (KIP-516). Versions 0–2 are advertised because old librdkafka releases look for them, but are
 //! never served.
 //!
-//! Unless a topic validates schemas or uses the bucket transport, or decompression waits for memory, the appends happen before the handler first waits.
+//! Unless a topic validates schemas or uses the bucket transport, or the request waits for memory or for the disk, the appends happen before the handler first waits.
 //! The client's timeout for `acks=all` covers only the wait for other replicas, not
 //! this node's own disk: as in Kafka, a timeout means that the other replicas do not have the records yet. `acks=0` gets no response, so
 //! a failed append closes the connection instead, which makes the client look up the leader again.
@@ -22,7 +22,7 @@ use super::forwarded_produce::{Forwarding, RequestIndex};
 use super::leader_hints::redirect;
 use super::refused_batches::{Sequenced, Target};
 use super::transactional_produce::{self, DeferredBatch, has_several_producers, new_transaction};
-use super::{copied_producers, decompression};
+use super::{copied_producers, decompression, write_admission};
 use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, Offset, PartitionId, TimestampMs};
@@ -136,7 +136,7 @@ pub(crate) async fn handle(
     let acks = request.acks;
     let timeout_ms = request.timeout_ms.max(0) as u64;
     let timeout = Duration::from_millis(timeout_ms);
-    let deadline = Instant::now() + timeout;
+    let mut deadline = Instant::now() + timeout;
     let transactional_id = request.transactional_id.clone();
     let mut pending = Pending::default();
     if let Some(zones) = ctx.node.hooks.zones().filter(|_| ctx.principal.is_server()) {
@@ -145,6 +145,12 @@ pub(crate) async fn handle(
     let checked = append_hooks::select(&ctx, &request);
     if !checked.is_empty() && pending.unresolved.is_none() {
         pending.verdicts = Box::pin(append_hooks::check(&ctx, checked)).await;
+    }
+    let mut admitted = None;
+    if acks == ACKS_ALL && len >= write_admission::LARGE_BYTES {
+        let queued = Instant::now();
+        admitted = Box::pin(write_admission::acquire(&ctx, &request)).await;
+        deadline += queued.elapsed();
     }
     pending.decompression_bytes = decompression::needed_bytes(&request, &mut pending.verdicts);
     let memory = decompression::lease(&ctx, pending.decompression_bytes).await;
@@ -157,6 +163,9 @@ pub(crate) async fn handle(
     let mut response =
         long_work::for_partitions(partitions, || append_all(&ctx, request, &mut pending));
     drop(memory);
+    if let Some((partition, permit)) = admitted {
+        partition.hold_until_flushed(permit);
+    }
     let forwarding = Forwarding::start(&ctx, std::mem::take(&mut pending.forwarded), || {
         ForwardedRequest {
             version: ctx.version,
@@ -190,7 +199,20 @@ pub(crate) async fn handle(
             Some(code) => Err(RequestError::UnansweredProduce(code)),
         };
     }
-    for wait in pending.committing {
+    wait_for_commits(pending.committing, &mut response, deadline, timeout).await;
+    if first_error(&response).is_some() {
+        redirect(&ctx, &mut response, deadline).await;
+    }
+    encode(&ctx, &response, rest_ms)
+}
+
+async fn wait_for_commits(
+    committing: Vec<Waiting>,
+    response: &mut ProduceResponse,
+    deadline: Instant,
+    timeout: Duration,
+) {
+    for wait in committing {
         if let Err(code) = wait.commit.outcome(deadline, timeout).await
             && let Some(topic) = response.topics.get_mut(wait.topic)
             && let Some(answer) = topic.partitions.get_mut(wait.partition)
@@ -198,10 +220,6 @@ pub(crate) async fn handle(
             *answer = ProducePartitionResponse::failed(answer.index, code);
         }
     }
-    if first_error(&response).is_some() {
-        redirect(&ctx, &mut response, deadline).await;
-    }
-    encode(&ctx, &response, rest_ms)
 }
 
 fn encode(

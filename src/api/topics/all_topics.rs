@@ -37,7 +37,10 @@ pub async fn answer(
         had_proxies || ctx.has_proxies() || (ctx.activity.keeps_first_leader() && has_errors());
     if ctx.node.authorizer.is_on() || adapts {
         let (task_ctx, all) = (ctx.clone(), Arc::clone(&list));
-        let seen = long_work::run(async move { seen_by(&task_ctx, &all, adapts) }).await;
+        let seen = long_work::run_for(ctx.application(), async move {
+            seen_by(&task_ctx, &all, adapts)
+        })
+        .await;
         // `None` means that the shared list applies.
         list = seen.map_or(list, Arc::new);
     }

@@ -77,11 +77,12 @@ pub(crate) async fn handle(
         RequestedTopics::Names(names) => names.iter().map(|name| size(image.topic(name))).sum(),
         RequestedTopics::Ids(ids) => ids.iter().map(|id| size(image.topic_by_id(*id))).sum(),
     };
+    let application = ctx.application();
     let response = move || info.reply(&describe_wanted(&ctx, &request, wanted, refused, &image));
     if count < MANY_PARTITIONS {
         return response();
     }
-    long_work::run(async move { response() }).await
+    long_work::run_for(application, async move { response() }).await
 }
 
 /// Returns metadata that includes the requested topics if any node knows them, and the errors of automatic topic creation.

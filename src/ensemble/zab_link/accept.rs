@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::connection::{self, Stream, read_short, write_short};
@@ -21,9 +20,11 @@ use super::{Address, Closed, LinkError, LinkEvent, LinkOptions, Shared, owner, p
 use dohle_base::types::NodeId;
 use dohle_host::listen::{listen, resolve};
 use dohle_host::log_limit::LogLimit;
+use dohle_host::sharing::{Application, Slots};
 
-/// The limit on concurrent handshakes. Further connections are rejected.
+/// The limit on concurrent handshakes. A further connection replaces a stalled one, or one from an address that has more. Otherwise it is rejected.
 const MAX_HANDSHAKES: usize = 64;
+const STALLED_HANDSHAKE_MS: u64 = 1000;
 /// The pause in accepting when the process runs out of file descriptors or memory.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 const PEEK_INTERVAL: Duration = Duration::from_millis(10);
@@ -74,7 +75,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
     shared: Arc<Shared<E>>,
     socket: TcpListener,
 ) {
-    let handshakes = Arc::new(Semaphore::new(MAX_HANDSHAKES));
+    let handshakes = Slots::default();
     let mut connections = JoinSet::new();
     let not_accepted = LogLimit::seldom();
     let logged = Arc::new(Mutex::new(LoggedRejections::default()));
@@ -89,7 +90,8 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                     // Convert the IPv4-mapped addresses of a dual-stack socket to plain IPv4.
                     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
                     let (shared, logged) = (Arc::clone(&shared), Arc::clone(&logged));
-                    let Ok(place) = Arc::clone(&handshakes).try_acquire_owned() else {
+                    let from = Application::at(address.ip());
+                    let Some(place) = handshakes.try_take(from, MAX_HANDSHAKES, STALLED_HANDSHAKE_MS) else {
                         let failure = Failure::TooMany(MAX_HANDSHAKES);
                         shared.refused(None, address.to_string(), &failure);
                         continue;
@@ -97,6 +99,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                     connections.spawn(async move {
                         let welcomed = tokio::select! {
                             welcomed = welcome(&shared, tcp, knows_accounts) => welcomed,
+                            () = place.evicted() => Err((None, Failure::TooMany(MAX_HANDSHAKES))),
                             () = shared.stopped() => return,
                         };
                         drop(place);

@@ -83,6 +83,7 @@ impl Connection {
         }
         if !self.outbox.can_send() {
             charge_for(self.outbox.heap_bytes());
+            self.inbox.stop_waiting();
             self.outbox.prepare(cold).await.map_err(Closed::Disk)?;
         }
         let held_bytes = self.outbox.heap_bytes()
@@ -96,8 +97,14 @@ impl Connection {
             return sent;
         }
         charge_for(held_bytes);
-        let holds_requests =
-            self.inbox.holds_lease() || self.inbox.waits_for_memory() || !self.pipeline.is_empty();
+        self.inbox.stop_waiting();
+        let holds_requests = self.inbox.holds_lease() || !self.pipeline.is_empty();
+        let mut sending = pin!(async {
+            tokio::select! {
+                sent = sending => sent,
+                never = self.pipeline.keep_running() => match never {},
+            }
+        });
         let blocked_since = Instant::now();
         loop {
             if is_client

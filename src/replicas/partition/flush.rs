@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use super::{Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::flusher::{Flusher, JOURNAL_PART_BYTES};
+use crate::storage::write_window::{WritePermit, WriteWindow};
 use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
@@ -48,6 +49,16 @@ impl State {
         !self.flushes_held
     }
 
+    fn release_write_permits(&mut self) {
+        let (durable, log_end) = (self.log.durable_offset(), self.log.log_end_offset());
+        self.write_permits
+            .extract_if(.., |(end, _)| log_end.min(*end) <= durable)
+            .for_each(|(_, permit)| permit.on_flushed());
+        if self.write_permits.is_empty() {
+            self.write_permits.shrink_to_fit();
+        }
+    }
+
     /// Handles an error that occurred before any sync. Returns whether a retry may succeed.
     fn on_flush_not_started(&mut self, partition: &Partition, error: &io::Error) -> bool {
         if !is_disk_full(error) && !is_process_limit(error) {
@@ -82,6 +93,22 @@ impl State {
 }
 
 impl Partition {
+    /// Returns `None` if acknowledgments do not wait for the disk.
+    pub fn write_window(&self) -> Option<Arc<WriteWindow>> {
+        let state = self.state.lock();
+        let window = &state.place.flusher.write_window;
+        state.config.durable_acks.then(|| Arc::clone(window))
+    }
+
+    /// Keeps the permit until the log's current records are durable.
+    pub fn hold_until_flushed(&self, permit: WritePermit) {
+        let mut state = self.state.lock();
+        let end = state.log.log_end_offset();
+        if state.usable().is_ok() && state.log.durable_offset() < end {
+            state.write_permits.push((end, permit));
+        }
+    }
+
     /// Chooses how the flusher `by` makes the new records durable, or returns `None` if there is nothing to do.
     ///
     /// The journal is used if they have at most `journal_bytes` and `by` serves the log's directory. It may serve another directory if the log has moved
@@ -178,6 +205,7 @@ impl Partition {
         match result {
             Ok(()) => {
                 state.log.finish_flush(point);
+                state.release_write_permits();
                 self.advance_high_watermark(&mut state);
             }
             // After a failed fsync, the data may never reach the disk, even if a retry succeeds.
@@ -189,6 +217,7 @@ impl Partition {
     pub(crate) fn finish_journal(self: &Arc<Self>, point: FlushPoint) -> usize {
         let mut state = self.state.lock();
         state.log.finish_journal(point);
+        state.release_write_permits();
         self.advance_high_watermark(&mut state);
         state.log.tail_bytes()
     }

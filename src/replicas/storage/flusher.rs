@@ -22,6 +22,7 @@ use self::file_flushes::{Disk, FileFlushes};
 use self::journal_files::JournalFiles;
 use self::segment_writer::SegmentWriter;
 use super::disk_status::DiskMonitor;
+use super::write_window::WriteWindow;
 use crate::partition::{FlushStep, Partition};
 use dohle_base::disk::open_files::max_held_files;
 use dohle_base::metrics::Metrics;
@@ -64,6 +65,7 @@ pub struct Flusher {
     files: FileFlushes,
     segments: SegmentWriter,
     monitor: DiskMonitor,
+    pub(crate) write_window: Arc<WriteWindow>,
 }
 
 impl Flusher {

@@ -21,3 +21,4 @@ pub mod repairs;
 pub mod replica_mover;
 pub mod space_watch;
 pub(crate) mod upkeep;
+pub mod write_window;
