@@ -3,13 +3,12 @@
 use std::process::ExitCode;
 
 use anyhow::{Context as _, Result};
-use compat_tests::memory_load::{Options, run};
+use compat_tests::memory_load::{Options, neighbors, raise_file_limit, run};
 use compat_tests::soak;
 use dohle_protocol::compression::Compression;
-use rustix::process::{Resource, getrlimit, setrlimit};
 
 const USAGE: &str = "usage: memory-load [--brokers N] [--limit-mb N] [--cgroup PARENT] [--seconds N] [--producers N] [--request-bytes N] \
-    [--compression CODEC] [--tls] [--partitions N] [--idle N] [--stalled N] [--set KEY=VALUE]...";
+    [--compression CODEC] [--tls] [--partitions N] [--idle N] [--stalled N] [--neighbors all|NAME,...] [--set KEY=VALUE]...";
 
 fn main() -> Result<ExitCode> {
     let mut options = Options::default();
@@ -32,14 +31,21 @@ fn main() -> Result<ExitCode> {
             "--partitions" => options.partitions = value()?.parse()?,
             "--idle" => options.idle = value()?.parse()?,
             "--stalled" => options.stalled = value()?.parse()?,
+            "--neighbors" => {
+                let names = value()?;
+                let names = if names == "all" {
+                    neighbors::ALL
+                } else {
+                    &names
+                };
+                options.neighbors = names.split(',').map(str::to_owned).collect();
+            }
             "--set" => options.set.push(value()?),
             _ => return Ok(false),
         }
         Ok(true)
     })?;
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    setrlimit(Resource::Nofile, files)?;
+    raise_file_limit()?;
     eprintln!("{options:?}");
     let summary = run(&options)?;
     soak::outcome(&summary, summary.check(options.limit_mb))

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
@@ -75,6 +75,14 @@ impl Brokers {
             })?;
         }
         Ok(brokers)
+    }
+
+    pub fn check_running(&mut self) -> Result<()> {
+        for broker in &mut self.all {
+            let status = broker.exited()?;
+            ensure!(status.is_none(), "a broker exited with {status:?}");
+        }
+        Ok(())
     }
 
     /// Connects to the leader of partition `index`.

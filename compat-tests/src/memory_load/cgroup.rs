@@ -38,6 +38,11 @@ impl Cgroup {
         Ok(cgroup)
     }
 
+    /// Moves a process here. Its earlier allocations stay in its old cgroup.
+    pub fn add(&self, process_id: u32) -> std::io::Result<()> {
+        fs::write(self.dir.join("cgroup.procs"), process_id.to_string())
+    }
+
     /// The bytes of anonymous memory, and of socket buffers.
     pub fn usage(&self) -> Result<(u64, u64)> {
         let read = |file: &str, key: &str| -> Result<u64> {

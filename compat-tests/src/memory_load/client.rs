@@ -62,6 +62,10 @@ pub fn batch(bytes: usize, codec: Compression) -> Result<Bytes> {
 }
 
 pub fn produce_frame(topic: &str, partitions: &[i32], batch: &Bytes) -> Result<Bytes> {
+    frame(&produce_request(topic, partitions, batch), PRODUCE_VERSION)
+}
+
+pub fn produce_request(topic: &str, partitions: &[i32], batch: &Bytes) -> ProduceRequest {
     let data = |index: &i32| {
         PartitionProduceData::default()
             .with_index(*index)
@@ -70,13 +74,10 @@ pub fn produce_frame(topic: &str, partitions: &[i32], batch: &Bytes) -> Result<B
     let topic = TopicProduceData::default()
         .with_name(text(topic).into())
         .with_partition_data(partitions.iter().map(data).collect());
-    frame(
-        &ProduceRequest::default()
-            .with_acks(-1)
-            .with_timeout_ms(600_000)
-            .with_topic_data(vec![topic]),
-        PRODUCE_VERSION,
-    )
+    ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(600_000)
+        .with_topic_data(vec![topic])
 }
 
 /// Fetches from offset 0.

@@ -1,19 +1,24 @@
 //! Overloads brokers that have little memory: with producers of large requests, stalled consumers, idle connections and many partitions.
 //!
 //! Every request must succeed, every offset must be acknowledged exactly once, no ISR may shrink, and no broker may exceed its limit. A separate
-//! thread measures the latency of a producer of small records.
+//! thread measures the latency of a producer of small records. `neighbors.rs` measures a whole application instead.
 
+mod application;
 pub mod brokers;
-mod cgroup;
+pub mod cgroup;
 pub mod client;
+pub mod neighbors;
+mod recovery;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_protocol::compression::Compression;
 use kafka_protocol::messages::ApiVersionsRequest;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
@@ -43,6 +48,8 @@ pub struct Options {
     pub partitions: i32,
     pub idle: i32,
     pub stalled: i32,
+    /// If there are any, they run one at a time, each for `seconds`. The brokers are then killed, and one loses its disk.
+    pub neighbors: Vec<String>,
     pub set: Vec<String>,
 }
 
@@ -60,6 +67,7 @@ impl Default for Options {
             partitions: 100,
             idle: 0,
             stalled: 0,
+            neighbors: Vec::new(),
             set: Vec::new(),
         }
     }
@@ -79,6 +87,9 @@ pub struct Summary {
     pub closed_for_memory: u64,
     pub isr_shrinks: u64,
     pub broker_cpu_seconds: u64,
+    pub neighbors: Vec<neighbors::Measurement>,
+    pub restart_seconds: Option<u64>,
+    pub disk_replacement_seconds: Option<u64>,
 }
 
 impl Summary {
@@ -88,8 +99,20 @@ impl Summary {
             limit_mb == 0 || self.peak_sum_mb < limit_mb,
             "a broker exceeded {limit_mb} MiB: {self:?}"
         );
+        let missed = self.neighbors.iter().filter(|result| !result.meets_goal());
+        let missed: Vec<_> = missed.map(|result| &result.neighbor).collect();
+        ensure!(
+            missed.is_empty(),
+            "the application missed its goal beside {missed:?}"
+        );
         Ok(())
     }
+}
+
+pub fn raise_file_limit() -> Result<()> {
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    Ok(setrlimit(Resource::Nofile, files)?)
 }
 
 pub fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -102,22 +125,44 @@ pub fn block_on<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
 pub fn run(options: &Options) -> Result<Summary> {
     let mut brokers = Brokers::start(options)?;
     let summary = measure(&brokers, options);
-    for broker in &mut brokers.all {
-        let status = broker.exited()?;
-        ensure!(status.is_none(), "a broker exited with {status:?}");
+    brokers.check_running()?;
+    let mut summary = summary.with_context(|| brokers.warnings())?;
+    if !options.neighbors.is_empty() {
+        let restart = recovery::kill_all(&mut brokers)
+            .with_context(|| format!("no recovery from kill -9; {}", brokers.warnings()))?;
+        summary.restart_seconds = Some(restart.as_secs());
+        if options.brokers >= 3 {
+            let copy = recovery::replace_disk(&mut brokers)
+                .with_context(|| format!("no recovery from a lost disk; {}", brokers.warnings()))?;
+            summary.disk_replacement_seconds = Some(copy.as_secs());
+        }
     }
-    summary.with_context(|| brokers.warnings())
+    Ok(summary)
 }
 
 fn measure(brokers: &Brokers, options: &Options) -> Result<Summary> {
     block_on(create_data(brokers, options)).context("cannot create the data")?;
     let (is_done, is_flooding) = (AtomicBool::new(false), AtomicBool::new(false));
-    let (flooded, peaks, latencies) = std::thread::scope(|scope| {
+    let (flooded, neighbors, peaks, latencies) = std::thread::scope(|scope| {
         let peaks = scope.spawn(|| sample_memory(brokers, &is_done));
         let latencies = scope.spawn(|| block_on(probe(brokers, &is_flooding, &is_done)));
-        let flooded = block_on(flood(brokers, options, &is_flooding));
+        let (flooded, neighbors) = match options.neighbors.is_empty() {
+            true => (
+                block_on(flood(brokers, options, &is_flooding, &Arc::default())),
+                Ok(Vec::new()),
+            ),
+            false => (
+                Ok(Default::default()),
+                neighbors::measure_all(brokers, options),
+            ),
+        };
         is_done.store(true, Ordering::Relaxed);
-        (flooded, peaks.join().unwrap(), latencies.join().unwrap())
+        (
+            flooded,
+            neighbors,
+            peaks.join().unwrap(),
+            latencies.join().unwrap(),
+        )
     });
     let ((acknowledged, elapsed), mut latencies) = (flooded?, latencies?);
     latencies.sort();
@@ -135,6 +180,7 @@ fn measure(brokers: &Brokers, options: &Options) -> Result<Summary> {
         closed_for_memory: brokers.metric("dohle_connections_closed_total{reason=\"memory\"}")?,
         isr_shrinks: brokers.metric("dohle_isr_shrinks_total")?,
         broker_cpu_seconds: brokers.metric("process_cpu_seconds_total")?,
+        neighbors: neighbors?,
         ..peaks?
     })
 }
@@ -194,16 +240,21 @@ async fn connect_all(
     Ok(clients)
 }
 
-/// Returns the number of acknowledged requests, and the time that they took.
+/// Returns the number of acknowledged requests, and the time that they took. Continues after `options.seconds` while `is_needed` is set.
 async fn flood(
     brokers: &Brokers,
     options: &Options,
     is_flooding: &AtomicBool,
+    is_needed: &Arc<AtomicBool>,
 ) -> Result<(usize, Duration)> {
     let records = batch(options.request_bytes, options.compression)?;
     let frames = (0..FLOOD_PARTITIONS)
         .map(|index| produce_frame(FLOOD, &[index], &records))
         .collect::<Result<Vec<_>>>()?;
+    let mut starts = Vec::new();
+    for (index, frame) in (0..).zip(&frames) {
+        starts.push(brokers.connect(index).await?.produce(frame).await? + 1);
+    }
     let mut stalled = connect_all(brokers, 0..options.stalled).await?;
     let producers = connect_all(
         brokers,
@@ -221,10 +272,13 @@ async fn flood(
     is_flooding.store(true, Ordering::Relaxed);
     let (started, seconds, mut tasks) = (Instant::now(), options.seconds, JoinSet::new());
     for (index, mut client) in producers {
-        let frame = frames[index as usize].clone();
+        let (frame, is_needed) = (frames[index as usize].clone(), Arc::clone(is_needed));
         tasks.spawn(async move {
             let mut offsets = Vec::new();
-            while offsets.is_empty() || started.elapsed().as_secs() < seconds {
+            while offsets.is_empty()
+                || started.elapsed().as_secs() < seconds
+                || is_needed.load(Ordering::Relaxed)
+            {
                 offsets.push(client.produce(&frame).await.context("a producer failed")?);
             }
             anyhow::Ok((index, offsets, client))
@@ -238,13 +292,17 @@ async fn flood(
         acknowledged[index as usize].extend(offsets);
         connected.push(client);
     }
+    while is_needed.load(Ordering::Relaxed) {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
     let result = (acknowledged.iter().map(Vec::len).sum(), started.elapsed());
     for ((index, mut offsets), frame) in (0..).zip(acknowledged).zip(&frames) {
+        let start = starts[index as usize];
         let end = brokers.connect(index).await?.produce(frame).await?;
         offsets.sort_unstable();
         ensure!(
-            offsets.into_iter().eq(0..end),
-            "the acknowledged offsets of partition {index} are not 0..{end}"
+            offsets.into_iter().eq(start..end),
+            "the acknowledged offsets of partition {index} are not {start}..{end}"
         );
     }
     Ok(result)

@@ -14,7 +14,7 @@ use super::Test;
 use crate::memory_load::brokers::Brokers;
 use crate::memory_load::client::{batch, fetch_frame, frame, produce_frame};
 use crate::memory_load::{self, Options, block_on};
-use crate::swarm::client::text;
+use crate::swarm::client::{Client, text};
 use crate::{requests, wait};
 
 const SMALLEST_BUDGET: &str = "memory.budget.bytes=16777216";
@@ -41,6 +41,10 @@ pub fn listed() -> Vec<Test> {
         Test::new(
             "memory::a_follower_connects_at_the_connection_limit",
             |_| block_on(follower_at_the_limit()),
+        ),
+        Test::new(
+            "memory::leaked_connections_do_not_lock_out_other_clients",
+            |_| leaked_connections(),
         ),
     ];
     tests.into_iter().map(Test::ours_only).collect()
@@ -173,6 +177,29 @@ async fn expanding_requests() -> Result<()> {
         &brokers,
         "dohle_connections_closed_total{reason=\"memory\"}",
     )
+}
+
+/// The smallest budget allows 1,310 connections.
+fn leaked_connections() -> Result<()> {
+    memory_load::raise_file_limit()?;
+    let brokers = Brokers::start(&options(1, &[SMALLEST_BUDGET]))?;
+    let address = &brokers.all[0].address;
+    let call = |client: &mut Client| client.send(address, 0, &ApiVersionsRequest::default());
+    let connect = |id: String| {
+        let mut client = Client::new(Vec::new());
+        client.id = id;
+        wait::until("a new client is served", wait::SOON, || {
+            Ok(call(&mut client).ok())
+        })
+        .map(|_| client)
+    };
+    let mut oldest = connect("shop".to_owned())?;
+    let _leaked = (0..1350)
+        .map(|number| connect(format!("producer-{number}")))
+        .collect::<Result<Vec<_>>>()?;
+    connect("billing".to_owned())?;
+    call(&mut oldest)?;
+    wait_for_metric(&brokers, "dohle_connections_closed_total{reason=\"limit\"}")
 }
 
 async fn follower_at_the_limit() -> Result<()> {
