@@ -25,6 +25,7 @@ use super::volume::{self, Volume};
 use super::workloads::{tables, zones};
 use super::{declared_access, lock, now_ms};
 use crate::ensemble::{Nodes, log_tail};
+use crate::memory_load::cgroup::Cgroup;
 use crate::scenarios::security::certificates_for;
 use crate::switch::Switch;
 use crate::{binary, netns, wait};
@@ -35,6 +36,8 @@ pub const CLONE: u16 = 22;
 pub const REHEARSAL: u16 = 23;
 pub const MAX_NODES: u16 = 6;
 pub const HTTP_TOKEN: &str = "a-token-for-the-swarm-test";
+/// The limit of each node with `memory-limit`. It includes the page cache.
+const CGROUP_BYTES: u64 = 256 << 20;
 
 /// Short intervals, so that background work that normally takes days happens within one run.
 const OPTIONS: &str = "auto.create.topics.enable=false group.initial.rebalance.delay.ms=0 replica.lag.time.max.ms=5000
@@ -120,6 +123,13 @@ impl Cluster {
             let kind = kinds[(self.plan.seed as usize + usize::from(slot)) % kinds.len()];
             self.note(&format!("node {slot} has {kind:?}"));
             node.volume = Some(Volume::new(&node.disks(), kind)?);
+        }
+        if self.plan.has(Feature::MemoryLimit) {
+            node.cgroup = Cgroup::create(None, CGROUP_BYTES)
+                .inspect_err(|error| {
+                    self.note(&format!("node {slot} has no memory cgroup: {error:#}"))
+                })
+                .ok();
         }
         node.wipe()?;
         lock(&self.nodes).insert(slot, node);

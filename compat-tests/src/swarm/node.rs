@@ -15,6 +15,7 @@ use serde_json::json;
 use super::model::Violation;
 use super::volume::Volume;
 use crate::ensemble::log_tail;
+use crate::memory_load::cgroup::Cgroup;
 use crate::wait;
 
 /// The first port of each kind. A node's port is this number plus its slot.
@@ -62,6 +63,7 @@ pub struct Node {
     /// Whether the current process has a reason to exit by itself, such as a failed write.
     pub may_exit: bool,
     pub volume: Option<Volume>,
+    pub cgroup: Option<Cgroup>,
 }
 
 impl Node {
@@ -74,6 +76,7 @@ impl Node {
             process: None,
             may_exit: false,
             volume: None,
+            cgroup: None,
         })
     }
 
@@ -119,6 +122,10 @@ impl Node {
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()?;
+        if let Some(cgroup) = &self.cgroup {
+            // This fails if the process has already exited, which `check` reports.
+            let _ = cgroup.add(process.id());
+        }
         Ok(self.process.insert(process).id())
     }
 
