@@ -15,6 +15,7 @@ use dohle_replication::pace::Pace;
 use dohle_runtime::clients::client_activity::Activity;
 use dohle_runtime::clients::client_quotas::Used;
 use dohle_runtime::coordinators::share_partitions::ShareConnection;
+use dohle_runtime::sharing::Application;
 use dohle_runtime::{Node, monotonic_clock};
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::quota::QuotaKey;
@@ -187,6 +188,10 @@ impl RequestContext {
             client_id: self.client_id(),
             host: self.client.ip(),
         })
+    }
+
+    pub(crate) fn application(&self) -> Application {
+        Application::new(self.client.ip(), self.principal.name(), self.client_id())
     }
 
     /// Empty for a client without an id, as Kafka logs and stores it.
