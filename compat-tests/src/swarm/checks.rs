@@ -217,7 +217,21 @@ pub fn compare(
     Ok(all)
 }
 
-/// Reads each replica of a partition, and compares it with the model.
+fn ensure_identical(place: Place, replicas: &[(u16, Contents)]) -> Result<(), Violation> {
+    for ((node, contents), (other_node, other)) in replicas.iter().zip(&replicas[1..]) {
+        if let Some(offset) = contents.first_difference(other) {
+            let detail = format!(
+                "at offset {offset} of {place:?}, broker {node} has {:02x?}, and broker {other_node} has {:02x?}",
+                contents.batches.get(&offset),
+                other.batches.get(&offset)
+            );
+            return Err(Violation::new("replicas differ", detail));
+        }
+    }
+    Ok(())
+}
+
+/// Reads each replica of a partition, and compares it with the model and with the other replicas.
 pub fn checked_replicas(
     shared: &Shared,
     model: &Model,
@@ -246,13 +260,15 @@ pub fn checked_replicas(
                 })
                 .collect::<Result<Vec<_>>>()
         })?;
-        let checked = replicas.into_iter().map(|(node, contents)| {
+        for (node, contents) in &replicas {
             model
-                .check(place, &contents, now_ms())
+                .check(place, contents, now_ms())
                 .with_context(|| format!("on broker {node}"))?;
-            Ok(contents)
-        });
-        checked.collect::<Result<Vec<_>>>()
+        }
+        if !topic.is_compacted {
+            ensure_identical(place, &replicas)?;
+        }
+        anyhow::Ok(replicas.into_iter().map(|(_, contents)| contents).collect())
     };
     // Retry once for the compacted topic. A slow reader can see a value, and then miss its tombstone because that has expired in the meantime.
     let started = Instant::now();

@@ -277,6 +277,7 @@ impl Client {
             );
             position = next;
         }
+        contents.batches.retain(|offset, _| *offset < end);
         Ok(contents)
     }
 }
@@ -306,6 +307,9 @@ fn add_committed(
             )
         };
         ensure!(verify_crc(batch), corrupt("a wrong checksum"));
+        contents
+            .batches
+            .insert(header.last_offset().0, batch.to_vec());
         let begun = upcoming.extract_if(.., |(first, _)| *first <= header.last_offset().0);
         aborted.extend(begun.map(|(_, producer)| producer));
         next = next.max(header.next_offset().0);

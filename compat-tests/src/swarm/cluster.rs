@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use rand::{RngExt as _, rngs::StdRng};
 use rustix::process::Signal;
 
@@ -474,6 +474,9 @@ impl Nodes for Cluster {
     }
 
     fn check(&self) -> Result<()> {
+        if let Some(failure) = self.switch().and_then(Switch::failure) {
+            bail!(failure);
+        }
         lock(&self.nodes).values_mut().try_for_each(Node::check)
     }
 }

@@ -96,6 +96,7 @@ named! {
         Librdkafka = "librdkafka",
         OldLibrdkafka = "old-librdkafka",
         JavaProducer = "java-producer",
+        FranzGo = "franz-go",
     }
 }
 
@@ -157,6 +158,7 @@ impl Feature {
             Self::S3 => S3_NEEDS,
             Self::OldLibrdkafka => &["python3"],
             Self::JavaProducer => &["java", "javac", "mvn"],
+            Self::FranzGo => &["go"],
             _ => &[],
         };
         let missing = programs.iter().find(|program| !prepare::installed(program));

@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::time::Duration;
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use serde::Serialize;
 
 pub type Port = usize;
 
@@ -61,7 +60,7 @@ impl Policy {
     };
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Counts {
     pub delivered: u64,
     pub cut: u64,

@@ -67,6 +67,21 @@ pub struct Contents {
     pub start: i64,
     /// The id of the record at each offset.
     pub records: BTreeMap<i64, u64>,
+    /// The bytes of each batch by its last offset, including markers and aborted batches.
+    pub batches: BTreeMap<i64, Vec<u8>>,
+}
+
+impl Contents {
+    /// The last offset of the first batch that is not identical in both replicas. Retention can advance the log start between two reads.
+    pub fn first_difference(&self, other: &Self) -> Option<i64> {
+        let start = self.start.max(other.start);
+        let offsets = self.batches.keys().chain(other.batches.keys()).copied();
+        offsets
+            .filter(|offset| {
+                *offset >= start && self.batches.get(offset) != other.batches.get(offset)
+            })
+            .min()
+    }
 }
 
 #[derive(Debug, Clone, Default)]

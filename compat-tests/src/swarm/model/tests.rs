@@ -26,7 +26,27 @@ fn written(start: Instant, records: &[(u64, bool)]) -> Model {
 
 fn contents(start: i64, ids: &[u64]) -> Contents {
     let records = ids.iter().map(|id| (*id as i64, *id)).collect();
-    Contents { start, records }
+    Contents {
+        start,
+        records,
+        ..Contents::default()
+    }
+}
+
+#[test]
+fn replicas_must_have_identical_batches_from_the_later_log_start() {
+    let replica = |start, bytes: &[u8]| Contents {
+        start,
+        batches: (start..)
+            .zip(bytes.iter().map(|byte| vec![*byte]))
+            .collect(),
+        ..Contents::default()
+    };
+    let difference = |start, bytes| replica(0, b"abc").first_difference(&replica(start, bytes));
+    assert_eq!(difference(1, b"bc"), None);
+    assert_eq!(difference(0, b"axc"), Some(1));
+    assert_eq!(difference(0, b"ab"), Some(2));
+    assert_eq!(difference(0, b"abcd"), Some(3));
 }
 
 fn verdict(model: &Model, start: i64, ids: &[u64]) -> &'static str {

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{Applied, Operator};
 use crate::ensemble::Nodes as _;
-use crate::switch::{Burst, Policy, Port};
+use crate::swarm::checks::eventually;
+use crate::switch::{Burst, Counts, Policy, Port, Switch};
 
 /// The clients' port on the switch.
 const CLIENTS: Port = 0;
@@ -50,6 +51,9 @@ const KINDS: [Kind; 11] = [
     Kind::Flapping,
     Kind::WithoutClients,
 ];
+
+/// These kinds always interrupt some traffic. A cut between two followers may not.
+const SEPARATIONS: [Kind; 4] = [Kind::Isolated, Kind::Deaf, Kind::Mute, Kind::Split];
 
 fn ms(random: &mut StdRng, from: u64, to: u64) -> Duration {
     Duration::from_millis(random.random_range(from..to))
@@ -124,11 +128,27 @@ impl Operator<'_> {
     pub(super) fn disturb_network(&mut self) -> Result<Applied> {
         let mut kinds = KINDS;
         kinds.shuffle(&mut self.random);
+        // Every step both cuts links and loses frames.
+        let required = [self.pick(&SEPARATIONS)?, Kind::Lossy];
+        kinds.sort_by_key(|kind| !required.contains(kind));
         for &kind in &kinds[..FAULTS_PER_STEP] {
             self.network_fault(kind)?;
             self.recover()?;
         }
         Ok(true)
+    }
+
+    /// Fails if the nodes' traffic bypasses the fault, which would make the step prove nothing.
+    fn wait_for_effect(&self, kind: Kind, switch: &Switch, before: Counts) -> Result<()> {
+        eventually(self.shared, "a network fault has no effect", || {
+            let counts = switch.counts();
+            let has_effect = match kind {
+                Kind::Lossy => counts.lost > before.lost,
+                _ => !SEPARATIONS.contains(&kind) || counts.cut > before.cut,
+            };
+            ensure!(has_effect, "{kind:?}: {counts:?}");
+            Ok(())
+        })
     }
 
     fn network_fault(&mut self, kind: Kind) -> Result<()> {
@@ -155,6 +175,9 @@ impl Operator<'_> {
             .random
             .random_ratio(1, 3)
             .then(|| duration.mul_f64(self.random.random()));
+        let before = switch.counts();
+        switch.set(&links);
+        self.wait_for_effect(kind, switch, before)?;
         let mut is_disturbed = false;
         while started.elapsed() < duration {
             if !is_disturbed {

@@ -29,10 +29,11 @@ use crate::swarm::{lock, now_ms};
 use crate::wire::Blob;
 use crate::{paths, prepare, wait};
 
-pub const FEATURES: [Feature; 3] = [
+pub const FEATURES: [Feature; 4] = [
     Feature::Librdkafka,
     Feature::OldLibrdkafka,
     Feature::JavaProducer,
+    Feature::FranzGo,
 ];
 
 #[derive(Serialize)]
@@ -76,6 +77,7 @@ pub fn command(feature: Feature) -> Result<Option<Command>> {
             )?);
             command.arg(paths::client_source("python").join("swarm_producer.py"));
         }
+        Feature::FranzGo => command = Command::new(prepare::go()?.join("swarm-producer")),
         _ => return Ok(None),
     }
     Ok(Some(command))

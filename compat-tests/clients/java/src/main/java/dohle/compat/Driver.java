@@ -126,7 +126,7 @@ public final class Driver {
         config.put("enable.idempotence", request.path("idempotent").asBoolean(false));
         config.put("acks", request.path("acks").asText("all"));
         config.put("linger.ms", 20);
-        config.put("delivery.timeout.ms", request.path("delivery_ms").asInt(30000));
+        config.put("delivery.timeout.ms", 30000);
         config.put("request.timeout.ms", 20000);
         config.put("max.block.ms", 20000);
         String topic = request.get("topic").asText();
