@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -202,7 +201,7 @@ pub fn compare(
         }
     }
     model.check_atomicity(&all)?;
-    if shared.has(Feature::DeclaredAccess) && !shared.has_previous_release.load(Ordering::Relaxed) {
+    if shared.has(Feature::DeclaredAccess) {
         eventually(shared, "access differs from its declaration", || {
             declared_access::check(&shared.cluster, slot)
         })?;

@@ -45,13 +45,6 @@ impl Output {
         ensure!(self.succeeded, Violation::new("command failed", self.text));
         Ok(self.text)
     }
-
-    /// Whether the binary is of a release without the command or flag.
-    pub fn is_unsupported(&self) -> bool {
-        ["unrecognized subcommand", "unexpected argument"]
-            .iter()
-            .any(|error| self.text.contains(error))
-    }
 }
 
 pub struct Node {

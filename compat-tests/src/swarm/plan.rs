@@ -207,10 +207,10 @@ impl Feature {
             // The S3 server listens on loopback, which the namespaces cannot reach.
             Self::Switch => &[Self::SingleNode, Self::S3],
             Self::CachedAcks => &[Self::RealDisks],
-            // These exclude each other, because in the previous release a follower without a fetch session falls out of the ISR.
-            Self::PreviousRelease => &[Self::SmallLimits],
-            // The previous release has no memory budget, no bucket transport and no tables.
-            Self::MemoryLimit | Self::Zones | Self::Tables => &[Self::PreviousRelease],
+            // After a restart, the previous release recognizes the retry of only a producer's last batch.
+            Self::Librdkafka | Self::OldLibrdkafka | Self::JavaProducer | Self::FranzGo => {
+                &[Self::PreviousRelease]
+            }
             // The previous release keeps its own state in topic configs, and creates `_schemas` as an ordinary topic.
             Self::Reconciler | Self::InternalTopics => &[Self::PreviousRelease],
             _ => &[],
@@ -254,21 +254,20 @@ impl Action {
 
     /// Whether the previous release is known to fail this action, so that the cluster is upgraded first.
     pub fn needs_current_release(self) -> bool {
-        matches!(
-            self,
-            Self::Grow
-                | Self::Rebalance
-                | Self::MoveLogDirs
-                | Self::RestoreSnapshot
-                | Self::RestoreSavedBackup
-                | Self::RestoreBucket
-                | Self::Rehearse
-                | Self::Clone
-                | Self::UncleanElection
-                | Self::Adopt
-                | Self::DamageReplica
-                | Self::DamageAllReplicas
-        )
+        match self {
+            // Its backup can lack keys of a compacted topic, and ignores that an election has replaced a log.
+            Self::RestoreSavedBackup
+            | Self::RestoreBucket
+            | Self::Rehearse
+            | Self::UncleanElection => true,
+            // It cancels a move at damage, and repairs a formerly compacted log wrongly.
+            Self::DamageReplica => true,
+            // Its followers confirm a log start offset that is not durable.
+            Self::DeleteRecords => true,
+            // It misses write errors, and does not flush the active transaction index at shutdown.
+            Self::WriteError | Self::PowerCut => true,
+            _ => false,
+        }
     }
 }
 

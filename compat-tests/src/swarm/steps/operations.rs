@@ -83,7 +83,6 @@ impl Operator<'_> {
 
     pub(super) fn drain(&mut self) -> Result<Applied> {
         while self.cluster.data_brokers().len() <= 3 {
-            self.upgrade()?;
             self.grow()?;
             self.recover()?;
         }

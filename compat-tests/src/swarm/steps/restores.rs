@@ -106,18 +106,16 @@ impl Operator<'_> {
         )?;
         cluster.with(node, |node| node.sync_disks())?;
         let takes_over = self.shared.has(Feature::Tiered) || self.shared.has(Feature::Tables);
-        let output = cluster.node_command(
-            node,
-            if takes_over {
-                "standalone --yes --take-over --force"
-            } else {
-                "standalone --yes"
-            },
-        )?;
-        match output.is_unsupported() {
-            true => cluster.node_command(node, "standalone --yes")?.required()?,
-            false => output.required()?,
-        };
+        cluster
+            .node_command(
+                node,
+                if takes_over {
+                    "standalone --yes --take-over --force"
+                } else {
+                    "standalone --yes"
+                },
+            )?
+            .required()?;
         cluster.restart(node)?;
         cluster.wait_until_ready(node)?;
         self.client.refresh();
@@ -131,14 +129,13 @@ impl Operator<'_> {
         self.recover()?;
         let model = self.shared.model().clone();
         *self.shared.model() = checks::settled(self.shared, model, &mut self.client)?;
-        let output = self.cluster.client_command(
-            &self.cluster.address(1),
-            "retention resume --yes",
-            wait::SOON,
-        )?;
-        if !output.is_unsupported() {
-            output.required()?;
-        }
+        self.cluster
+            .client_command(
+                &self.cluster.address(1),
+                "retention resume --yes",
+                wait::SOON,
+            )?
+            .required()?;
         for topic in tables::topics(self.shared) {
             tables::replace(self.shared, &mut self.client, topic, &mut self.random)?;
         }

@@ -1,6 +1,5 @@
 //! Watches the ISRs. It notes long outages for the model, and checks that leaders redirect consumers only to in-sync replicas.
 
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
@@ -78,7 +77,7 @@ impl Workload for Watcher {
                 })
         });
         self.note_outage(shared, is_in_sync);
-        if !shared.has(Feature::Racks) || shared.has_previous_release.load(Ordering::Relaxed) {
+        if !shared.has(Feature::Racks) {
             return Ok(());
         }
         // Require three wrong redirects in a row. A single one may be a replica that joined and left the ISR between two requests.
