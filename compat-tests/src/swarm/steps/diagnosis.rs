@@ -1,13 +1,16 @@
 //! Checks that `dohle explain` reports a fault that lasts. `checks::liveness` checks that it is silent otherwise.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
 use super::Operator;
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{eventually, problems};
 use crate::swarm::plan::{Action, Feature};
 use crate::swarm::topics::PLAIN;
+use crate::swarm::volume::Volume;
 use crate::wait;
+
+pub const UNREACHABLE: &[&str] = &["is down", "not responding", "lost the quorum"];
 
 impl Operator<'_> {
     /// Waits for a finding whose cause contains one of `words`.
@@ -30,16 +33,48 @@ impl Operator<'_> {
     }
 
     /// Keeps the fault that `action` has just begun until it is reported. It must be the only fault.
+    ///
+    /// Crashes and network faults end within their steps, so `recover` and `network_fault` wait for those reports.
     pub(super) fn expect_report_of(&mut self, action: Action) -> Result<()> {
         match action {
-            Action::Kill | Action::Pause | Action::Isolate if self.cluster.nodes() > 1 => {
-                self.expect_finding(&["is down", "not responding", "lost the quorum"])
+            Action::Kill | Action::Pause | Action::Isolate | Action::EraseRecords
+                if self.cluster.nodes() > 1 =>
+            {
+                self.expect_finding(UNREACHABLE)
             }
+            Action::WriteError if self.cluster.nodes() > 1 => self.fail_writes_until_reported(),
             Action::FullDisk => self.expect_finding(&["free space"]),
             Action::FailedDisk => self.expect_finding(&["cannot use"]),
             Action::StoreOutage => self.expect_finding(&["backup", "store", "upload", "tier"]),
             _ => Ok(()),
         }
+    }
+
+    /// The write errors of a step are too short to be reported, so this adds one that lasts. The node is stopped afterwards.
+    fn fail_writes_until_reported(&mut self) -> Result<()> {
+        self.recover()?;
+        let (cluster, client) = (self.cluster, &mut self.client);
+        let node = eventually(self.shared, "metadata unreadable", || {
+            client.refresh();
+            client
+                .metadata()?
+                .partition((PLAIN, 0))?
+                .leader
+                .context("no leader")
+        })?;
+        let on_volume = |act: fn(&Volume) -> Result<()>| {
+            cluster.with(node, |node| {
+                act(node.volume.as_ref().context("the node has no volume")?)
+            })
+        };
+        on_volume(Volume::provision)?;
+        cluster.with(node, |node| node.may_exit = true);
+        cluster.note(&format!("writes keep failing on node {node}"));
+        on_volume(|volume| volume.set_pool_full(true))?;
+        self.expect_finding(&[UNREACHABLE, &["cannot use", "free space"]].concat())?;
+        on_volume(|volume| volume.set_pool_full(false))?;
+        cluster.kill(node)?;
+        on_volume(Volume::remount)
     }
 
     /// Ends the run with a fault that no client notices, because the cluster is idle.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Result;
 use rustix::process::Signal;
 
+use super::diagnosis::UNREACHABLE;
 use super::{Applied, Operator};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks;
@@ -30,6 +31,9 @@ fn moved_away(path: &std::path::Path) -> PathBuf {
 impl Operator<'_> {
     /// Ends all faults, and waits until every replica is in sync.
     pub(super) fn recover(&mut self) -> Result<()> {
+        if std::mem::take(&mut self.expects_crash_report) {
+            self.expect_finding(UNREACHABLE)?;
+        }
         let (cluster, faults) = (self.cluster, std::mem::take(&mut self.faults));
         self.fault_age = 0;
         for fault in &faults {

@@ -46,6 +46,8 @@ pub struct Operator<'a> {
     faults: Vec<Fault>,
     /// The number of steps since the first of `faults` began.
     fault_age: usize,
+    /// Whether the next recovery first waits until `dohle explain` reports a crashed node.
+    expects_crash_report: bool,
     snapshot: Option<Snapshot>,
     /// The directories in the bucket that belong to lost clusters.
     former_clusters: Vec<String>,
@@ -66,6 +68,7 @@ impl<'a> Operator<'a> {
             previous_release,
             faults: Vec::new(),
             fault_age: 0,
+            expects_crash_report: false,
             snapshot: None,
             former_clusters: Vec::new(),
         };
@@ -167,6 +170,9 @@ impl<'a> Operator<'a> {
             self.upgrade()?;
         }
         let lasts = self.shared.has(Feature::LastingFaults) && self.faults.is_empty();
+        self.expects_crash_report = lasts
+            && self.cluster.nodes() > 1
+            && matches!(step.action, Action::Crash | Action::PowerCut);
         let applied = self.apply(step.action)?;
         if applied && lasts {
             self.expect_report_of(step.action)?;

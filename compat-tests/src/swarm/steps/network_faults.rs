@@ -6,9 +6,11 @@ use anyhow::{Context as _, Result, ensure};
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, rngs::StdRng};
 
+use super::diagnosis::UNREACHABLE;
 use super::{Applied, Operator};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::eventually;
+use crate::swarm::plan::Feature;
 use crate::switch::{Burst, Counts, Policy, Port, Switch};
 
 /// The clients' port on the switch.
@@ -170,14 +172,19 @@ impl Operator<'_> {
             .into_iter()
             .map(|(from, to)| (from, to, policy))
             .collect();
+        let before = switch.counts();
+        switch.set(&links);
+        self.wait_for_effect(kind, switch, before)?;
+        if self.shared.has(Feature::LastingFaults)
+            && (SEPARATIONS.contains(&kind) || kind == Kind::WithoutClients)
+        {
+            self.expect_finding(UNREACHABLE)?;
+        }
         let (started, duration) = (Instant::now(), ms(&mut self.random, 500, 5000));
         let mut process_fault = self
             .random
             .random_ratio(1, 3)
             .then(|| duration.mul_f64(self.random.random()));
-        let before = switch.counts();
-        switch.set(&links);
-        self.wait_for_effect(kind, switch, before)?;
         let mut is_disturbed = false;
         while started.elapsed() < duration {
             if !is_disturbed {
