@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 
 use super::Test;
 use crate::swarm::plan::{Choice, Feature, Plan};
-use crate::swarm::{self, campaign};
+use crate::swarm::{self, campaign, volume};
 
 /// The name and seed of each run, and its features and actions. Each action is performed once.
 const RUNS: &[(&str, u64, &str)] = &[
@@ -55,7 +55,17 @@ pub fn listed() -> Vec<Test> {
             ..Test::new(format!("swarm::{name}"), move |_| run(seed, names))
         }
     };
-    RUNS.iter().map(test).map(Test::ours_only).collect()
+    let control = Test {
+        forbidden: Feature::RealDisks.missing(),
+        ..Test::new("swarm::a_power_cut_loses_unflushed_data", |_| {
+            volume::check_power_cuts()
+        })
+    };
+    RUNS.iter()
+        .map(test)
+        .chain([control])
+        .map(Test::ours_only)
+        .collect()
 }
 
 fn run(seed: u64, names: &str) -> Result<()> {

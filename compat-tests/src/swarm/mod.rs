@@ -16,7 +16,7 @@ mod steps;
 mod store;
 mod topics;
 mod traffic;
-mod volume;
+pub(crate) mod volume;
 mod workloads;
 
 use std::collections::BTreeSet;

@@ -4,9 +4,10 @@
 //! own write cache is not modeled: everything that the file system has sent to the device survives.
 
 use std::fs::{self, File};
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
@@ -137,10 +138,24 @@ impl Volume {
         wait::until("the volume is unmounted", wait::SOON, || {
             Ok(run("umount", &[&self.mount]).ok())
         })?;
+        // A mount namespace that another test has created since the mount keeps the file system alive, and `mount` would reuse it with its cache.
+        // Removing the mount point detaches it in all namespaces.
+        fs::remove_dir(&self.mount)?;
+        fs::create_dir(&self.mount)?;
+        wait::until("the loop device is released", wait::SOON, || {
+            Ok(self.device()?.is_empty().then_some(()))
+        })?;
         if self.image_at_cut().exists() {
             fs::rename(self.image_at_cut(), &self.image)?;
         }
         self.mount()
+    }
+
+    /// The path of the image's loop device. Empty if there is none.
+    fn device(&self) -> Result<String> {
+        Ok(run("losetup -n -O NAME -j", &[&self.image])?
+            .trim()
+            .to_owned())
     }
 
     fn image_at_cut(&self) -> PathBuf {
@@ -186,8 +201,7 @@ impl Volume {
     /// Returns the device's counters once no request is in flight.
     fn wait_until_idle(&self) -> Result<String> {
         const IN_FLIGHT: usize = 8;
-        let device = run("losetup -n -O NAME -j", &[&self.image])?;
-        let counters = device.trim().replace("/dev/", "/sys/block/") + "/stat";
+        let counters = self.device()?.replace("/dev/", "/sys/block/") + "/stat";
         wait::until("the device is idle", wait::SOON, || {
             let counters = fs::read_to_string(&counters)?;
             Ok((counters.split_whitespace().nth(IN_FLIGHT) == Some("0")).then_some(counters))
@@ -224,7 +238,12 @@ impl Volume {
 
     /// Writes a file's dirty pages as the kernel's background writeback does. Unlike a flush, this leaves an error for the broker to see.
     pub fn write_back(&self, file: &Path) -> Result<()> {
-        fadvise(File::open(file)?, 0, None, Advice::DontNeed)?;
+        match File::open(file) {
+            Ok(file) => fadvise(file, 0, None, Advice::DontNeed)?,
+            // An earlier error has shut the file system down.
+            Err(_) if !self.is_writable() => {}
+            Err(error) => return Err(error).context(file.display().to_string()),
+        }
         self.wait_until_idle().map(drop)
     }
 
@@ -239,4 +258,38 @@ impl Drop for Volume {
     fn drop(&mut self) {
         let _ = run("umount --lazy", &[&self.mount, &self.pool]);
     }
+}
+
+/// The control for all power cuts: unflushed data is really lost, even while another mount namespace has a copy of the mount.
+pub fn check_power_cuts() -> Result<()> {
+    const DATA: [u8; 1 << 16] = [1; _];
+    for kind in file_systems().iter().flatten() {
+        let dir = tempfile::tempdir_in(paths::work_dir())?;
+        let volume = Volume::new(&dir.path().join("mount"), kind)?;
+        let mut namespace = Command::new("unshare")
+            .args(["--mount", "sh", "-c", "echo; read _"])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        namespace
+            .stdout
+            .take()
+            .context("no pipe")?
+            .read_exact(&mut [0])?;
+        let flushed = volume.mount.join("flushed");
+        fs::write(&flushed, DATA)?;
+        volume.sync()?;
+        // Another program's `sync` can flush the file before the cut.
+        let loses_cache = wait::until("a power cut loses unflushed data", wait::SOON, || {
+            let cached = volume.mount.join(paths::unique("cached"));
+            fs::write(&cached, DATA)?;
+            volume.cut_power()?;
+            volume.remount()?;
+            ensure!(fs::read(&flushed)? == DATA, "flushed data is lost");
+            Ok((fs::read(&cached).unwrap_or_default() != DATA).then_some(()))
+        });
+        namespace.wait()?;
+        loses_cache.context(kind.name)?;
+    }
+    Ok(())
 }
