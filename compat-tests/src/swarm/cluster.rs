@@ -260,7 +260,7 @@ impl Cluster {
         );
         add(
             has(Feature::ManyPartitions),
-            "log.durable.journal.bytes=1048576",
+            "log.durable.journal.bytes=4194304",
         );
         add(has(Feature::CachedAcks), "log.durable.acks=false");
         add(has(Feature::SmallLimits), SMALL_LIMITS);

@@ -241,16 +241,15 @@ impl Volume {
         match File::open(file) {
             Ok(file) => fadvise(file, 0, None, Advice::DontNeed)?,
             // An earlier error has shut the file system down.
-            Err(_) if !self.is_writable() => {}
+            Err(_) if self.check_writable().is_err() => {}
             Err(error) => return Err(error).context(file.display().to_string()),
         }
         self.wait_until_idle().map(drop)
     }
 
     /// A file system shuts down or becomes read-only if it cannot write its own metadata.
-    pub fn is_writable(&self) -> bool {
-        let probe = tempfile::tempfile_in(&self.mount);
-        probe.and_then(|probe| probe.sync_all()).is_ok()
+    pub fn check_writable(&self) -> Result<()> {
+        Ok(tempfile::tempfile_in(&self.mount)?.sync_all()?)
     }
 }
 

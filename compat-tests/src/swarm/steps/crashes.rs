@@ -1,6 +1,8 @@
 //! Crashes, power cuts and write errors, at the moments when a node is most vulnerable. None of them may lose an acknowledged record.
 
+use std::ffi::OsStr;
 use std::fs;
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -45,6 +47,12 @@ const MOMENTS: [Moment; 7] = [
 ];
 const CRASHES_PER_STEP: usize = 3;
 const FAILED_STARTS: usize = 2;
+
+/// A file's topic and extension.
+fn kind_of(file: &Path) -> Option<(&str, &OsStr)> {
+    let (topic, _) = file.parent()?.file_name()?.to_str()?.rsplit_once('-')?;
+    Some((topic, file.extension()?))
+}
 
 impl Operator<'_> {
     /// All nodes in random order, the active controller, or any one node.
@@ -170,7 +178,7 @@ impl Operator<'_> {
         self.strike(nodes, crash)
     }
 
-    /// Writes fail for a moment. The nodes then restart, with or without a reboot, and later lose their page cache.
+    /// Writes fail for a moment. The nodes then lose power or restart, with or without a reboot, and later lose their page cache.
     pub(super) fn fail_writes(&mut self) -> Result<Applied> {
         let nodes = self.victims()?;
         self.on_volumes(&nodes, Volume::provision)?;
@@ -191,27 +199,33 @@ impl Operator<'_> {
                 .try_for_each(|&node| self.fail_writeback(node))?;
         }
         // A node that has missed the error reuses its journal in the meantime.
-        let duration = self.random.random_range(0..8000);
+        let duration = self.random.random_range(0..12_000);
         self.wait(Duration::from_millis(duration))?;
-        let (signal, reboots) = (
-            self.pick(&[Signal::TERM, Signal::KILL])?,
-            self.random.random_bool(0.3),
-        );
-        nodes
-            .iter()
-            .try_for_each(|&node| self.cluster.stop(node, signal))?;
-        self.on_volumes(&nodes, |volume| {
-            if reboots || !volume.is_writable() {
-                self.cluster.note("remounting");
-                volume.remount()?;
+        match self.pick(&[None, Some(Signal::TERM), Some(Signal::KILL)])? {
+            None if self.on_volumes(&nodes, Volume::check_writable).is_ok() => {
+                self.strike(&nodes, Crash::Power)?
             }
-            Ok(())
-        })?;
+            signal => self.stop_after_write_error(&nodes, signal.unwrap_or(Signal::KILL))?,
+        }
         self.supervise(&nodes)?;
         self.recover()?;
         self.sleep_up_to(2000);
         self.strike_while_serving(&nodes, Crash::Power)?;
         Ok(true)
+    }
+
+    fn stop_after_write_error(&mut self, nodes: &[u16], signal: Signal) -> Result<()> {
+        let reboots = self.random.random_bool(0.2);
+        nodes
+            .iter()
+            .try_for_each(|&node| self.cluster.stop(node, signal))?;
+        self.on_volumes(nodes, |volume| {
+            if reboots || volume.check_writable().is_err() {
+                self.cluster.note("remounting");
+                volume.remount()?;
+            }
+            Ok(())
+        })
     }
 
     /// Starts the nodes as a service manager does. A start may fail on an old write error that the kernel has not reported yet.
@@ -244,6 +258,12 @@ impl Operator<'_> {
             let age = written.and_then(|file| file.modified().ok()?.elapsed().ok());
             age.is_some_and(|age| age < Duration::from_secs(2))
         });
+        // A failure in one kind of file, which the broker notices, would hide a failure in another kind.
+        if let Some(example) = recent.choose(&mut self.random).cloned()
+            && self.random.random_bool(0.7)
+        {
+            recent.retain(|file| kind_of(file) == kind_of(&example));
+        }
         let count = self.pick(&[2, 6, 40])?;
         let chosen: Vec<_> = recent.sample(&mut self.random, count).collect();
         self.cluster

@@ -14,7 +14,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{CreateTopicsRequest, FetchRequest, ProduceRequest, TopicName};
@@ -35,8 +35,11 @@ use crate::swarm::{lock, now_ms};
 const PREFIX: &str = "churn-";
 const OPTION: &str = "max.message.bytes";
 const MAX_TOPICS: usize = 3;
+/// Per topic, so that the topics fit on a test volume.
+const MAX_RECORDS: usize = 20_000;
 const MANY_PARTITIONS: i32 = 270;
-const RECORD_BYTES: usize = 800;
+/// The next append writes a segment's last page again, so only a record of several pages reveals a lost write.
+const RECORD_BYTES: [usize; 4] = [200, 200, 800, 10_000];
 
 #[derive(Default, Clone)]
 struct Topic {
@@ -106,7 +109,14 @@ fn applied_once(topic: &str, code: i16) -> Result<()> {
 
 fn create(shared: &Shared, client: &mut Client, node: &str, partitions: i32) -> Result<String> {
     let name = format!("{PREFIX}{:08}", shared.model().new_id());
+    // The cluster's short roll time would flush each log by itself, before any bulk flush.
+    let rare_rolls = (partitions == MANY_PARTITIONS).then(|| {
+        CreatableTopicConfig::default()
+            .with_name(text("segment.ms"))
+            .with_value(Some(text("600000")))
+    });
     let topic = CreatableTopic::default()
+        .with_configs(rare_rolls.into_iter().collect())
         .with_name(TopicName(text(&name)))
         .with_num_partitions(partitions)
         .with_replication_factor(-1);
@@ -157,7 +167,8 @@ fn fill(shared: &Shared, client: &mut Client, name: &str) -> Result<()> {
             .map(|&partition| (partition, shared.model().new_id()))
             .collect();
         let data = ids.iter().map(|(&partition, id)| {
-            let value = [b"<churn ", &id.to_be_bytes()[..], &[b'.'; RECORD_BYTES]].concat();
+            let padding = vec![b'.'; RECORD_BYTES[*id as usize % RECORD_BYTES.len()] / 2];
+            let value = [&padding[..], b"<churn ", &id.to_be_bytes(), &padding].concat();
             let mut batch = BatchBuilder::new(Offset(0), Compression::None);
             batch.append(TimestampMs(now_ms()), None, Some(&value), &[]);
             PartitionProduceData::default()
@@ -190,6 +201,11 @@ fn fill(shared: &Shared, client: &mut Client, name: &str) -> Result<()> {
     Ok(())
 }
 
+fn is_full(shared: &Shared, name: &str) -> bool {
+    let count = |topic: &Topic| topic.records.values().map(Vec::len).sum();
+    ledger(shared).live.get(name).map_or(0, count) >= MAX_RECORDS
+}
+
 pub struct Churn;
 
 impl Workload for Churn {
@@ -212,7 +228,7 @@ impl Workload for Churn {
         }
         // The oldest topic stays, so that its records pass through several faults.
         match (live.choose(random), random.random_range(0..10)) {
-            (Some(name), 0..6) => fill(shared, client, name),
+            (Some(name), 0..6) if !is_full(shared, name) => fill(shared, client, name),
             (Some(name), 6) if *name != live[0] => alter(shared, &node, name),
             _ if live.len() == MAX_TOPICS => delete(shared, &node, &live[1]),
             _ => {
