@@ -236,13 +236,11 @@ impl Volume {
         .map(drop)
     }
 
-    /// Writes a file's dirty pages as the kernel's background writeback does. Unlike a flush, this leaves an error for the broker to see.
-    pub fn write_back(&self, file: &Path) -> Result<()> {
-        match File::open(file) {
-            Ok(file) => fadvise(file, 0, None, Advice::DontNeed)?,
-            // An earlier error has shut the file system down.
-            Err(_) if self.check_writable().is_err() => {}
-            Err(error) => return Err(error).context(file.display().to_string()),
+    /// Writes dirty pages as the kernel's background writeback does. Unlike a flush, this leaves an error for the broker to see.
+    pub fn write_back(&self, files: &[PathBuf]) -> Result<()> {
+        // A file may have been deleted, or an earlier error may have shut the file system down.
+        for file in files.iter().flat_map(File::open) {
+            fadvise(file, 0, None, Advice::DontNeed)?;
         }
         self.wait_until_idle().map(drop)
     }

@@ -2,12 +2,12 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rand::RngExt as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rustix::process::Signal;
@@ -15,6 +15,7 @@ use rustix::process::Signal;
 use super::{Applied, Operator};
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks;
+use crate::swarm::model::Violation;
 use crate::swarm::node::{Node, files};
 use crate::swarm::volume::Volume;
 use crate::swarm::workloads::churn;
@@ -46,6 +47,7 @@ const MOMENTS: [Moment; 7] = [
     Moment::Truncating,
 ];
 const CRASHES_PER_STEP: usize = 3;
+const WRITEBACK_ROUNDS: usize = 3;
 const FAILED_STARTS: usize = 2;
 
 /// A file's topic and extension.
@@ -187,19 +189,27 @@ impl Operator<'_> {
             node.may_exit = true;
             Ok(())
         })?;
-        if self.random.random() {
+        if self.random.random_bool(0.4) {
             self.cluster
                 .note(&format!("writes fail on nodes {nodes:?}"));
             self.on_volumes(&nodes, |volume| volume.set_pool_full(true))?;
             self.sleep_up_to(3000);
+            for &node in &nodes {
+                let recent = self.recent_files(node);
+                self.on_volumes(&[node], |volume| volume.write_back(&recent))?;
+            }
             self.on_volumes(&nodes, |volume| volume.set_pool_full(false))?;
         } else {
-            nodes
-                .iter()
-                .try_for_each(|&node| self.fail_writeback(node))?;
+            // The chosen files may have no dirty pages.
+            for _ in 0..WRITEBACK_ROUNDS {
+                for &node in nodes.iter().filter(|node| self.cluster.is_running(**node)) {
+                    self.fail_writeback(node)?;
+                }
+                self.wait(Duration::from_secs(2))?;
+            }
         }
         // A node that has missed the error reuses its journal in the meantime.
-        let duration = self.random.random_range(0..12_000);
+        let duration = self.random.random_range(0..8000);
         self.wait(Duration::from_millis(duration))?;
         match self.pick(&[None, Some(Signal::TERM), Some(Signal::KILL)])? {
             None if self.on_volumes(&nodes, Volume::check_writable).is_ok() => {
@@ -207,10 +217,18 @@ impl Operator<'_> {
             }
             signal => self.stop_after_write_error(&nodes, signal.unwrap_or(Signal::KILL))?,
         }
-        self.supervise(&nodes)?;
+        let starts = self.supervise(&nodes)?;
         self.recover()?;
         self.sleep_up_to(2000);
         self.strike_while_serving(&nodes, Crash::Power)?;
+        // Checked last, so that it cannot hide a loss.
+        ensure!(
+            starts <= (1 + FAILED_STARTS) * nodes.len(),
+            Violation::new(
+                "crash loop after a write error",
+                format!("{starts} starts of nodes {nodes:?}")
+            )
+        );
         Ok(true)
     }
 
@@ -228,16 +246,14 @@ impl Operator<'_> {
         })
     }
 
-    /// Starts the nodes as a service manager does. A start may fail on an old write error that the kernel has not reported yet.
-    fn supervise(&self, nodes: &[u16]) -> Result<()> {
+    /// Starts the nodes as a service manager does, and counts the starts. A start may fail on an old write error that the kernel has not reported yet.
+    fn supervise(&self, nodes: &[u16]) -> Result<usize> {
         let mut starts = 0;
         checks::eventually(self.shared, "no start after a write error", || {
             for &node in nodes.iter().filter(|node| !self.cluster.is_running(**node)) {
                 starts += 1;
                 self.cluster.restart(node)?;
-                self.cluster.with(node, |node| {
-                    node.may_exit = starts <= FAILED_STARTS * nodes.len()
-                });
+                self.cluster.with(node, |node| node.may_exit = true);
             }
             nodes
                 .iter()
@@ -246,18 +262,24 @@ impl Operator<'_> {
         self.on_nodes(nodes, |node| {
             node.may_exit = false;
             Ok(())
-        })
+        })?;
+        Ok(starts)
     }
 
-    /// Fails the kernel's background writeback of a few recently written files, and none of the broker's own calls.
-    fn fail_writeback(&mut self, node: u16) -> Result<()> {
-        self.cluster.signal(node, Signal::STOP)?;
+    fn recent_files(&self, node: u16) -> Vec<PathBuf> {
         let mut recent = files(&self.cluster.with(node, |node| node.disks()));
         recent.retain(|file| {
             let written = fs::metadata(file).ok().filter(|file| file.len() > 0);
             let age = written.and_then(|file| file.modified().ok()?.elapsed().ok());
             age.is_some_and(|age| age < Duration::from_secs(2))
         });
+        recent
+    }
+
+    /// Fails the kernel's background writeback of a few recently written files, and none of the broker's own calls.
+    fn fail_writeback(&mut self, node: u16) -> Result<()> {
+        self.cluster.signal(node, Signal::STOP)?;
+        let mut recent = self.recent_files(node);
         // A failure in one kind of file, which the broker notices, would hide a failure in another kind.
         if let Some(example) = recent.choose(&mut self.random).cloned()
             && self.random.random_bool(0.7)
@@ -265,12 +287,12 @@ impl Operator<'_> {
             recent.retain(|file| kind_of(file) == kind_of(&example));
         }
         let count = self.pick(&[2, 6, 40])?;
-        let chosen: Vec<_> = recent.sample(&mut self.random, count).collect();
+        let chosen: Vec<_> = recent.sample(&mut self.random, count).cloned().collect();
         self.cluster
             .note(&format!("writeback fails for {chosen:?}"));
         self.on_volumes(&[node], |volume| {
             volume.set_pool_full(true)?;
-            chosen.iter().try_for_each(|file| volume.write_back(file))?;
+            volume.write_back(&chosen)?;
             volume.set_pool_full(false)
         })?;
         self.cluster.signal(node, Signal::CONT)

@@ -36,7 +36,7 @@ const PREFIX: &str = "churn-";
 const OPTION: &str = "max.message.bytes";
 const MAX_TOPICS: usize = 3;
 /// Per topic, so that the topics fit on a test volume.
-const MAX_RECORDS: usize = 20_000;
+const MAX_RECORDS: usize = 40_000;
 const MANY_PARTITIONS: i32 = 270;
 /// The next append writes a segment's last page again, so only a record of several pages reveals a lost write.
 const RECORD_BYTES: [usize; 4] = [200, 200, 800, 10_000];
@@ -228,6 +228,7 @@ impl Workload for Churn {
         }
         // The oldest topic stays, so that its records pass through several faults.
         match (live.choose(random), random.random_range(0..10)) {
+            (Some(_), 0..4) if !is_full(shared, &live[0]) => fill(shared, client, &live[0]),
             (Some(name), 0..6) if !is_full(shared, name) => fill(shared, client, name),
             (Some(name), 6) if *name != live[0] => alter(shared, &node, name),
             _ if live.len() == MAX_TOPICS => delete(shared, &node, &live[1]),
