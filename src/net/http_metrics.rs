@@ -91,8 +91,8 @@ fn may_see(caller: &Caller, label: &str, value: &str) -> bool {
     match label {
         "topic" => caller.may_describe_topic(value),
         "group" => caller.may_describe_group(value),
-        // Metrics that clients push (KIP-714) can name any topic or group in their attributes.
-        "attributes" => false,
+        // Metrics that clients push (KIP-714) can name any topic or group in their attributes. A holder's name can be a pattern of them.
+        "attributes" | "name" => false,
         _ => true,
     }
 }
