@@ -112,8 +112,8 @@ pub struct Model {
     pub partitions: BTreeMap<Place, Partition>,
     pub transactions: BTreeMap<u64, Outcome>,
     pub registers: Registers,
-    /// The periods in which a replica of a compacted topic was out of sync for longer than `delete.retention.ms`. As in Kafka,
-    /// such a replica can miss the tombstones and transaction markers of that period.
+    /// The periods in which a replica of a compacted topic was out of sync for longer than `delete.retention.ms`. An observer
+    /// broker, or a replica of the previous release, can miss the tombstones and transaction markers of that period.
     pub long_outages: Vec<Range<Instant>>,
     /// The records that each consumer group has received.
     pub consumed: BTreeMap<&'static str, BTreeSet<u64>>,

@@ -76,7 +76,9 @@ impl Workload for Watcher {
                         .all(|node| state.in_sync.contains(node) || Some(*node) == observer)
                 })
         });
-        self.note_outage(shared, is_in_sync);
+        if observer.is_some() || shared.has(Feature::PreviousRelease) {
+            self.note_outage(shared, is_in_sync);
+        }
         if !shared.has(Feature::Racks) {
             return Ok(());
         }
