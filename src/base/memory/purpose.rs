@@ -56,7 +56,7 @@ purposes! {
     StoredSchemas "stored_schemas" 1/4 "The subjects of the schema registry";
     Schemas "schemas" 1/4 "Parsed schemas, validators and schema registry requests";
     ClientMetrics "client_metrics" 1/8 "Quota meters and the metrics that clients push";
-    Console "console" 1/4 "Searches and other requests of the console";
+    Console "console" 1/4 "Requests of the console, and large HTTP responses";
     RemoteStorage "remote_storage" 1/4 "Uploads to and downloads from the object store";
     ZoneTransport "zone_transport" 1/4 "Batches that travel between zones through the bucket";
     Tables "tables" 1/4 "The state of Iceberg tables, and the files that are being written or merged";
