@@ -13,7 +13,7 @@ use super::copies::{
 };
 use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Single, Topic, wait_for, with_options};
 use crate::broker::Broker;
-use crate::ensemble::Cluster;
+use crate::ensemble::{Cluster, Nodes as _};
 use crate::object_stores::Store;
 use crate::ports::free_port;
 use crate::scenarios::metadata_recovery::{expect, run};
