@@ -2,17 +2,26 @@
 //!
 //! When a writeback fails, Linux marks the pages as clean and reports the error once. A later process can read those pages, and its syncs succeed
 //! without writing them. Only a read that bypasses the cache reveals the difference.
+//!
+//! A direct read may silently use the cache: btrfs does that for compressed and inline extents, and for a buffer whose pages are not mapped yet.
 
 use std::io::{self, IoSlice};
 use std::num::NonZeroU64;
 
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, fadvise, fstatfs};
 
 use super::block_writer::BLOCK_BYTES;
 use super::log_dir_storage::{is_disk_full, is_unreadable};
 use super::storage::{File, read_exact_at};
 
-const CHUNK_BYTES: usize = 1 << 20;
+/// Chunks end at multiples of this size, because the cache drops only whole folios, which can be this large.
+const CHUNK_BYTES: usize = 2 << 20;
+
+/// Whether the file is on ext4 or XFS. On other file systems, a range leaves the cache before its direct read.
+fn has_reliable_direct_reads(file: &dyn File) -> bool {
+    let found = file.fd().and_then(|fd| fstatfs(fd).ok());
+    found.is_some_and(|found| matches!(found.f_type, 0xEF53 | 0x5846_5342))
+}
 
 /// Implements `Storage::redo_failed_writes`. `direct` reads the same file from the disk. Without it, the whole range is written again.
 pub(super) fn redo(cached: &dyn File, direct: Option<&dyn File>, from: u64) -> io::Result<u64> {
@@ -20,16 +29,20 @@ pub(super) fn redo(cached: &dyn File, direct: Option<&dyn File>, from: u64) -> i
     let _ = cached.sync_data();
     let (len, modified) = (cached.len()?, cached.modified()?);
     let from = from - from % BLOCK_BYTES as u64;
-    let chunk_len = |at: u64| len.saturating_sub(at).min(CHUNK_BYTES as u64) as usize;
-    let mut buffer = vec![0; chunk_len(from)];
+    let mut buffer = vec![0; len.saturating_sub(from).min(CHUNK_BYTES as u64) as usize];
     let mut comparison = Comparison {
         cached,
         direct,
-        scratch: vec![0; buffer.len() + 2 * BLOCK_BYTES],
+        is_reliable: has_reliable_direct_reads(cached),
+        // Not zeros, which the allocator would leave unmapped.
+        scratch: vec![1; buffer.len() + 2 * BLOCK_BYTES],
         rewritten: 0,
     };
-    for at in (from..len).step_by(CHUNK_BYTES) {
-        comparison.check(buffer.split_at_mut(chunk_len(at)).0, at)?;
+    let mut at = from;
+    while at < len {
+        let end = (at + 1).next_multiple_of(CHUNK_BYTES as u64).min(len);
+        comparison.check(buffer.split_at_mut((end - at) as usize).0, at)?;
+        at = end;
     }
     if from < len {
         comparison.confirm_length(len)?;
@@ -49,6 +62,7 @@ pub(super) fn redo(cached: &dyn File, direct: Option<&dyn File>, from: u64) -> i
 struct Comparison<'a> {
     cached: &'a dyn File,
     direct: Option<&'a dyn File>,
+    is_reliable: bool,
     scratch: Vec<u8>,
     rewritten: u64,
 }
@@ -68,6 +82,9 @@ impl Comparison<'_> {
     }
 
     fn is_stored(&mut self, bytes: &[u8], at: u64) -> bool {
+        if !self.is_reliable {
+            self.drop_cached(at, bytes.len());
+        }
         let start = self.scratch.as_ptr().align_offset(BLOCK_BYTES);
         let aligned = start..start + bytes.len().next_multiple_of(BLOCK_BYTES);
         let (Some(direct), Some(stored)) = (self.direct, self.scratch.get_mut(aligned)) else {
@@ -77,16 +94,21 @@ impl Comparison<'_> {
         read.is_ok_and(|len| stored.get(..len) == Some(bytes))
     }
 
+    /// Starts at the chunk's boundary, because a folio may begin before `at`. Those earlier bytes are stored or dirty.
+    fn drop_cached(&self, at: u64, len: usize) {
+        let before = at % CHUNK_BYTES as u64;
+        let end = at + len as u64;
+        // The last folio may extend beyond the end of the file.
+        let is_last = self.cached.len().is_ok_and(|size| size == end);
+        let len = NonZeroU64::new(before + len as u64).filter(|_| !is_last);
+        if let Some(fd) = self.cached.fd() {
+            let _ = fadvise(fd, at - before, len, Advice::DontNeed);
+        }
+    }
+
     fn rewrite(&mut self, bytes: &[u8], at: u64) -> io::Result<()> {
         // Drop the pages first, so that the file system keeps no block state from the failed attempt.
-        if let Some(fd) = self.cached.fd() {
-            let _ = fadvise(
-                fd,
-                at,
-                NonZeroU64::new(bytes.len() as u64),
-                Advice::DontNeed,
-            );
-        }
+        self.drop_cached(at, bytes.len());
         self.rewritten += bytes.len() as u64;
         self.cached.write_at(&mut [IoSlice::new(bytes)], at)
     }
@@ -132,6 +154,48 @@ mod tests {
             read_exact_at(&*file, &mut stored, 0).unwrap();
             assert_eq!(stored == bytes, is_redone);
         }
+    }
+
+    /// A disk that has lost the file's contents. Like btrfs, it serves a read into untouched memory from the cache.
+    #[derive(Debug)]
+    struct FallsBack(std::sync::Arc<dyn File>);
+
+    impl File for FallsBack {
+        fn len(&self) -> io::Result<u64> {
+            self.0.len()
+        }
+
+        fn read_at(&self, buffer: &mut [u8], at: u64) -> io::Result<usize> {
+            match buffer.contains(&0) {
+                true => self.0.read_at(buffer, at),
+                false => Ok(0),
+            }
+        }
+
+        fn write_at(&self, parts: &mut [IoSlice<'_>], at: u64) -> io::Result<()> {
+            self.0.write_at(parts, at)
+        }
+
+        fn truncate(&self, len: u64) -> io::Result<()> {
+            self.0.truncate(len)
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            self.0.sync_data()
+        }
+
+        fn fd(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
+            None
+        }
+    }
+
+    #[test]
+    fn the_direct_read_does_not_fall_back_to_the_cache() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        std::fs::write(&path, [7; 5000]).unwrap();
+        let direct = FallsBack(RealStorage.open(&path, OpenMode::Write).unwrap());
+        assert_eq!(redo(&*direct.0, Some(&direct), 0).unwrap(), 5000);
     }
 
     #[test]

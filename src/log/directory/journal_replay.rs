@@ -371,6 +371,8 @@ pub fn discard(storage: &dyn Storage, dir: &Path) -> io::Result<()> {
         }
     }
     for (path, _) in files {
+        // Compares nothing, but collects an earlier process's write error, which would fail this start.
+        storage.redo_failed_writes(&path, u64::MAX)?;
         let file = storage.open(&path, OpenMode::Write)?;
         file.truncate(0)?;
         file.sync_data()?;

@@ -467,3 +467,13 @@ fn a_group_that_reached_the_disk_despite_an_error_is_voided() {
     journal.void(&[(log.topic_id(), PartitionId(0))]).unwrap();
     assert!(journal_replay::read(&disk, &dir()).unwrap().is_empty());
 }
+
+#[test]
+fn an_earlier_write_error_does_not_keep_the_journal_from_being_emptied() {
+    let disk = CrashStorage::default();
+    disk.create_dir_all(&dir()).unwrap();
+    let file = disk.open(&path(&dir(), 0), OpenMode::Create).unwrap();
+    file.write_at(&mut [IoSlice::new(&[0; 4096])], 0).unwrap();
+    disk.fail_writeback(dir());
+    journal_replay::discard(&disk, &dir()).unwrap();
+}
