@@ -24,19 +24,27 @@ use dohle_runtime::ensemble::zab_peer::MetadataHandle;
 use dohle_runtime::monitoring::collectors::NodeCollector;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The measured memory of an idle replica, without and with other replicas. Startup assumes no more, so that a broker that can run does start.
+const IDLE_SOLE_REPLICA_BYTES: u64 = 3_328;
+const IDLE_REPLICA_BYTES: u64 = 4_864;
 
 fn own(config: &BrokerConfig) -> Capacity {
     Capacity::configured(config, budget().limit_bytes())
 }
 
 /// The effective `memory.partitions.startup.bytes`.
-pub(crate) fn startup_limit_bytes(config: &BrokerConfig) -> u64 {
+fn startup_limit_bytes(config: &BrokerConfig) -> u64 {
     match config.memory_partitions_startup_bytes {
         0 => own(config)
             .bytes_with_reserve()
             .max(system_limit_bytes() as u64),
         bytes => bytes.unsigned_abs(),
     }
+}
+
+/// The capacity that admits as many unreplicated partitions as the broker can open.
+pub(crate) fn import_limit_bytes(config: &BrokerConfig) -> u64 {
+    startup_limit_bytes(config).saturating_mul(3) / 2
 }
 
 /// Failures are ignored: `keep_reported` retries, and a controller of an early release rejects the report.
@@ -75,7 +83,16 @@ pub(crate) async fn keep_reported(node: Arc<Node>, mut shutdown: watch::Receiver
 pub(crate) fn can_open_logs(config: &BrokerConfig, image: &MetadataImage) -> bool {
     let (capacity, me) = (own(config), NodeId(config.node_id));
     let has_logs = image.load(me).replicas > 0 || config.observer_topics.is_some();
-    !has_logs || capacity.needed_bytes(image, me) <= startup_limit_bytes(config)
+    let states = image.topics.values().flat_map(|topic| topic.partitions());
+    let held = states.filter(|(_, state)| state.replicas.contains(&me));
+    let unused = held.map(|(_, state)| match state.replicas.len() {
+        1 => REPLICA_BYTES - IDLE_SOLE_REPLICA_BYTES,
+        _ => REPLICA_BYTES - IDLE_REPLICA_BYTES,
+    });
+    let idle_bytes = capacity
+        .needed_bytes(image, me)
+        .saturating_sub(unused.sum());
+    !has_logs || idle_bytes <= startup_limit_bytes(config)
 }
 
 /// Serves clients with `node`, which has no partitions, until the broker is within its capacity. Returns the topics that were deleted meanwhile.

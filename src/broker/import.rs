@@ -254,9 +254,7 @@ fn temporary_node_config(
     let (dirs, node) = (dirs.join(","), real.node_id.to_string());
     let first_users = real.scram_first_users.as_ref();
     // One node holds every partition until the others join, so accept as many as it can open.
-    let limit = crate::capacity::startup_limit_bytes(real)
-        .min(i64::MAX.unsigned_abs())
-        .to_string();
+    let limit = crate::capacity::import_limit_bytes(real).to_string();
     let set = [
         ("memory.partitions.bytes", limit.as_str()),
         ("log.dirs", dirs.as_str()),
