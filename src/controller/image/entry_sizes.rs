@@ -46,13 +46,12 @@ pub(crate) fn token(token: &DelegationToken) -> usize {
 }
 
 pub(crate) fn config(kind: ConfigResourceType, resource: &str, key: &str, value: &str) -> usize {
-    // A topic's value is also parsed for its logs.
-    let copies = if kind == ConfigResourceType::Topic {
-        4
-    } else {
-        2
+    // A topic's value is also parsed for its logs, and each element of a list is then a separate string.
+    let parsed = match kind {
+        ConfigResourceType::Topic => value.len() + 80 * value.matches(',').count(),
+        _ => 0,
     };
-    192 + 2 * (resource.len() + key.len()) + copies * value.len()
+    192 + 2 * (resource.len() + key.len() + value.len()) + parsed
 }
 
 /// The totals of `config`.
