@@ -32,7 +32,7 @@ pub(crate) fn run(
     records.extend(TableOwner::removal(&image));
     let appended = survivor.stand_alone_with(records);
     for line in appended.map_err(|error| error.to_string())? {
-        println_line(&crate::terminal::plain(&line));
+        crate::terminal::print_warning(&line);
     }
     let noted =
         dohle_broker::offline_audit::leave_note(&config.log_dirs, "standalone", "local metadata");

@@ -61,10 +61,14 @@ pub fn orphaned_transactions() -> Result<()> {
         let (from, to) = (single.broker.data_dir(), node.data_dir());
         copy_prefix(&from, &to, "t-0", 1)?;
         copy_prefix(&from, &to, COORDINATOR, batches)?;
-        let report = node.command(&command.split(' ').collect::<Vec<_>>())?;
+        let output = node
+            .prepared_command(&command.split(' ').collect::<Vec<_>>())?
+            .output()?;
+        ensure!(output.status.success(), "{command}: {output:?}");
+        let report = String::from_utf8_lossy(&output.stderr);
         let found = report
             .lines()
-            .find_map(|line| line.strip_prefix("t-0: ")?.split(' ').next());
+            .find_map(|line| line.split_once("t-0: ")?.1.split(' ').next());
         ensure!(found == outcome, "{command}: {report}");
         if outcome.is_some() {
             node.launch()?;
