@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
@@ -46,13 +46,13 @@ const DECLARED_LATER: [&str; 6] = [
     "replication.transport",
 ];
 const LEAK_TOPIC: &str = "leaked";
-const LEAK_PARTITIONS: i32 = 16;
+const LEAK_PARTITIONS: i32 = 32;
 const PRODUCERS_PER_OPERATION: usize = 100;
-const JOBS_PER_OPERATION: usize = 10;
+const JOBS_PER_OPERATION: usize = 25;
 /// Long ids reach the coordinators' limit with few requests.
 const ID_BYTES: usize = 16_000;
 /// With the smallest memory budget, a broker reaches each limit only after this many leaks. An earlier error is caused by a fault.
-const MIN_PRODUCERS: usize = 1400;
+const MIN_PRODUCERS: usize = 700;
 const MIN_JOBS: usize = 100;
 
 /// Removes the topic configs that the run has not declared, as Terraform and Strimzi's topic operator do.
@@ -263,9 +263,7 @@ impl Leaker {
 
 impl Workload for Leaker {
     fn operate(&mut self, shared: &Shared, client: &mut Client, random: &mut StdRng) -> Result<()> {
-        if self.is_done(shared) {
-            init_transactions(client, "shop")?;
-        } else {
+        if !self.is_done(shared) {
             let is_pausing = || shared.is_pausing.load(Ordering::Relaxed);
             if !self.are_producers_rejected {
                 (0..PRODUCERS_PER_OPERATION)
@@ -275,7 +273,10 @@ impl Workload for Leaker {
             if !self.are_jobs_rejected {
                 (0..JOBS_PER_OPERATION).try_for_each(|_| self.leak_job(shared, client))?;
             }
+            // A run continues until each workload has succeeded.
+            bail!("the leak is still growing");
         }
+        init_transactions(client, "shop")?;
         let mut producer = Producer::init(shared, client, None)?;
         let batch = producer.batch(shared, (PLAIN, 0), None, random)?;
         producer.send(shared, client, &batch)?;
