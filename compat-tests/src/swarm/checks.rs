@@ -1,6 +1,6 @@
 //! Reads the cluster's state, and checks it: safety against the model, liveness against deadlines, and cost against the data.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -62,45 +62,66 @@ pub fn wait_until_in_sync(shared: &Shared, client: &mut Client) -> Result<()> {
             Ok(violation) => violation,
             Err(error) => Violation::new("the ensemble does not recover", format!("{error:#}")),
         })?;
-    eventually(shared, "replicas missing or out of sync", || {
-        for node in 1..=cluster.nodes() {
-            let metadata = client.metadata_at(&cluster.address(node))?;
-            for place in shared.topics.iter().flat_map(Topic::places) {
-                metadata.partition(place)?;
-            }
-            for (partition, state) in &metadata.partitions {
-                let replicas: Vec<_> = state
-                    .replicas
-                    .iter()
-                    .filter(|node| Some(**node) != cluster.observer_broker())
-                    .collect();
-                let is_complete = replicas.len() == cluster.replication_factor()
-                    && replicas.iter().all(|node| state.in_sync.contains(node));
-                ensure!(
-                    is_complete && state.leader.is_some(),
-                    "{partition:?}: {state:?}"
-                );
-            }
-            cluster.http_get(node, "/health/in-sync")?;
-        }
-        let balance = cluster.http_get(1, "/balance")?;
-        ensure!(
-            balance.contains(r#""partitions_to_come":0"#),
-            "moves are planned: {balance}"
-        );
-        let moves = request(
-            &cluster.address(1),
-            "ListPartitionReassignments",
-            0,
-            &json!({"topics": null}),
+    // The balancer moves a few replicas at a time, so the deadline restarts with progress. A replica counts once, so endless moves still fail.
+    let (mut seen, mut is_done) = (BTreeSet::new(), false);
+    while !is_done {
+        let before = seen.len();
+        is_done = eventually(
+            shared,
+            "replicas missing or out of sync",
+            || match ensure_in_sync(shared, client, &mut seen) {
+                Err(_) if seen.len() > before => Ok(false),
+                outcome => outcome.map(|()| true),
+            },
         )?;
-        ensure!(
-            each(&moves["topics"]).next().is_none(),
-            "moves in progress: {moves}"
-        );
-        Ok(())
-    })?;
+    }
     client.refresh();
+    Ok(())
+}
+
+/// Adds the in-sync replicas of the run's topics to `seen`, even if it fails.
+fn ensure_in_sync(
+    shared: &Shared,
+    client: &mut Client,
+    seen: &mut BTreeSet<(Place, u16)>,
+) -> Result<()> {
+    let cluster = &shared.cluster;
+    for node in 1..=cluster.nodes() {
+        let metadata = client.metadata_at(&cluster.address(node))?;
+        for place in shared.topics.iter().flat_map(Topic::places) {
+            let in_sync = &metadata.partition(place)?.in_sync;
+            seen.extend(in_sync.iter().map(|node| (place, *node)));
+        }
+        for (partition, state) in &metadata.partitions {
+            let replicas: Vec<_> = state
+                .replicas
+                .iter()
+                .filter(|node| Some(**node) != cluster.observer_broker())
+                .collect();
+            let is_complete = replicas.len() == cluster.replication_factor()
+                && replicas.iter().all(|node| state.in_sync.contains(node));
+            ensure!(
+                is_complete && state.leader.is_some(),
+                "{partition:?}: {state:?}"
+            );
+        }
+        cluster.http_get(node, "/health/in-sync")?;
+    }
+    let balance = cluster.http_get(1, "/balance")?;
+    ensure!(
+        balance.contains(r#""partitions_to_come":0"#),
+        "moves are planned: {balance}"
+    );
+    let moves = request(
+        &cluster.address(1),
+        "ListPartitionReassignments",
+        0,
+        &json!({"topics": null}),
+    )?;
+    ensure!(
+        each(&moves["topics"]).next().is_none(),
+        "moves in progress: {moves}"
+    );
     Ok(())
 }
 
