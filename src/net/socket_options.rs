@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use nix::sys::socket::{getsockopt, setsockopt};
 use nix::{getsockopt_impl, libc, setsockopt_impl, sockopt_impl};
+use socket2::SockRef;
 
 const SO_BUF_LOCK: libc::c_int = 72;
 const RECEIVE_BUFFER_LOCK: usize = 2;
@@ -37,6 +38,11 @@ pub(crate) fn set_max_window(socket: &impl AsFd, bytes: usize) -> nix::Result<()
 }
 
 pub(crate) fn round_trip_time(socket: &impl AsFd) -> nix::Result<Duration> {
+    // qemu-user truncates every TCP option to an integer, and nix panics on a short value. Linux pads this name to 16 bytes.
+    let name = SockRef::from(socket).tcp_congestion().unwrap_or_default();
+    if name.len() <= size_of::<libc::c_int>() {
+        return Err(nix::Error::ENOPROTOOPT);
+    }
     let [.., micros] = getsockopt(socket, TcpInfo)?;
     Ok(Duration::from_micros(micros.into()))
 }
