@@ -4,13 +4,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
 use crate::listeners::ClientListeners;
 use crate::stop::has_other_in_sync;
-use crate::{BrokerError, supervisor};
+use crate::{BrokerError, absent_brokers, declared_access, supervisor};
 use dohle_base::config::BrokerConfig;
 use dohle_base::memory::{budget, system_limit_bytes};
 use dohle_base::types::{NodeId, TopicId, TopicPartition};
@@ -99,14 +99,26 @@ pub(crate) async fn wait_for_deletions(
         node: Arc::downgrade(&node),
     }));
     let (stop, stopping) = watch::channel(false);
+    let session_timeout =
+        Duration::from_millis(config.broker_session_timeout_ms.unsigned_abs().into());
+    report_admin_only(&node).await;
+    absent_brokers::wait(&node.metadata, session_timeout).await;
+    declared_access::start(&node, stopping.clone()).await;
     let serving = listeners
         .serve_temporarily(&node, stopping.clone())
         .map_err(BrokerError::Thread)?;
     // This node may be the active controller of brokers that are running.
     tokio::spawn(balancer::run(Arc::clone(&node), stopping));
+    let (mut epoch, mut elected) = (node.metadata.epoch(), Instant::now());
     loop {
-        report(&node.metadata, &config).await;
-        fence_previous_process(&node).await;
+        report_admin_only(&node).await;
+        if epoch != node.metadata.epoch() || node.metadata.leader().is_none() {
+            (epoch, elected) = (node.metadata.epoch(), Instant::now());
+        }
+        // A new controller must first fence the dead brokers, or one of them could become the last in-sync replica.
+        if elected.elapsed() > session_timeout + POLL_INTERVAL {
+            fence_previous_process(&node).await;
+        }
         if let Ok(error) = tokio::time::timeout(POLL_INTERVAL, node.metadata.stopped()).await {
             let reason = error.map_or("the metadata service has stopped".to_owned(), |error| {
                 error.to_string()
@@ -129,7 +141,18 @@ pub(crate) async fn wait_for_deletions(
     Ok(topics)
 }
 
-/// Lets other brokers take over. The controller does not fence a connected broker, because it expects a new registration.
+async fn report_admin_only(node: &Node) {
+    let image = node.metadata();
+    let capacity = Capacity {
+        admin_only_epoch: image.broker(node.id).map(|broker| broker.epoch),
+        ..own(&node.config())
+    };
+    if let Some(command) = capacity.report(&image, node.id) {
+        let _ = node.metadata.submit(command).await;
+    }
+}
+
+/// Lets other brokers take over, unless they are admin-only too. The controller does not fence a connected broker, because it expects a new registration.
 async fn fence_previous_process(node: &Node) {
     let image = node.metadata();
     if let Some(broker) = image.broker(node.id)

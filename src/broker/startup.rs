@@ -73,10 +73,11 @@ pub(crate) async fn start_node(
     if !capacity::can_open_logs(config, &image) {
         // The old image would keep the deleted topics in memory.
         drop(image);
-        listeners.settle(config, &live.load());
+        let bound = listeners.settle(config, &live.load());
         let none = Arc::new(Partitions::new(me, Arc::clone(&logs), Vec::new(), 0));
         let mut node = new_node(config, &live, metadata.clone(), none, listeners, http);
         node.is_admin_only = true;
+        node.admin_only_endpoints = registration::endpoints(&live.load(), bound.iter());
         http.readiness.wait_for_capacity(true);
         deleted = capacity::wait_for_deletions(Arc::new(node), listeners).await?;
         http.readiness.wait_for_capacity(false);

@@ -43,8 +43,10 @@ use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
 use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId};
 use dohle_client::Client;
+use dohle_controller::brokers::capacity::admin_only_view;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
+use dohle_controller::records::BrokerEndpoint;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_ensemble::Cluster;
 use dohle_explain::diagnostics::Health;
@@ -120,6 +122,8 @@ pub struct Node {
     pub hooks: Arc<crate::hooks::Hooks>,
     /// The broker has opened no logs, because they do not fit into its memory.
     pub is_admin_only: bool,
+    /// The endpoints of such a broker, which it has not registered.
+    pub admin_only_endpoints: Vec<BrokerEndpoint>,
     pub metadata: MetadataHandle,
     check_listeners: CheckListeners,
 }
@@ -180,6 +184,7 @@ impl Node {
             balancing: Balancing::default(),
             hooks: Arc::default(),
             is_admin_only: false,
+            admin_only_endpoints: Vec::new(),
             links,
             own_keys,
             metrics,
@@ -222,12 +227,19 @@ impl Node {
 
     /// Committed metadata, as of this node's last applied commit.
     pub fn metadata(&self) -> Arc<MetadataImage> {
-        self.cluster.metadata()
+        self.view(self.cluster.metadata())
+    }
+
+    fn view(&self, image: Arc<MetadataImage>) -> Arc<MetadataImage> {
+        match self.is_admin_only {
+            true => Arc::new(admin_only_view(&image, self.id, &self.admin_only_endpoints)),
+            false => image,
+        }
     }
 
     /// All metadata known to be committed, including changes that a slow local disk keeps this node from applying.
     pub fn newest_metadata(&self) -> Arc<MetadataImage> {
-        self.cluster.newest_metadata()
+        self.view(self.cluster.newest_metadata())
     }
 
     /// Returns a client for this node's cluster, which authenticates as this node.
@@ -279,7 +291,7 @@ impl Node {
         &self,
         is_found: impl Fn(&MetadataImage) -> bool,
     ) -> Arc<MetadataImage> {
-        self.cluster.metadata_with(is_found).await
+        self.view(self.cluster.metadata_with(is_found).await)
     }
 
     /// Like `metadata_with`, for callers that must not see stale state. Returns `None` if no leader responds in time.

@@ -22,11 +22,12 @@ impl Drop for Process {
 }
 
 impl Process {
-    fn start(dir: &Path, [kafka, http]: [SocketAddr; 2], option: &str) -> Self {
+    fn start(dir: &Path, [kafka, http]: [SocketAddr; 2], options: &str) -> Self {
         let child = Command::new(BINARY)
             .args(["--set", &format!("listeners=PLAINTEXT://{kafka}")])
             .args(["--set", &format!("http.listen={http}")])
-            .args(["--set", "log.dirs=data", "--set", option])
+            .args(["--set", "log.dirs=data"])
+            .args(options.split(' ').flat_map(|option| ["--set", option]))
             .current_dir(dir)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -62,9 +63,10 @@ impl Process {
 #[test]
 fn a_broker_over_its_capacity_lets_the_operator_delete_topics() {
     // No other test binds this address, so the ports stay free.
-    let addresses = [(); 2]
+    let [kafka, moved, http] = [(); 3]
         .map(|()| TcpListener::bind("127.0.0.79:0").unwrap())
         .map(|listener| listener.local_addr().unwrap());
+    let addresses = [kafka, http];
     let dir = tempfile::tempdir().unwrap();
     let broker = Process::start(dir.path(), addresses, "memory.partitions.bytes=140000");
     broker.wait_for("/health/ready", " 200 ");
@@ -79,11 +81,12 @@ fn a_broker_over_its_capacity_lets_the_operator_delete_topics() {
 
     let broker = Process::start(
         dir.path(),
-        addresses,
-        "memory.partitions.startup.bytes=50000",
+        [moved, http],
+        "memory.partitions.startup.bytes=50000 declared.users=rescuer=secret",
     );
     broker.wait_for("/health/ready", "over partition capacity");
     broker.run("explain memory", "serves only admin requests");
+    broker.run("users list", "rescuer");
     broker.run("topics delete wide", "deleted");
     broker.wait_for("/health/ready", " 200 ");
     broker.wait_for("/health/ready", "\"logs\":1,");

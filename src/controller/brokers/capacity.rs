@@ -4,18 +4,20 @@
 //! Open files set no limit, because segment files are closed and reopened on demand. A node that has reported no capacity is unlimited.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
 
 use crate::command::{ApiError, Command};
 use crate::image::MetadataImage;
 use crate::image::memory::PARTITION_BYTES;
+use crate::records::BrokerEndpoint;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
 use crate::topics::is_internal;
 use dohle_base::config::{BrokerConfig, TopicPattern};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics;
-use dohle_base::types::NodeId;
+use dohle_base::types::{NodeId, Zxid};
 
 /// The measured heap memory of a leader with one segment and two followers.
 pub const REPLICA_BYTES: u64 = 5_632;
@@ -41,6 +43,9 @@ pub struct Capacity {
     /// `observer.topics`. A copy needs as much memory as a replica.
     #[n(1)]
     pub observed_topics: Option<String>,
+    /// While the broker serves only admin requests, the epoch of its last registration. A new registration outdates the value.
+    #[n(2)]
+    pub admin_only_epoch: Option<Zxid>,
 }
 
 impl ServiceRecord for Capacity {
@@ -59,6 +64,7 @@ impl Capacity {
                 bytes => bytes.unsigned_abs(),
             },
             observed_topics: observed.and_then(|_| config.get("observer.topics")),
+            admin_only_epoch: None,
         }
     }
 
@@ -193,12 +199,36 @@ pub fn remove_stale(
     Some(image.replace_service_record::<Capacity>(&stale, None))
 }
 
+/// The metadata as an admin-only broker presents it: with the broker's current endpoints, and with all other admin-only brokers fenced.
+///
+/// Their registrations are those of earlier processes. On a copied disk, they have the addresses of the original cluster.
+pub fn admin_only_view(
+    image: &MetadataImage,
+    me: NodeId,
+    endpoints: &[BrokerEndpoint],
+) -> MetadataImage {
+    let mut view = image.clone();
+    for (node, capacity) in image.service_records::<Capacity>() {
+        if let Some(broker) = view.brokers.get_mut(&node)
+            && node != me
+            && capacity.admin_only_epoch == Some(broker.epoch)
+        {
+            Arc::make_mut(broker).fenced = true;
+        }
+    }
+    if let Some(broker) = view.brokers.get_mut(&me) {
+        Arc::make_mut(broker).endpoints = endpoints.to_vec();
+    }
+    view
+}
+
 /// Gives a node room for this many replicas, beside the current metadata.
 #[cfg(any(test, feature = "test-hooks"))]
 pub fn limit_replicas(image: &mut MetadataImage, node: i32, replicas: u64) {
     let capacity = Capacity {
         bytes: metadata_bytes(image, 0) + replicas * REPLICA_BYTES,
         observed_topics: None,
+        admin_only_epoch: None,
     };
     crate::testing::commit(
         image,

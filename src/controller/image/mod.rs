@@ -189,7 +189,7 @@ impl MetadataImage {
     pub fn shows_the_same_as(&self, other: &Self) -> bool {
         self.topics.ptr_eq(&other.topics)
             && self.topic_ids.ptr_eq(&other.topic_ids)
-            && self.brokers.ptr_eq(&other.brokers)
+            && (self.brokers.ptr_eq(&other.brokers) || self.brokers == other.brokers)
     }
 
     pub fn topic_count(&self) -> usize {

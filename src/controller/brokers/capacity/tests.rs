@@ -123,6 +123,7 @@ fn metadata_and_observed_topics_count_until_their_node_leaves() {
     let capacity = Capacity {
         bytes: 100_000,
         observed_topics: Some("copied".into()),
+        admin_only_epoch: None,
     };
     let report = capacity.report(&image, NodeId(9)).unwrap();
     run(&mut image, report);
@@ -149,4 +150,26 @@ fn config_values_count_until_their_topic_is_deleted() {
     assert!(image.memory_bytes() > before + 30_000);
     run(&mut image, Command::DeleteTopics(vec![id]));
     assert_eq!(image.memory_bytes(), before);
+}
+
+#[test]
+fn admin_only_brokers_are_hidden_until_they_register_again() {
+    let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
+    let nodes = [1, 2, 3].map(NodeId);
+    for (node, is_outdated) in nodes.into_iter().zip([false, false, true]) {
+        let epoch = image.broker(node).unwrap().epoch;
+        let capacity = Capacity {
+            bytes: 1,
+            observed_topics: None,
+            admin_only_epoch: Some(if is_outdated {
+                Zxid(epoch.0 + 1)
+            } else {
+                epoch
+            }),
+        };
+        crate::testing::commit(&mut image, &[Capacity::to_record(&node, Some(&capacity))]);
+    }
+    let view = admin_only_view(&image, NodeId(1), &[]);
+    assert_eq!(nodes.map(|node| view.is_active(node)), [true, false, true]);
+    assert!(view.broker(NodeId(1)).unwrap().endpoints.is_empty());
 }
