@@ -309,12 +309,13 @@ fn skip() -> Result<()> {
         &["skipped offsets 25-25"],
     )?;
     values.remove(25);
-    check_records(&cluster, "t", &values)?;
+    // Either replica may be the leader by now.
     wait::until("the other replica copies the skip", wait::SOON, || {
         Ok(log_command(&cluster, 3, "verify --topic t")?
             .is_success
             .then_some(()))
     })?;
+    check_records(&cluster, "t", &values)?;
     skip_a_commit(&cluster)
 }
 
