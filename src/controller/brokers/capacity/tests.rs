@@ -141,15 +141,15 @@ fn metadata_and_observed_topics_count_until_their_node_leaves() {
 #[test]
 fn config_values_count_until_their_topic_is_deleted() {
     let mut image = cluster_of(&[(1, None)]);
-    let (before, mut large) = (image.memory_bytes(), topic("a", 1, 1));
+    let (before, mut large) = (metadata_bytes(&image, 0), topic("a", 1, 1));
     large.configs.push(ConfigEntry {
         name: "cleanup.policy".into(),
         value: Some("x".repeat(30_000).into()),
     });
     let id = make(&mut image, vec![large])[0].id;
-    assert!(image.memory_bytes() > before + 30_000);
+    assert!(metadata_bytes(&image, 0) > before + 30_000);
     run(&mut image, Command::DeleteTopics(vec![id]));
-    assert_eq!(image.memory_bytes(), before);
+    assert_eq!(metadata_bytes(&image, 0), before);
 }
 
 #[test]
