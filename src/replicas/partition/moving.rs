@@ -113,16 +113,20 @@ impl Partition {
     }
 
     /// Resumes a move with the copy that a previous process left.
-    pub fn continue_move(self: &Arc<Self>, mut log: PartitionLog, place: Place) {
+    pub fn continue_move(&self, mut log: PartitionLog, place: Place) {
         let mut state = self.state.lock();
         log.set_config(LogConfig::from(&*state.config));
         log.set_tiered(state.config.remote_storage_enable);
-        let is_stale = state.log.has_rewritten(&log);
         state.future = Some(Arc::new(FutureLog {
             log: Mutex::new(log),
             place,
         }));
-        drop(state);
+    }
+
+    /// Like `continue_move`, but starts again if compaction or a repair has changed records that the copy already has.
+    pub(crate) fn continue_or_restart_move(self: &Arc<Self>, log: PartitionLog, place: Place) {
+        let is_stale = self.state.lock().log.has_rewritten(&log);
+        self.continue_move(log, place);
         if is_stale {
             self.rewriting_from(Offset::ZERO, || ());
         }

@@ -100,7 +100,7 @@ impl Partitions {
                 if future.log.topic_id() == partition.topic_id
                     && !Arc::ptr_eq(&place.dir, &partition.dir()) =>
             {
-                partition.continue_move(future.log, place);
+                partition.continue_or_restart_move(future.log, place);
                 self.mover.add(Arc::clone(partition));
             }
             // The copy belongs to a log that still exists, so it can be deleted.
