@@ -79,18 +79,22 @@ pub fn wait_until_in_sync(shared: &Shared, client: &mut Client) -> Result<()> {
     Ok(())
 }
 
-/// Adds the in-sync replicas of the run's topics to `seen`, even if it fails.
+/// Adds the in-sync replicas to `seen`, even if it fails. Churned topics are omitted, because new ones appear indefinitely.
 fn ensure_in_sync(
     shared: &Shared,
     client: &mut Client,
-    seen: &mut BTreeSet<(Place, u16)>,
+    seen: &mut BTreeSet<((String, i32), u16)>,
 ) -> Result<()> {
     let cluster = &shared.cluster;
     for node in 1..=cluster.nodes() {
         let metadata = client.metadata_at(&cluster.address(node))?;
         for place in shared.topics.iter().flat_map(Topic::places) {
-            let in_sync = &metadata.partition(place)?.in_sync;
-            seen.extend(in_sync.iter().map(|node| (place, *node)));
+            metadata.partition(place)?;
+        }
+        for (partition, state) in &metadata.partitions {
+            if !partition.0.starts_with(churn::PREFIX) {
+                seen.extend(state.in_sync.iter().map(|node| (partition.clone(), *node)));
+            }
         }
         for (partition, state) in &metadata.partitions {
             let replicas: Vec<_> = state

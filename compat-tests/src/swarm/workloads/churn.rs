@@ -32,7 +32,7 @@ use crate::swarm::node::files;
 use crate::swarm::plan::Feature;
 use crate::swarm::{lock, now_ms};
 
-const PREFIX: &str = "churn-";
+pub const PREFIX: &str = "churn-";
 const OPTION: &str = "max.message.bytes";
 const MAX_TOPICS: usize = 3;
 /// Per topic, so that the topics fit on a test volume.
