@@ -274,6 +274,10 @@ impl Cluster {
         );
         add(has(Feature::CachedAcks), "log.durable.acks=false");
         add(has(Feature::SmallLimits), SMALL_LIMITS);
+        add(
+            has(Feature::SmallLimits) && has(Feature::Bulk),
+            "replica.fetch.max.bytes=131072 replica.fetch.response.max.bytes=262144",
+        );
         add(has(Feature::NoScrubber), "log.scrub.max.bytes.per.second=0");
         add(
             has(Feature::InternalTopics),
