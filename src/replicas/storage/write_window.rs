@@ -19,7 +19,7 @@ use dohle_host::sharing::{Application, Permits};
 const MIN_BYTES: usize = 1 << 20;
 /// One request can always be appended while another is flushed.
 const MIN_WRITES: usize = 2;
-/// A flush within this time is fast. On a slower disk, the limit is one and a half times the baseline.
+/// A flush within this time is fast. On a slower disk, the limit is three times the baseline.
 const TARGET_MS: u64 = 20;
 const BASELINE_LIFETIME_MS: u64 = 10_000;
 /// An older write no longer counts. Its disk may have stalled, or its log may have been truncated.
@@ -35,6 +35,8 @@ struct Window {
     /// Oldest first.
     writes: BTreeMap<u64, Write>,
     last_id: u64,
+    /// The last write beyond the smallest window. It may share a flush with earlier writes, so only later ones measure the baseline.
+    last_extra_id: u64,
     /// The average flush time with the smallest window, and when it was last measured.
     baseline_ms: Option<(u64, Tick)>,
     last_flush: Option<Tick>,
@@ -46,7 +48,6 @@ struct Window {
 struct Write {
     bytes: usize,
     started: Tick,
-    measures_baseline: bool,
 }
 
 impl Window {
@@ -65,8 +66,10 @@ impl Window {
         let write = Write {
             bytes,
             started: now,
-            measures_baseline: fits(MIN_BYTES),
         };
+        if !fits(MIN_BYTES) {
+            self.last_extra_id = self.last_id + 1;
+        }
         self.last_id += 1;
         self.unflushed_bytes += bytes;
         self.writes.insert(self.last_id, write);
@@ -88,12 +91,12 @@ impl Window {
         let elapsed_ms = now.0.saturating_sub(write.started.0);
         self.baseline_ms
             .take_if(|(_, at)| at.0 + BASELINE_LIFETIME_MS < now.0);
-        if write.measures_baseline {
+        if id > self.last_extra_id {
             let previous = self.baseline_ms.map_or(elapsed_ms, |(ms, _)| ms);
             self.baseline_ms = Some(((3 * previous + elapsed_ms) / 4, now));
         }
         let baseline_ms = self.baseline_ms.map_or(0, |(ms, _)| ms);
-        if elapsed_ms > TARGET_MS.max(baseline_ms * 3 / 2) {
+        if elapsed_ms > TARGET_MS.max(baseline_ms * 3) {
             self.extra_bytes = self.extra_bytes.saturating_sub(write.bytes / 2);
         } else if is_in_use {
             self.extra_bytes += write.bytes;
@@ -202,9 +205,9 @@ mod tests {
     }
 
     #[test]
-    fn slow_syncs_do_not_limit_the_throughput() {
+    fn a_disk_with_slow_syncs_gets_a_larger_window() {
         let (rate, _) = flood(100, 1);
-        assert!(rate > 300, "{rate}");
+        assert!(rate > 500, "{rate}");
     }
 
     #[test]
