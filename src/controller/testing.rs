@@ -36,6 +36,10 @@ impl ConfigSchema for TwoKeys {
                 | "log.durable.acks"
                 | "unclean.leader.election.enable"
                 | "internal.segment.bytes"
+                | "retention.bytes"
+                | "max.compaction.lag.ms"
+                | "errors.deadletterqueue.group.enable"
+                | "schema.registry.writable"
                 | "file.delete.delay.ms" => true,
                 "retention.ms" => value.parse::<i64>().is_ok(),
                 _ => false,

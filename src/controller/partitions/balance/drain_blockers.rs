@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use super::coordinators::without_spare;
 use super::{Plan, Scope, plan, steps};
+use crate::brokers::capacity::Capacity;
 use crate::command::{ApiError, MarkBrokers};
 use crate::image::MetadataImage;
 use dohle_base::error::ErrorCode;
@@ -104,7 +105,11 @@ fn next_step(image: &MetadataImage, stuck: &[(TopicId, PartitionId)]) -> String 
             .brokers()
             .filter(|broker| !state.replicas.contains(&broker.id));
         // Only partition capacity keeps the plan from using such a broker.
-        if others.any(|broker| broker.is_active() && broker.takes_replicas()) {
+        if others.any(|broker| {
+            broker.is_active()
+                && broker.takes_replicas()
+                && Capacity::of(image, broker.id).is_some()
+        }) {
             return NO_CAPACITY.to_owned();
         }
         let fenced = image.brokers().filter(|broker| {
