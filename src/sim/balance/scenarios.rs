@@ -266,7 +266,7 @@ fn manual_placements_last_until_a_broker_joins_and_excluded_topics_until_a_drain
         throttled: None,
     }));
     assert_eq!(world.run_for(2 * HOUR).reassignments, 0);
-    assert!(has_note(&world, "no useful move"));
+    assert!(has_note(&world, "Broker 2 was emptied"));
     world.set("auto.rebalance.exclude.topics", "t0");
     world.add_broker(DISK);
     assert_eq!(world.settle(10 * MINUTE).reassignments, 0);
