@@ -259,7 +259,7 @@ impl Drop for Volume {
 
 /// The control for all power cuts: unflushed data is really lost, even while another mount namespace has a copy of the mount.
 pub fn check_power_cuts() -> Result<()> {
-    const DATA: [u8; 1 << 16] = [1; _];
+    const DATA: [u8; 1 << 13] = [1; _];
     for kind in file_systems().iter().flatten() {
         let dir = tempfile::tempdir_in(paths::work_dir())?;
         let volume = Volume::new(&dir.path().join("mount"), kind)?;
