@@ -123,7 +123,10 @@ fn a_slow_drain_does_not_block_rereplication() {
     world.run_for(HOUR);
     lose(&mut world, 1);
     world.run_for(HOUR);
-    assert_eq!(replicas(&world, 1), 0);
+    // A stalled move may have had broker 1 as its destination.
+    let mut remaining = partitions(&world, &[1], &[]);
+    remaining.retain(|key| !world.stalled.contains(key));
+    assert_eq!(remaining, []);
 }
 
 #[test]
