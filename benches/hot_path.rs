@@ -27,6 +27,8 @@ use dohle::Embedded;
 use dohle_api::RequestContext;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_broker::Broker;
+use dohle_node::clients::client_activity::Activity;
+use dohle_node::coordinators::share_partitions::ShareConnection;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::header::RequestHeader;
 use dohle_protocol::messages::create_topics_request::CreatableTopic;
@@ -40,8 +42,6 @@ use dohle_protocol::messages::{
 };
 use dohle_protocol::record_batch::BatchBuilder;
 use dohle_protocol::{guard, schema};
-use dohle_runtime::clients::client_activity::Activity;
-use dohle_runtime::coordinators::share_partitions::ShareConnection;
 use dohle_security::acl::{AccessRequest, Acl, AclSet, PatternType, Permission, Verdict};
 use dohle_security::{Operation, Principal, ResourceType};
 use kafka_protocol::protocol::Encodable;

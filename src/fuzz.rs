@@ -1,6 +1,6 @@
 //! The fuzz targets by name, and a regular test that replays their stored corpora.
 //!
-//! `tests/fuzz` builds a separate fuzzer for each target; `src/sim/README.md` explains how to run them.
+//! `tests/fuzz` builds a separate fuzzer for each target; `src/testing/sim/README.md` explains how to run them.
 
 /// A target's name and its body, which fails by panicking.
 pub type Target = (&'static str, fn(&[u8]));

@@ -14,23 +14,21 @@ const MAX_FILE_LINES: usize = 700;
 
 /// The crates that contain only pure state machines and formats.
 const PURE_CRATES: &[&str] = &[
-    "protocol",
-    "explain",
-    "security",
-    "audit_events",
-    "zab",
-    "controller",
-    "replication",
-    "group",
-    "txn",
-    "schema",
-    "subjects",
-    "tiering",
-    "transport",
-    "iceberg",
-    "columnar",
-    "rows",
-    "lake",
+    "common/protocol",
+    "common/explain",
+    "common/security",
+    "services/audit/events",
+    "metadata/zab",
+    "metadata/controller",
+    "partitions/logic",
+    "coordinators/group",
+    "coordinators/txn",
+    "services/registry/formats",
+    "services/registry/logic",
+    "services/tiered/logic",
+    "services/zones/logic",
+    "services/iceberg/format",
+    "services/iceberg/logic",
 ];
 
 /// A pure state machine must not use these: it receives time, randomness and I/O results as inputs.
@@ -49,7 +47,13 @@ const FORBIDDEN_IN_MACHINES: &[&str] = &[
 ];
 
 /// The crates that hold a node's tasks and threads.
-const NODE_CRATES: [&str; 5] = ["host", "ensemble", "replicas", "coordinators", "runtime"];
+const NODE_CRATES: [&str; 5] = [
+    "common/host",
+    "metadata/driver",
+    "partitions/driver",
+    "coordinators/driver",
+    "server/node",
+];
 
 /// Folders in `NODE_CRATES` that only group modules. Any other folder is one module.
 const GROUPING_FOLDERS: [&str; 5] = ["clients", "ensemble", "monitoring", "peers", "storage"];
@@ -62,6 +66,8 @@ const LEVELS: [&str; 5] = ["trace", "debug", "info", "warn", "error"];
 struct Source {
     /// Relative to `src/`.
     path: PathBuf,
+    /// The directory of the file's crate, relative to `src/`. It is empty for the root crate.
+    crate_dir: PathBuf,
     text: String,
     /// The numbered lines outside inline test modules.
     lines: Vec<(usize, String)>,
@@ -74,15 +80,18 @@ impl Source {
             || name.ends_with("testing.rs")
             || name.contains("/tests/")
             // Compiled into the tests only: they hold the generated messages to the schema table.
-            || name.starts_with("protocol/schema/generate")
+            || name.starts_with("common/protocol/schema/generate")
     }
 
     fn is_generated(&self) -> bool {
-        self.path.starts_with("protocol/messages/generated")
+        self.path.starts_with("common/protocol/messages/generated")
     }
 
     /// The crate's directory, or the name of a module of the root crate.
     fn module(&self) -> String {
+        if !self.crate_dir.as_os_str().is_empty() {
+            return self.crate_dir.display().to_string();
+        }
         let first = self.path.iter().next().unwrap().to_string_lossy();
         first.trim_end_matches(".rs").to_owned()
     }
@@ -138,7 +147,10 @@ fn sources() -> Vec<Source> {
                 walk(&path, root, found);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
                 let text = fs::read_to_string(&path).unwrap();
+                let is_crate = |dir: &&Path| dir.join("lib.rs").exists();
+                let crate_dir = dir.ancestors().find(is_crate).unwrap();
                 found.push(Source {
+                    crate_dir: crate_dir.strip_prefix(root).unwrap().to_owned(),
                     lines: lines_outside_tests(&text),
                     text,
                     path: path.strip_prefix(root).unwrap().to_owned(),
@@ -197,13 +209,13 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
-/// `cli/terminal/mod.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+/// `tools/cli/terminal/mod.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
     const WRITERS: [&str; 4] = [
-        "audit/stream.rs",
-        "cli/terminal/mod.rs",
-        "base/logging.rs",
+        "services/audit/service/stream.rs",
+        "tools/cli/terminal/mod.rs",
+        "common/base/logging.rs",
         "tidy.rs",
     ];
     const CALLS: [&str; 6] = [
@@ -217,7 +229,7 @@ fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
     let mut broken = Vec::new();
     for source in sources() {
         let is_writer = WRITERS.iter().any(|path| source.path == Path::new(path));
-        if is_writer || source.is_test() || source.module() == "sim" {
+        if is_writer || source.is_test() || source.module() == "testing/sim" {
             continue;
         }
         for (line, text) in source.code_lines() {
@@ -226,16 +238,18 @@ fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
             }
         }
     }
-    report("print with the functions of `cli/terminal/mod.rs`", broken);
+    report(
+        "print with the functions of `tools/cli/terminal/mod.rs`",
+        broken,
+    );
 }
 
 /// Cargo enables the features of dev-dependencies only when it builds tests.
 #[test]
 fn only_tests_enable_test_hooks() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let crates = fs::read_dir(root.join("src"))
-        .unwrap()
-        .map(|entry| entry.unwrap().path());
+    let crates: BTreeSet<_> = sources().into_iter().map(|file| file.crate_dir).collect();
+    let crates = crates.iter().map(|dir| root.join("src").join(dir));
     let others = ["", "compat-tests", "conformance"].map(|name| root.join(name));
     let (mut broken, mut uses) = (Vec::new(), 0);
     for path in crates
@@ -272,7 +286,7 @@ fn the_facade_lists_its_items() {
             let is_wholesale = module == "released"
                 && exported.is_some_and(|path| !path.contains("::") || path.contains('*'));
             let is_hidden =
-                text.trim() == "#[doc(hidden)]" && module != "lib" && module != "embedded";
+                text.trim() == "#[doc(hidden)]" && module != "lib" && module != "server/embedded";
             if is_wholesale || is_hidden {
                 broken.push(format!("src/{}:{line}", source.path.display()));
             }
@@ -288,10 +302,10 @@ fn the_facade_lists_its_items() {
 #[test]
 fn only_test_clusters_inject_faults() {
     let allowed = [
-        (".set_faults(", "broker/lib.rs"),
-        ("::start_with_faults", "embedded/node.rs"),
-        ("FaultHook for", "embedded/faults.rs"),
-        ("dohle_embedded", "cli/launch/test_cluster"),
+        (".set_faults(", "server/broker/lib.rs"),
+        ("::start_with_faults", "server/embedded/node.rs"),
+        ("FaultHook for", "server/embedded/faults.rs"),
+        ("dohle_embedded", "tools/cli/launch/test_cluster"),
     ];
     let mut broken = Vec::new();
     for source in sources() {
@@ -340,9 +354,11 @@ fn machines_are_pure() {
     let mut broken = Vec::new();
     for source in sources() {
         let pure = PURE_CRATES.contains(&source.module().as_str())
-            || source.path.ends_with("base/state_machine.rs");
+            || source.path.ends_with("common/base/state_machine.rs");
         // It needs a larger stack for a library call, and joins its thread before it returns.
-        let is_exempt = source.path.ends_with("schema/json_schema/validator.rs");
+        let is_exempt = source
+            .path
+            .ends_with("services/registry/formats/json_schema/validator.rs");
         if !pure || is_exempt || source.is_test() {
             continue;
         }
@@ -474,7 +490,7 @@ fn imports(sources: &[Source], name: &str) -> BTreeMap<String, BTreeSet<String>>
         let (file, code) = (source.path.with_extension(""), source.code());
         let here = file
             .iter()
-            .skip(1)
+            .skip(source.crate_dir.iter().count())
             .map(|component| component.to_str().unwrap());
         let here: Vec<_> = here
             .filter(|component| !["lib", "mod"].contains(component))
@@ -544,7 +560,7 @@ fn read_fields(sources: &[Source]) -> BTreeSet<&str> {
         // Validation does not count as a use, but some options take effect only in these files.
         .filter(|source| {
             let readers = ["load.rs", "declared_topics.rs", "topic_policy.rs"];
-            !source.path.starts_with("base/config")
+            !source.path.starts_with("common/base/config")
                 || readers.iter().any(|file| source.path.ends_with(file))
         })
         .filter(|source| !source.is_test())

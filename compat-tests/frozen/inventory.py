@@ -19,8 +19,8 @@ def help_pages(binary: Path | str, words: tuple[str, ...] = ()) -> Iterator[tupl
 
 
 def commands(binary: Path) -> set[str]:
-    hidden = re.findall(r"#\[command\(hide = true\)\]\s+(\w+)", (SOURCES / "cli/lib.rs").read_text())
-    tools = re.findall(r'^    "(kafka-[a-z-]+)" \w+,', (SOURCES / "cli/kafka/mod.rs").read_text(), re.MULTILINE)
+    hidden = re.findall(r"#\[command\(hide = true\)\]\s+(\w+)", (SOURCES / "tools/cli/lib.rs").read_text())
+    tools = re.findall(r'^    "(kafka-[a-z-]+)" \w+,', (SOURCES / "tools/cli/kafka/mod.rs").read_text(), re.MULTILINE)
     listed = [command for command, _ in help_pages(binary)]
     assert hidden and tools and len(listed) > 80, "the commands are declared in a new way; update inventory.py"
     return {*listed, *tools, *("dohle " + re.sub(r"\B([A-Z])", r"-\1", name).lower() for name in hidden)}
@@ -34,8 +34,8 @@ def routes() -> set[str]:
             code = file.read_text().partition("\nmod tests {")[0]
             for path, handlers in re.findall(r'\.route\(\s*"(/[^"]*)",(.*?)(?=\.route\(|;|\n})', code, re.DOTALL):
                 found |= {f"{method.upper()} {path}" for method in re.findall(r"\b(get|put|post|patch|delete)\(", handlers) or ["any"]}
-    actions = re.findall(r'^    \w+ "([a-z-]+)" "', (SOURCES / "console/actions/action.rs").read_text(), re.MULTILINE)
-    roots = re.findall(r'^    "(/[\w/-]+)",', (SOURCES / "subjects/route.rs").read_text(), re.MULTILINE)
+    actions = re.findall(r'^    \w+ "([a-z-]+)" "', (SOURCES / "services/console/actions/action.rs").read_text(), re.MULTILINE)
+    roots = re.findall(r'^    "(/[\w/-]+)",', (SOURCES / "services/registry/logic/route.rs").read_text(), re.MULTILINE)
     assert actions and roots and len(found) > 80, "the routes are declared in a new way; update inventory.py"
     return found | {f"POST /console/actions/{action}" for action in actions} | {f"ANY {root}{{*rest}}" for root in roots}
 

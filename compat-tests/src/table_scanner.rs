@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
-use dohle_columnar::{Reader, position_delete_schema};
-use dohle_iceberg::{
+use dohle_iceberg_format::columnar::{Reader, position_delete_schema};
+use dohle_iceberg_format::{
     Content, DataFile, Entry, ManifestFile, Schema, Snapshot, Status, TableMetadata, Value,
     read_manifest, read_manifest_list,
 };

@@ -1,51 +1,53 @@
 //! `dohle::replication` of release 0.1.
 
 pub mod cutover {
-    pub use dohle_replication::cutover::{Progress, QUIET_MS, Seen, SourceEnd, is_held_back, look};
+    pub use dohle_partition_logic::cutover::{
+        Progress, QUIET_MS, Seen, SourceEnd, is_held_back, look,
+    };
 }
 
 pub mod diverging {
-    pub use dohle_replication::diverging::{LeadersEpoch, truncation};
+    pub use dohle_partition_logic::diverging::{LeadersEpoch, truncation};
 }
 
 pub mod fetch_session {
-    pub use dohle_replication::fetch_session::{
+    pub use dohle_partition_logic::fetch_session::{
         Begun, EVICTION_MS, FINAL_EPOCH, FetchKey, FetchPartition, FetchSession, FetchTopic,
         FetchedState, INITIAL_EPOCH, SessionCache, SessionKind, SessionRequest,
     };
 }
 
 pub mod fetcher {
-    pub use dohle_replication::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+    pub use dohle_partition_logic::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
 }
 
 pub mod high_watermark {
-    pub use dohle_replication::high_watermark::{ReplicaProgress, advance};
+    pub use dohle_partition_logic::high_watermark::{ReplicaProgress, advance};
 }
 
 pub mod mirrored_offsets {
-    pub use dohle_replication::mirrored_offsets::{Offsets, Owner, has_arrived, take_over};
+    pub use dohle_partition_logic::mirrored_offsets::{Offsets, Owner, has_arrived, take_over};
 }
 
 pub mod mirroring {
-    pub use dohle_replication::mirroring::{Allowance, Next, Offsets, Outside, next, outside};
+    pub use dohle_partition_logic::mirroring::{Allowance, Next, Offsets, Outside, next, outside};
 }
 
 pub mod pace {
-    pub use dohle_replication::pace::{Pace, Paced, Sent};
+    pub use dohle_partition_logic::pace::{Pace, Paced, Sent};
 }
 
 pub mod quota {
     pub use dohle_base::rate_windows::Windows;
-    pub use dohle_replication::quota::{Exceeded, Limits, Quotas, Side, Throttled};
+    pub use dohle_partition_logic::quota::{Exceeded, Limits, Quotas, Side, Throttled};
 }
 
 pub mod replicas {
-    pub use dohle_replication::replicas::{FollowerFetch, LeaderLog, Replicas};
+    pub use dohle_partition_logic::replicas::{FollowerFetch, LeaderLog, Replicas};
 }
 
 pub mod returning {
-    pub use dohle_replication::reverse_link::{
+    pub use dohle_partition_logic::reverse_link::{
         Digest, Translation, Written, producer, recognize, sequence,
     };
 
@@ -55,10 +57,16 @@ pub mod returning {
         last: Option<Written>,
         is_compacted: bool,
     ) -> Translation {
-        dohle_replication::reverse_link::translation(offset, own_from, written, last, is_compacted)
+        dohle_partition_logic::reverse_link::translation(
+            offset,
+            own_from,
+            written,
+            last,
+            is_compacted,
+        )
     }
 }
 
 pub mod trust {
-    pub use dohle_replication::trust::{Elected, LogConfidence as Doubt, Trust};
+    pub use dohle_partition_logic::trust::{Elected, LogConfidence as Doubt, Trust};
 }

@@ -1,71 +1,69 @@
 //! `dohle::runtime` of release 0.1.
 
-pub use dohle_runtime::{
+pub use dohle_node::{
     CheckListeners, Node, NodeParts, authorizer, build, monotonic_clock, wall_clock,
 };
 
 pub mod balancer {
-    pub use dohle_runtime::ensemble::balancer::{look, run};
+    pub use dohle_node::ensemble::balancer::{look, run};
 }
 
 pub mod broker_connection {
-    pub use dohle_runtime::peers::broker_connection::{
+    pub use dohle_node::peers::broker_connection::{
         BrokerConnection, Caller, ConnectionError, InterBrokerRequest as Asks, OwnKeys,
         client_of_cluster, client_tls,
     };
 }
 
 pub mod checkpoints {
-    pub use dohle_runtime::storage::checkpoints::Beginning;
+    pub use dohle_node::storage::checkpoints::Beginning;
 }
 
 pub mod client_activity {
-    pub use dohle_runtime::clients::client_activity::{Activity, ClientActivities};
+    pub use dohle_node::clients::client_activity::{Activity, ClientActivities};
 }
 
 pub mod client_metrics {
-    pub use dohle_runtime::clients::client_metrics::{Client, ClientMetrics, Push, Values, Wanted};
+    pub use dohle_node::clients::client_metrics::{Client, ClientMetrics, Push, Values, Wanted};
 }
 
 pub mod client_quotas {
-    pub use dohle_runtime::clients::client_quotas::{ClientQuotas, Used};
+    pub use dohle_node::clients::client_quotas::{ClientQuotas, Used};
 }
 
 pub mod cold_reads {
-    pub use dohle_runtime::storage::cold_reads::ColdReads;
+    pub use dohle_node::storage::cold_reads::ColdReads;
 }
 
 pub mod collectors {
-    pub use dohle_runtime::monitoring::collectors::NodeCollector;
+    pub use dohle_node::monitoring::collectors::NodeCollector;
 }
 
 pub mod coordinator {
-    pub use dohle_runtime::coordinators::coordinator::{
+    pub use dohle_node::coordinators::coordinator::{
         Decoded, LedShards, RecordUnreadable, RunningShard, ShardMachine, ShardOptions,
     };
 
     pub mod loader {
-        pub use dohle_runtime::coordinators::coordinator::loader::{LoadError, Loader};
+        pub use dohle_node::coordinators::coordinator::loader::{LoadError, Loader};
     }
 
     pub mod shard {
-        pub use dohle_runtime::coordinators::coordinator::shard::{
+        pub use dohle_node::coordinators::coordinator::shard::{
             CoordinatorLog, LogAppend, RunningShard, ShardOptions,
         };
     }
 
     pub mod shards {
-        pub use dohle_runtime::coordinators::coordinator::shards::{
-            LedPartition, LedShards, Shard,
-        };
+        pub use dohle_node::coordinators::coordinator::shards::{LedPartition, LedShards, Shard};
     }
 }
 
 pub mod directory_assignments {
-    pub use dohle_runtime::storage::directory_assignments::{DirectoryAssignments, NotAssigned};
+    pub use dohle_node::storage::directory_assignments::{DirectoryAssignments, NotAssigned};
 
     use dohle_controller::command::DirectoryAssignment;
-    use dohle_runtime::storage::directory_reports;
+    use dohle_node::storage::directory_reports;
 
     pub async fn assign(
         node: &super::Node,
@@ -83,9 +81,7 @@ pub mod directory_assignments {
 }
 
 pub mod fetch {
-    pub use dohle_runtime::replicas::fetch::{
-        FetchParams, FetchResult, FetchTarget, FetchingReplica,
-    };
+    pub use dohle_node::replicas::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica};
 
     use super::cold_reads::ColdReads;
 
@@ -94,20 +90,20 @@ pub mod fetch {
         targets: &[FetchTarget],
         params: FetchParams<'_>,
     ) -> Vec<FetchResult> {
-        dohle_runtime::replicas::fetch::fetch(cold, targets, params, None).await
+        dohle_node::replicas::fetch::fetch(cold, targets, params, None).await
     }
 }
 
 pub mod file_shares {
-    pub use dohle_runtime::storage::descriptor_budget::FileShares;
+    pub use dohle_node::storage::descriptor_budget::FileShares;
 }
 
 pub mod flusher {
-    pub use dohle_runtime::storage::flusher::Flusher;
+    pub use dohle_node::storage::flusher::Flusher;
 }
 
 pub mod group_coordinator {
-    pub use dohle_runtime::coordinators::group_coordinator::GroupCoordinators;
+    pub use dohle_node::coordinators::group_coordinator::GroupCoordinators;
 
     use dohle_base::internal_topics::OFFSETS_TOPIC;
 
@@ -120,38 +116,38 @@ pub mod group_coordinator {
 }
 
 pub mod group_lag {
-    pub use dohle_runtime::coordinators::group_lag::GroupLag;
+    pub use dohle_node::coordinators::group_lag::GroupLag;
 
     pub async fn run(
         node: std::sync::Arc<super::Node>,
         shutdown: tokio::sync::watch::Receiver<bool>,
     ) {
-        dohle_runtime::coordinators::group_lag::run(&node.group_lag, &node.share_context, shutdown)
+        dohle_node::coordinators::group_lag::run(&node.group_lag, &node.share_context, shutdown)
             .await;
     }
 }
 
 pub mod heirs {
-    pub use dohle_runtime::replicas::leadership_check::Certain;
+    pub use dohle_node::replicas::leadership_check::Certain;
 }
 
 pub mod internal_topics {
-    pub use dohle_runtime::coordinators::internal_topics::unavailable;
+    pub use dohle_node::coordinators::internal_topics::unavailable;
 }
 
 pub mod isr_changes {
-    pub use dohle_runtime::replicas::isr_changes::IsrChanges;
+    pub use dohle_node::replicas::isr_changes::IsrChanges;
 
     pub async fn run(
         node: std::sync::Arc<super::Node>,
         shutdown: tokio::sync::watch::Receiver<bool>,
     ) {
-        dohle_runtime::replicas::isr_sender::run(node.replicas.clone(), shutdown).await;
+        dohle_node::replicas::isr_sender::run(node.replicas.clone(), shutdown).await;
     }
 }
 
 pub mod lease {
-    pub use dohle_runtime::replicas::lease::HeldLease;
+    pub use dohle_node::replicas::lease::HeldLease;
 }
 
 /// These functions receive only the node, so each call has a service of its own, with new connections to the source clusters.
@@ -161,8 +157,8 @@ pub mod links {
     use tokio::sync::watch;
 
     use dohle_links::ClusterLinks;
-    use dohle_runtime::Node;
-    pub use dohle_runtime::links::{Connect, Links};
+    use dohle_node::Node;
+    pub use dohle_node::links::{Connect, Links};
 
     fn service(node: &Node) -> ClusterLinks {
         ClusterLinks::new(node.links.clone())
@@ -201,92 +197,92 @@ pub mod links {
 }
 
 pub mod log_cleaner {
-    pub use dohle_runtime::storage::log_cleaner::LogCleaner;
+    pub use dohle_node::storage::log_cleaner::LogCleaner;
 }
 
 pub mod log_dirs {
-    pub use dohle_runtime::storage::log_dirs::{LogDirs, Place};
+    pub use dohle_node::storage::log_dirs::{LogDirs, Place};
 
-    pub use dohle_runtime::storage::directory_failures::handle_failures;
+    pub use dohle_node::storage::directory_failures::handle_failures;
 }
 
 pub mod log_maker {
-    pub use dohle_runtime::storage::log_creator::LogMaker;
+    pub use dohle_node::storage::log_creator::LogMaker;
 }
 
 pub mod maintenance {
-    pub use dohle_runtime::storage::maintenance::MaintenanceStop;
+    pub use dohle_node::storage::maintenance::MaintenanceStop;
 
     pub fn run(node: &std::sync::Arc<super::Node>, stop: &MaintenanceStop) {
-        dohle_runtime::storage::maintenance::run(&node.replicas, &node.metrics, stop);
+        dohle_node::storage::maintenance::run(&node.replicas, &node.metrics, stop);
     }
 }
 
 pub mod networks {
-    pub use dohle_runtime::clients::networks::Networks;
+    pub use dohle_node::clients::networks::Networks;
 }
 
 pub mod partition {
-    pub use dohle_runtime::replicas::partition::{
+    pub use dohle_node::replicas::partition::{
         Appended, CommitOutcome, Isolation, LogView, NotRead, Partition, PartitionOffsets,
         ProduceError, ReadOutcome, ReadRequest, TopicCounters,
     };
 
     pub mod following {
-        pub use dohle_runtime::replicas::partition::following::{FollowError, FromLeader, OnDisk};
+        pub use dohle_node::replicas::partition::following::{FollowError, FromLeader, OnDisk};
     }
 
     pub mod leading {
-        pub use dohle_runtime::replicas::partition::leading::WantedIsr;
+        pub use dohle_node::replicas::partition::leading::WantedIsr;
     }
 
     pub mod mirroring {
-        pub use dohle_runtime::replicas::partition::mirroring::{FromSource, MirrorError};
+        pub use dohle_node::replicas::partition::mirroring::{FromSource, MirrorError};
     }
 
     pub mod moving {
-        pub use dohle_runtime::replicas::partition::moving::{FutureLog, MoveError, Swap};
+        pub use dohle_node::replicas::partition::moving::{FutureLog, MoveError, Swap};
     }
 }
 
 pub mod partitions {
-    pub use dohle_runtime::replicas::partitions::{Partitions, TopicConfigs};
+    pub use dohle_node::replicas::partitions::{Partitions, TopicConfigs};
 }
 
 pub mod producer_id_manager {
-    pub use dohle_runtime::coordinators::producer_id_manager::ProducerIdManager;
+    pub use dohle_node::coordinators::producer_id_manager::ProducerIdManager;
 }
 
 pub mod rates {
-    pub use dohle_runtime::monitoring::rates::{Past, Rates, recent_produces, run};
+    pub use dohle_node::monitoring::rates::{Past, Rates, recent_produces, run};
 }
 
 pub mod readiness {
-    pub use dohle_runtime::monitoring::readiness::{Phase, Readiness};
+    pub use dohle_node::monitoring::readiness::{Phase, Readiness};
 }
 
 pub mod replica_fetcher {
-    pub use dohle_runtime::replicas::replica_fetcher::{FetcherParts, ReplicaFetchers};
+    pub use dohle_node::replicas::replica_fetcher::{FetcherParts, ReplicaFetchers};
 }
 
 pub mod replica_mover {
-    pub use dohle_runtime::storage::replica_mover::{MoveContext, ReplicaMover};
+    pub use dohle_node::storage::replica_mover::{MoveContext, ReplicaMover};
 }
 
 pub mod replication_quotas {
-    pub use dohle_runtime::replicas::replication_quotas::ReplicationQuotas;
+    pub use dohle_node::replicas::replication_quotas::ReplicationQuotas;
 }
 
 pub mod share_coordinator {
-    pub use dohle_runtime::coordinators::share_coordinator::ShareCoordinators;
+    pub use dohle_node::coordinators::share_coordinator::ShareCoordinators;
 }
 
 pub mod share_groups {
-    pub use dohle_runtime::coordinators::share_groups::OfPlaces;
+    pub use dohle_node::coordinators::share_groups::OfPlaces;
 }
 
 pub mod share_partitions {
-    pub use dohle_runtime::coordinators::share_partitions::{
+    pub use dohle_node::coordinators::share_partitions::{
         Fetched, LedShare, ShareConnection, ShareFetch, ShareOptions, SharePartitions,
     };
 
@@ -297,36 +293,36 @@ pub mod share_partitions {
         node: &std::sync::Arc<super::Node>,
         fetch: ShareFetch,
     ) -> Vec<(Place, Result<Fetched, ErrorCode>)> {
-        dohle_runtime::coordinators::share_partitions::share_fetch(&node.share_context, fetch).await
+        dohle_node::coordinators::share_partitions::share_fetch(&node.share_context, fetch).await
     }
 }
 
 pub mod share_progress {
-    pub use dohle_runtime::coordinators::share_progress::Progress;
+    pub use dohle_node::coordinators::share_progress::Progress;
 }
 
 pub mod space_watch {
-    pub use dohle_runtime::storage::space_watch::{Looked, look, relieve};
+    pub use dohle_node::storage::space_watch::{Looked, look, relieve};
 
     pub fn run(node: &std::sync::Arc<super::Node>, stop: &super::maintenance::MaintenanceStop) {
-        dohle_runtime::storage::space_watch::run(&node.replicas, stop);
+        dohle_node::storage::space_watch::run(&node.replicas, stop);
     }
 }
 
 pub mod standalone {
-    pub use dohle_runtime::ensemble::standalone::{RecoveredNode as Survivor, StandaloneError};
+    pub use dohle_node::ensemble::standalone::{RecoveredNode as Survivor, StandaloneError};
 }
 
 pub mod story {
-    pub use dohle_runtime::ensemble::cluster_events::run;
+    pub use dohle_node::ensemble::cluster_events::run;
 }
 
 pub mod topic_lists {
-    pub use dohle_runtime::topic_lists::{ListKey, ListedTopic, TopicList, TopicLists};
+    pub use dohle_node::topic_lists::{ListKey, ListedTopic, TopicList, TopicLists};
 }
 
 pub mod txn_coordinator {
-    pub use dohle_runtime::coordinators::txn_coordinator::TxnCoordinators;
+    pub use dohle_node::coordinators::txn_coordinator::TxnCoordinators;
 }
 
 pub mod txn_markers {
@@ -335,7 +331,7 @@ pub mod txn_markers {
     use crate::error::ErrorCode;
     use crate::state_machine::TransactionEnd;
     use crate::types::TopicPartition;
-    use dohle_runtime::coordinators::txn_markers;
+    use dohle_node::coordinators::txn_markers;
 
     pub async fn run(
         node: std::sync::Arc<super::Node>,
@@ -355,66 +351,66 @@ pub mod txn_markers {
 }
 
 pub mod txn_partitions {
-    pub use dohle_runtime::coordinators::txn_partitions::{
+    pub use dohle_node::coordinators::txn_partitions::{
         JOINING_VERSION, TransactionWriter, Unverified,
     };
 }
 
 pub mod zab_link {
-    pub use dohle_runtime::ensemble::zab_link::{
+    pub use dohle_node::ensemble::zab_link::{
         Address, Closed, Gate, Identity, LinkError, LinkEvent, LinkId, LinkOptions, Outbound,
         Refusal, Room, ZabLink, own_subject,
     };
 
     pub mod frame {
-        pub use dohle_runtime::ensemble::zab_link::frame::{
+        pub use dohle_node::ensemble::zab_link::frame::{
             FrameError, HANDSHAKE_LIMIT, LENGTH_LEN, check_len, put_bytes, put_message,
         };
     }
 
     pub mod handshake {
-        pub use dohle_runtime::ensemble::zab_link::handshake::{
+        pub use dohle_node::ensemble::zab_link::handshake::{
             Acceptor, Dialer, Introduced, LinkId, NONCE_LEN, Opening, Proven, Refusal, Secret,
             Terms, read_voters, read_welcome, voters_frame, welcome_frame,
         };
     }
 
     pub mod options {
-        pub use dohle_runtime::ensemble::zab_link::options::{LinkError, LinkOptions};
+        pub use dohle_node::ensemble::zab_link::options::{LinkError, LinkOptions};
     }
 
     pub mod pairs {
-        pub use dohle_runtime::ensemble::zab_link::pairs::{
+        pub use dohle_node::ensemble::zab_link::pairs::{
             ConnectingPeer as Newcomer, Standing, decides, replaces,
         };
     }
 
     pub mod tls {
-        pub use dohle_runtime::ensemble::zab_link::tls::{Tls, TlsError, TlsFiles};
+        pub use dohle_node::ensemble::zab_link::tls::{Tls, TlsError, TlsFiles};
     }
 
     pub mod voters {
-        pub use dohle_runtime::ensemble::zab_link::voters::fetch as ask;
+        pub use dohle_node::ensemble::zab_link::voters::fetch as ask;
     }
 }
 
 pub mod zab_peer {
-    pub use dohle_runtime::ensemble::zab_peer::{
+    pub use dohle_node::ensemble::zab_peer::{
         AddVoter, Contact, MetadataHandle, MetadataListener, OpenLimits, Quorum, QuorumMember,
         RemoveVoter, Shown, SubmitError, Waiting, ZabPeerError, ZabPeerOptions, start,
     };
 
     pub mod spread {
-        pub use dohle_runtime::ensemble::zab_peer::balance_status::{
+        pub use dohle_node::ensemble::zab_peer::balance_status::{
             BrokerShare, Named, Spread, drain, of, pause,
         };
     }
 
     pub mod view {
-        pub use dohle_runtime::ensemble::zab_peer::view::{cluster_id, of};
+        pub use dohle_node::ensemble::zab_peer::view::{cluster_id, of};
     }
 }
 
 pub mod zab_settings {
-    pub use dohle_runtime::ensemble::zab_settings::{LiveOptions, open_limits, settings, voters};
+    pub use dohle_node::ensemble::zab_settings::{LiveOptions, open_limits, settings, voters};
 }

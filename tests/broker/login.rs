@@ -14,8 +14,8 @@ use dohle_controller::features;
 use dohle_controller::records::{
     BrokerEndpoint, ConfigResourceType, DirectoryId, SecurityProtocol,
 };
+use dohle_node::peers::broker_connection::{BrokerConnection, Caller};
 use dohle_protocol::messages::ListOffsetsRequest;
-use dohle_runtime::peers::broker_connection::{BrokerConnection, Caller};
 use rcgen::{CertificateParams, KeyPair};
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};

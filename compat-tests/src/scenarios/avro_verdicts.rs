@@ -1,7 +1,7 @@
 //! Compares dohle with Apache Avro for Java on generated pairs of schemas: validity, canonical text, and compatibility in both directions.
 
 use anyhow::{Result, ensure};
-use dohle_schema::{Direction, Format, Schema, Strictness};
+use dohle_registry_formats::{Direction, Format, Schema, Strictness};
 use serde_json::json;
 
 use super::Test;

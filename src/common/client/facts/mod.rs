@@ -1,0 +1,149 @@
+//! Collects the facts that `explain` analyzes, using a Kafka client. It works with any Kafka cluster; dohle brokers report more.
+//!
+//! This module draws no conclusions. Facts that only dohle brokers report (`common/explain/diagnostics.rs`) are omitted when unavailable.
+
+mod broker;
+mod damage;
+mod dead_letters;
+mod declared_access;
+mod disk;
+mod group;
+mod internal_topics;
+mod legacy_clients;
+mod low_space;
+mod memory;
+mod partition;
+mod retention;
+mod retention_hold;
+mod slow_replicas;
+mod snapshot;
+mod stalled_disk;
+mod tables;
+mod tiers;
+mod zones;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, join_all};
+use serde::de::DeserializeOwned;
+
+pub use broker::{broker, brokers, drainable, query_brokers};
+pub use damage::{damage_in_partitions, damage_on_brokers};
+pub use dead_letters::dead_letters;
+pub use declared_access::differing_declarations;
+pub use disk::disk_summary;
+pub use disk::{disks, troubled_disks};
+pub use group::{LOOK_FOR, any_group, group, log_starts};
+pub use internal_topics::missing_replicas;
+pub use legacy_clients::{legacy_clients, legacy_clients_on};
+pub use low_space::with_low_space;
+pub use memory::{memory, with_admin_only, with_memory};
+pub use partition::{partitions, troubled};
+pub use retention::retention;
+pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
+pub use slow_replicas::{slow_replicas, slow_replicas_in};
+pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
+pub use stalled_disk::with_stalled_disks;
+pub use tables::tables;
+pub use tiers::{
+    offloading_topics, tier_problems, tier_problems_in, tier_problems_on, tier_usages,
+};
+pub use zones::{zone_problems, zones};
+
+use crate::configs::TOPIC;
+use crate::{Client, ClientError, To};
+use dohle_explain::diagnostics::{ClientActivity, Health, Question, TAG, merged};
+use dohle_protocol::messages::DescribeClusterRequest;
+
+/// A hanging broker must not block the report on the others.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Times out after a few seconds.
+pub async fn soon<T>(
+    request: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, request).await;
+    response
+        .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
+}
+
+/// Asks one broker for its own diagnostics. `None` if the broker is not dohle, or does not allow this user.
+async fn query_diagnostics<T: DeserializeOwned>(
+    client: &Client,
+    to: To,
+    question: &Question,
+) -> Result<Option<T>, ClientError> {
+    let question = Bytes::from(serde_json::to_vec(question).unwrap_or_default());
+    let request = DescribeClusterRequest::default()
+        .with_unknown_tagged_fields(BTreeMap::from([(TAG, question)]));
+    let response = soon(client.call(to, &request)).await?;
+    let diagnostics = response.unknown_tagged_fields.get(&TAG);
+    Ok(diagnostics.and_then(|diagnostics| serde_json::from_slice(diagnostics).ok()))
+}
+
+/// The health of the first broker that the client reaches.
+pub fn health(client: &Client) -> BoxFuture<'_, Option<Health>> {
+    Box::pin(async move {
+        query_diagnostics(client, To::Any, &Question::Health)
+            .await
+            .ok()?
+    })
+}
+
+#[derive(Debug)]
+pub struct ClientReports {
+    /// `None` if no broker reports its clients.
+    pub clients: Option<Vec<ClientActivity>>,
+    /// The brokers that did not report their clients.
+    pub silent_brokers: Vec<i32>,
+}
+
+pub fn client_reports(client: &Client) -> BoxFuture<'_, Result<ClientReports, ClientError>> {
+    Box::pin(async move {
+        let brokers = client.live_brokers().await?;
+        let ids: Vec<i32> = brokers.iter().map(|broker| broker.node_id.0).collect();
+        let requests = ids.into_iter().map(|id| async move {
+            let response: Result<Option<Vec<ClientActivity>>, ClientError> =
+                query_diagnostics(client, To::Broker(id), &Question::Clients).await;
+            (id, response)
+        });
+        let (mut reports, mut silent_brokers) = (Vec::new(), Vec::new());
+        for (id, response) in join_all(requests).await {
+            match response {
+                Ok(report) => reports.extend(report),
+                Err(_) => silent_brokers.push(id),
+            }
+        }
+        Ok(ClientReports {
+            clients: (!reports.is_empty()).then(|| merged(reports.into_iter().flatten())),
+            silent_brokers,
+        })
+    })
+}
+
+/// A topic's configs by name.
+async fn topic_configs(
+    client: &Client,
+    topic: &str,
+) -> Result<BTreeMap<String, String>, ClientError> {
+    options(client, To::Any, TOPIC, topic).await
+}
+
+async fn options(
+    client: &Client,
+    to: To,
+    kind: i8,
+    name: &str,
+) -> Result<BTreeMap<String, String>, ClientError> {
+    let configs = client.configs(to, (kind, name)).await?.into_iter();
+    let configs =
+        configs.filter_map(|config| Some((config.name.to_string(), config.value?.to_string())));
+    Ok(configs.collect())
+}
+
+fn number(configs: &BTreeMap<String, String>, name: &str, otherwise: i64) -> i64 {
+    let value = configs.get(name).and_then(|value| value.parse().ok());
+    value.unwrap_or(otherwise)
+}

@@ -1,0 +1,139 @@
+//! Reads the original records for a dead letter queue from their log, decompressing only a few at a time.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::fetch::bytes_of;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
+use dohle_client::{Fetched, each_record};
+use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
+
+const READ_BYTES: usize = 1 << 20;
+/// The maximum number of decompressed bytes kept per read. A later read decompresses the batch again for its remaining records.
+const UNPACKED_BYTES: usize = 8 << 20;
+/// The prefix of dead letter headers.
+const OURS: &[u8] = b"__dlq.errors.";
+
+/// Records by offset. Missing and oversized records are omitted.
+#[derive(Default)]
+pub(super) struct Copies {
+    pub(super) copies: BTreeMap<i64, Copy>,
+    /// The first offset that was not examined, or `None` if the rest is unreadable.
+    pub(super) until: Option<i64>,
+}
+
+pub(super) struct Copy {
+    pub(super) key: Option<Vec<u8>>,
+    pub(super) value: Option<Vec<u8>>,
+    pub(super) headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+}
+
+impl Copy {
+    pub(super) fn bytes(&self) -> usize {
+        let len = |part: &Option<Vec<u8>>| part.as_ref().map_or(0, Vec::len);
+        let headers = self.headers.iter();
+        let headers = headers.map(|(key, value)| key.len() + len(value));
+        len(&self.key) + len(&self.value) + headers.sum::<usize>()
+    }
+}
+
+/// Reads an inclusive range of offsets. Errors may be temporary. Deleted and damaged records are not errors; they have no copy.
+pub(super) async fn read(
+    partition: &Arc<Partition>,
+    first: i64,
+    last: i64,
+    max_bytes: usize,
+) -> Result<Copies, ErrorCode> {
+    let request = ReadRequest {
+        offset: Offset(first),
+        max_bytes: READ_BYTES,
+        min_one_batch: true,
+        isolation: Isolation::ReadUncommitted,
+        current_leader_epoch: LeaderEpoch::UNKNOWN,
+        last_fetched_epoch: LeaderEpoch::UNKNOWN,
+        any_replica: false,
+    };
+    let log = Arc::clone(partition);
+    let read = tokio::task::spawn_blocking(move || log.read(request)).await;
+    let slice = match read.unwrap_or(Err(ErrorCode::CorruptMessage)) {
+        // The records are being downloaded from the remote tier.
+        Ok(outcome) if outcome.held_back => return Err(ErrorCode::OffsetNotAvailable),
+        Ok(outcome) => outcome.slice,
+        Err(ErrorCode::OffsetOutOfRange) => {
+            let start = partition.offsets().log_start.0;
+            return Ok(Copies {
+                copies: BTreeMap::new(),
+                until: (start > first).then_some(start.min(last + 1)),
+            });
+        }
+        Err(ErrorCode::CorruptMessage) => None,
+        Err(code) => return Err(code),
+    };
+    let Some(slice) = slice else {
+        return Ok(Copies::default());
+    };
+    let (records, topic) = (bytes_of(&slice).await?, Arc::clone(&partition.topic));
+    let unpacked =
+        tokio::task::spawn_blocking(move || unpack(records, first, last, topic, max_bytes));
+    Ok(unpacked.await.unwrap_or_default())
+}
+
+fn unpack(records: Bytes, first: i64, last: i64, topic: Arc<str>, max_bytes: usize) -> Copies {
+    let fetched = Fetched {
+        partition: TopicPartition::new(topic, 0),
+        from: first,
+        until: last + 1,
+        committed: false,
+        aborted: Vec::new(),
+        records,
+    };
+    let (mut copies, mut bytes) = (BTreeMap::new(), 0);
+    let next = each_record(&fetched, |_, record| {
+        let headers = record
+            .headers
+            .filter(|header| !header.key.starts_with(OURS));
+        let copy = Copy {
+            key: record.key.map(<[u8]>::to_vec),
+            value: record.value.map(<[u8]>::to_vec),
+            headers: headers
+                .map(|header| (header.key.to_vec(), header.value.map(<[u8]>::to_vec)))
+                .collect(),
+        };
+        if copy.bytes() <= max_bytes {
+            bytes += copy.bytes();
+            copies.insert(record.offset.0, copy);
+        }
+        match bytes < UNPACKED_BYTES {
+            true => ControlFlow::Continue(()),
+            false => ControlFlow::Break(()),
+        }
+    });
+    let until = next
+        .ok()
+        .filter(|next| *next > first)
+        .map(|next| next.min(last + 1));
+    Copies { copies, until }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::types::TimestampMs;
+    use dohle_protocol::compression::Compression;
+    use dohle_protocol::record_batch::BatchBuilder;
+
+    #[test]
+    fn only_a_few_large_records_are_kept_at_a_time() {
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::Zstd);
+        for megabytes in [3, 5, 3, 3, 3] {
+            batch.append(TimestampMs(1), None, Some(&vec![0; megabytes << 20]), &[]);
+        }
+        let found = unpack(batch.build().into(), 0, 4, "t".into(), 4 << 20);
+        let kept: Vec<i64> = found.copies.into_keys().collect();
+        assert_eq!((kept, found.until), (vec![0, 2, 3], Some(4)));
+    }
+}

@@ -1,0 +1,150 @@
+//! Certificate validation for peer connections. It follows the same rules as for a listener with the same CAs
+//! (`common/security/certification_path.rs`), but always rejects weak certificates.
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use dohle_security::certification_path::{CertificateRejection, Trusted};
+use dohle_security::{certificate, names};
+
+#[derive(Debug)]
+pub(super) struct Trust(Trusted);
+
+impl Trust {
+    /// Returns `None` if any certificate cannot be parsed.
+    pub(super) fn new(authorities: &[CertificateDer<'static>]) -> Option<Self> {
+        let mut all = authorities.iter();
+        let are_read = all.all(|certificate| certificate::parse(certificate).is_some());
+        are_read.then(|| Self(Trusted::new(authorities, false)))
+    }
+
+    /// Why peers would reject this chain, either when this node dials them or when they dial it at `host`.
+    pub(super) fn rejection_reason(
+        &self,
+        own: &[CertificateDer<'_>],
+        host: Option<&str>,
+    ) -> Option<String> {
+        let (own, above) = own.split_first()?;
+        let now = seconds(UnixTime::now());
+        if let Err(reason) = self.0.check(own, above, now) {
+            return Some(words(reason));
+        }
+        let host = host?;
+        match self.0.check_server(own, above, now) {
+            Ok(()) => (!matches_host(own, host))
+                .then(|| format!("the certificate is not valid for {host}")),
+            Err(reason) => Some(words(reason)),
+        }
+    }
+}
+
+fn seconds(now: UnixTime) -> i64 {
+    i64::try_from(now.as_secs()).unwrap_or(i64::MAX)
+}
+
+fn matches_host(shown: &CertificateDer<'_>, host: &str) -> bool {
+    certificate::parse(shown).is_some_and(|shown| names::is_of_host(&shown, host))
+}
+
+/// Rewords the errors that would otherwise refer to listener options, which do not apply here.
+fn words(reason: CertificateRejection) -> String {
+    match reason {
+        CertificateRejection::Unknown => "the certificate is not signed by a CA in ensemble.tls.ca.file".to_owned(),
+        CertificateRejection::Weak => {
+            "the certificate or one of its issuers has an RSA key shorter than 2048 bits or a SHA-1 signature".to_owned()
+        }
+        reason => reason.to_string(),
+    }
+}
+
+fn refusal(reason: CertificateRejection) -> Error {
+    match reason {
+        CertificateRejection::Weak => Error::General(words(reason)),
+        reason => reason.into(),
+    }
+}
+
+impl ClientCertVerifier for Trust {
+    /// No hints are needed, because a node has only one certificate.
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.0.check(shown, above, seconds(now)).map_err(refusal)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        certificate::verify_tls12(message, shown, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        certificate::verify_tls13(message, shown, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        certificate::schemes()
+    }
+}
+
+impl ServerCertVerifier for Trust {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        above: &[CertificateDer<'_>],
+        dialled: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let checked = self.0.check_server(shown, above, seconds(now));
+        checked.map_err(refusal)?;
+        if matches_host(shown, &dialled.to_str()) {
+            return Ok(ServerCertVerified::assertion());
+        }
+        let presented = certificate::parse(shown).map(|shown| names::hosts(&shown));
+        Err(Error::from(CertificateError::NotValidForNameContext {
+            expected: dialled.to_owned(),
+            presented: presented.unwrap_or_default(),
+        }))
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        certificate::verify_tls12(message, shown, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        certificate::verify_tls13(message, shown, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        certificate::schemes()
+    }
+}

@@ -1,0 +1,345 @@
+//! Executes a fetch: reads the available records, and waits for more if there are too few.
+//!
+//! A fetch completes immediately if it asked not to wait, if it found `min_bytes`, or if a partition has an urgent result (an error or a diverging
+//! epoch). An unknown or unauthorized partition is not urgent when the fetch includes a readable one; its error is returned with the rest of the
+//! response.
+//!
+//! Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then reads once more. A `read_committed`
+//! fetch repeats this for as long as it finds too little.
+//!
+//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. While the replication quota
+//! is exceeded, an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::fetch_acks::MissedAcks;
+use super::fetch_waiter::FetchWaiter;
+use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
+use super::replication_quotas::ReplicationQuotas;
+use crate::storage::cold_reads::ColdReads;
+use dohle_base::disk::open_files::max_held_files;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::NodeId;
+use dohle_log::Reads;
+use dohle_partition_logic::fetch_session::{FetchKey, FetchPartition};
+use dohle_partition_logic::fetcher::FollowedPartition;
+use dohle_partition_logic::quota::Side;
+use dohle_partition_logic::repair::FollowerAlert;
+use dohle_partition_logic::replicas::{Durable, FollowerFetch};
+use dohle_protocol::durable_offsets::DurableOffsets;
+
+/// One partition of a fetch, or the reason why it cannot be read.
+#[derive(Debug, Clone)]
+pub struct FetchTarget {
+    pub key: FetchKey,
+    pub request: FetchPartition,
+    pub partition: Result<Arc<Partition>, ErrorCode>,
+    /// The replica that the client should read from instead.
+    pub preferred: Option<NodeId>,
+}
+
+impl FetchTarget {
+    /// Whether the partition was rejected before it was read. Such an error does not end the wait, because a client that keeps requesting the
+    /// partition would turn its long poll for the other partitions into a busy loop.
+    pub(super) fn is_left_out(&self) -> bool {
+        matches!(
+            self.partition,
+            Err(ErrorCode::UnknownTopicOrPartition
+                | ErrorCode::UnknownTopicId
+                | ErrorCode::TopicAuthorizationFailed)
+        )
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct FetchingReplica<'a> {
+    pub node: NodeId,
+    pub broker_epoch: i64,
+    pub quotas: &'a ReplicationQuotas,
+}
+
+/// The limits that apply to the whole fetch.
+#[derive(Debug, Clone, Copy)]
+pub struct FetchParams<'a> {
+    pub max_wait: Duration,
+    pub min_bytes: usize,
+    pub max_bytes: usize,
+    pub isolation: Isolation,
+    pub follower: Option<FetchingReplica<'a>>,
+    /// The consumer can fetch from followers.
+    pub any_replica: bool,
+}
+
+/// The result for one partition. Results are in the order of the targets.
+pub type FetchResult = Result<ReadOutcome, ErrorCode>;
+
+/// The durable offsets of the partitions that a follower has not flushed up to their fetch offsets.
+pub(super) type Unflushed = HashMap<FollowedPartition, Durable>;
+
+/// The maximum number of page cache misses per lookup. A few are normal: for file names, the index and the log. More than this many mean that pages
+/// are evicted as fast as they are read.
+const MISSES: usize = 64;
+
+/// `unflushed` lists the partitions that a follower has not flushed up to their fetch offsets.
+pub async fn fetch(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+    unflushed: Option<&DurableOffsets>,
+) -> Vec<FetchResult> {
+    let results = wait_and_read(cold, targets, params, &by_partition(unflushed)).await;
+    record_quota(params, &results);
+    results
+}
+
+pub(super) fn by_partition(unflushed: Option<&DurableOffsets>) -> Unflushed {
+    let unflushed = unflushed.into_iter().flat_map(|listed| {
+        let (fetch, offsets) = (listed.fetch, listed.offsets.iter().copied());
+        offsets.map(move |(partition, offset)| (partition, Durable { fetch, offset }))
+    });
+    unflushed.collect()
+}
+
+/// Counts the records that are sent to a follower.
+pub(super) fn record_quota(params: FetchParams<'_>, results: &[FetchResult]) {
+    if let Some(replica) = params.follower {
+        for outcome in results.iter().flatten() {
+            let bytes = outcome.slice.as_ref().map_or(0, |slice| slice.len as usize);
+            let quotas = replica.quotas;
+            quotas.record(Side::Leader, outcome.throttled, bytes);
+        }
+    }
+}
+
+async fn wait_and_read(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+    unflushed: &Unflushed,
+) -> Vec<FetchResult> {
+    let mut results = read_all(cold, targets, params, unflushed).await;
+    let started = Instant::now();
+    let mut acks = MissedAcks::of(targets, &results, params.isolation);
+    while acks.wait(targets, &results).await {
+        results.clear();
+        results = read_all(cold, targets, params, unflushed).await;
+    }
+    let is_downloading =
+        params.follower.is_none() && results.iter().flatten().any(|outcome| outcome.held_back);
+    if targets.iter().all(FetchTarget::is_left_out) || params.max_wait.is_zero() && !is_downloading
+    {
+        return require_certain_leadership(results);
+    }
+    let min_bytes = params.min_bytes.max(usize::from(is_downloading));
+    loop {
+        let found = found_bytes(&results);
+        if found >= min_bytes || must_not_wait(targets, &results, params.isolation) {
+            return results;
+        }
+        let standing = RegisteredWaiter::new(targets, &results, params, min_bytes - found);
+        let deadline = started + params.max_wait.max(standing.download_wait);
+        let woken = tokio::time::timeout_at(deadline, standing.waiter.wait()).await;
+        drop(standing);
+        drop(results);
+        results = read_all(cold, targets, params, unflushed).await;
+        // The waiter counted uncommitted bytes too, so a `read_committed` fetch has to recount.
+        if woken.is_err() || params.isolation != Isolation::ReadCommitted {
+            return require_certain_leadership(results);
+        }
+    }
+}
+
+/// Returns NOT_LEADER_OR_FOLLOWER for partitions whose leadership was not certain throughout the read.
+pub(super) fn require_certain_leadership(results: Vec<FetchResult>) -> Vec<FetchResult> {
+    let sure = results.into_iter().map(|result| match result {
+        Ok(outcome) if outcome.is_unsure => Err(ErrorCode::NotLeaderOrFollower),
+        result => result,
+    });
+    sure.collect()
+}
+
+pub(super) async fn read_all(
+    cold: &ColdReads,
+    targets: &[FetchTarget],
+    params: FetchParams<'_>,
+    unflushed: &Unflushed,
+) -> Vec<FetchResult> {
+    let exceeded = params
+        .follower
+        .map(|replica| replica.quotas.exceeded(Side::Leader));
+    let exceeded = exceeded.unwrap_or_default();
+    let mut left = params.max_bytes;
+    let mut found_any = false;
+    // Each range keeps its file open until the client has received it.
+    let mut files_left = max_held_files();
+    let mut results = Vec::with_capacity(targets.len());
+    for target in targets {
+        let partition = match &target.partition {
+            Ok(partition) => partition,
+            Err(code) => {
+                results.push(Err(*code));
+                continue;
+            }
+        };
+        let wanted = usize::try_from(target.request.max_bytes).unwrap_or(0);
+        let request = ReadRequest {
+            offset: target.request.fetch_offset,
+            max_bytes: wanted.min(left),
+            min_one_batch: !found_any,
+            isolation: params.isolation,
+            current_leader_epoch: target.request.current_leader_epoch,
+            last_fetched_epoch: target.request.last_fetched_epoch,
+            any_replica: params.any_replica,
+        };
+        let mut result = read_one(cold, partition, request).await;
+        if let (Ok(outcome), Some(preferred)) = (&mut result, target.preferred) {
+            outcome.preferred = Some(preferred);
+            outcome.slice = None;
+        }
+        if let Some(replica) = params.follower {
+            result =
+                result.and_then(|outcome| check_truncation(partition, target, replica, outcome));
+        }
+        if let (Some(replica), Ok(outcome)) = (params.follower, &mut result)
+            && outcome.diverging.is_none()
+        {
+            let fetch = FollowerFetch {
+                node: replica.node,
+                broker_epoch: replica.broker_epoch,
+                offset: request.offset,
+                log_start: target.request.log_start_offset,
+            };
+            let durable = unflushed.get(&(partition.topic_id, partition.index));
+            let (throttled, in_sync) = partition.on_pipelined_fetch(fetch, durable.copied());
+            outcome.throttled = throttled;
+            if !in_sync && exceeded.until(throttled).is_some() {
+                outcome.hold_back();
+            }
+        }
+        if let Ok(ReadOutcome {
+            slice: Some(slice), ..
+        }) = &result
+        {
+            found_any = true;
+            files_left = files_left.saturating_sub(1);
+            left = match files_left {
+                0 => 0,
+                _ => left.saturating_sub(slice.len as usize),
+            };
+        }
+        results.push(result);
+    }
+    results
+}
+
+/// Checks a result that would make a follower truncate its log. The leader may have to step down instead.
+fn check_truncation(
+    partition: &Arc<Partition>,
+    target: &FetchTarget,
+    replica: FetchingReplica<'_>,
+    outcome: ReadOutcome,
+) -> FetchResult {
+    if let Some((_, cut)) = outcome.diverging {
+        let requested = &target.request;
+        if FollowerAlert::of(requested.log_start_offset) == Some(FollowerAlert::RefusesTruncation) {
+            partition.on_truncation_refused(replica.node);
+        }
+        let theirs = (requested.last_fetched_epoch, requested.fetch_offset);
+        partition.before_cut(replica.node, theirs, cut)?;
+    }
+    Ok(outcome)
+}
+
+async fn read_one(cold: &ColdReads, partition: &Partition, request: ReadRequest) -> FetchResult {
+    let mut reads = Reads::Cached;
+    for _ in 0..MISSES {
+        match partition.read_as(reads, request) {
+            Ok(outcome) => return Ok(outcome),
+            Err(NotRead::Refused(code)) => return Err(code),
+            Err(NotRead::NotCached(missing)) => {
+                reads = missing.next_reads(reads);
+                cold.read_in(missing).await;
+            }
+        }
+    }
+    partition.read(request)
+}
+
+pub(super) fn found_bytes(results: &[FetchResult]) -> usize {
+    results
+        .iter()
+        .flatten()
+        .filter_map(|outcome| outcome.slice.as_ref())
+        .map(|slice| slice.len as usize)
+        .sum()
+}
+
+/// Whether any partition requires an immediate response. As in Kafka, this includes a partition with more data than a single read returns, and one
+/// whose fetch offset is beyond what the reader may see.
+pub(super) fn must_not_wait(
+    targets: &[FetchTarget],
+    results: &[FetchResult],
+    isolation: Isolation,
+) -> bool {
+    targets
+        .iter()
+        .zip(results)
+        .any(|(target, result)| match result {
+            Ok(outcome) => {
+                outcome.diverging.is_some()
+                    || outcome.preferred.is_some()
+                    || outcome.more_readable
+                    || target.request.fetch_offset > outcome.bound(isolation)
+            }
+            Err(_) => !target.is_left_out(),
+        })
+}
+
+/// A waiter's entry in its partitions' lists. Removed on drop, however the wait ends.
+struct RegisteredWaiter<'a> {
+    targets: &'a [FetchTarget],
+    waiter: Arc<FetchWaiter>,
+    /// `remote.fetch.max.wait.ms` if a download is in progress, and otherwise zero.
+    download_wait: Duration,
+}
+
+impl<'a> RegisteredWaiter<'a> {
+    fn new(
+        targets: &'a [FetchTarget],
+        results: &[FetchResult],
+        params: FetchParams<'_>,
+        missing: usize,
+    ) -> Self {
+        let waiter = Arc::new(FetchWaiter::new(missing, params.isolation));
+        let mut download_wait = Duration::ZERO;
+        for (target, result) in targets.iter().zip(results) {
+            let (Ok(partition), Ok(outcome)) = (&target.partition, result) else {
+                continue;
+            };
+            if !outcome.held_back {
+                partition.watch(&waiter, outcome);
+            } else if params.follower.is_none() {
+                download_wait = partition.watch_download(&waiter, target.request.fetch_offset);
+            }
+        }
+        Self {
+            targets,
+            waiter,
+            download_wait,
+        }
+    }
+}
+
+impl Drop for RegisteredWaiter<'_> {
+    fn drop(&mut self) {
+        for target in self.targets {
+            if let Ok(partition) = &target.partition {
+                partition.unwatch(&self.waiter);
+            }
+        }
+    }
+}

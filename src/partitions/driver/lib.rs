@@ -1,0 +1,33 @@
+//! The partitions of this node: appends, fetches, replication and leadership, and in `storage` the threads that look after their logs.
+//!
+//! Tasks and threads receive [`Replicas`]. A partition knows only the queues through which it reaches them.
+
+pub mod change_feed;
+mod change_inbox;
+pub mod fetch;
+mod fetch_acks;
+pub mod fetch_waiter;
+mod handle;
+pub mod handover;
+pub mod isolation;
+pub mod isr_changes;
+pub mod isr_sender;
+pub mod leadership_check;
+pub mod partition;
+pub(crate) mod partition_read;
+pub mod partitions;
+mod released;
+pub mod remote_log;
+pub mod replica_fetcher;
+pub mod replication_quotas;
+pub mod session_watch;
+pub mod silent_followers;
+pub mod storage;
+pub mod stub_resolver;
+mod table_wait;
+
+pub use dohle_metadata_driver::lease;
+pub use handle::Replicas;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,667 @@
+//! One partition on this node: its log behind a briefly held lock, its leadership, the offsets up to which it may be read, and its waiting requests.
+//!
+//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤ log_end; the high watermark never
+//! decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
+
+mod admission;
+pub mod backup;
+pub(crate) mod damage;
+mod flush;
+mod flushed_bytes;
+pub mod following;
+mod lagging;
+mod leadership;
+pub mod leading;
+pub(crate) mod load;
+mod log_start;
+mod maintenance;
+pub mod mirroring;
+pub mod moving;
+mod produce_error;
+mod quorum;
+mod reading;
+mod statistics;
+mod subscribers;
+pub mod table;
+mod tier;
+mod unflushed_acks;
+mod yielding;
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, oneshot};
+
+use self::damage::Health;
+pub(crate) use self::flush::FlushStep;
+use self::flushed_bytes::FlushedBytes;
+use self::following::TruncationState;
+use self::leading::Leading;
+use self::log_start::StoredStart;
+use self::moving::FutureLog;
+pub use self::produce_error::ProduceError;
+pub use self::statistics::{PartitionOffsets, TopicCounters};
+use self::subscribers::{StateGuard, StateLock, Subscribers};
+use self::tier::Tier;
+use self::unflushed_acks::UnflushedAcks;
+use super::fetch_waiter::FetchWaiter;
+use super::isr_changes::IsrChanges;
+use crate::storage::descriptor_budget::warn_if_limit;
+use crate::storage::log_dirs::Place;
+use crate::storage::write_window::WritePermit;
+use crate::table_wait::TableWait;
+use dohle_base::config::TopicConfig;
+use dohle_base::disk::{LogDir, is_disk_full};
+use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Lease, Purpose, budget};
+use dohle_base::types::{
+    AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
+};
+use dohle_log::{
+    AppendError, AppendInfo, AppendSource, LogConfig, NewTransaction, PartitionLog, ProducerEntry,
+    VerificationGuard,
+};
+use dohle_partition_logic::trust::Trust;
+
+pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
+
+/// How long recently appended data is assumed to stay in the page cache.
+const STAYS_CACHED: Duration = Duration::from_secs(30);
+
+/// The heap memory of a leader's view of two followers, or of a follower's entries in its fetcher. The log charges for its own heap memory.
+const REPLICATION_BYTES: usize = 768;
+
+/// Sent to an `acks=all` producer when its records are below the high watermark, or never will be.
+pub type CommitOutcome = Result<(), ErrorCode>;
+
+/// The result of a successful append.
+#[derive(Debug)]
+pub struct Appended {
+    pub info: AppendInfo,
+    /// Resolves when the records are committed; `None` when they already are.
+    pub commit: Option<oneshot::Receiver<CommitOutcome>>,
+}
+
+#[derive(Debug)]
+struct State {
+    log: PartitionLog,
+    place: Place,
+    /// The copy in another log directory, during a move.
+    future: Option<Arc<FutureLog>>,
+    /// Flushes are suspended while a copy replaces the log.
+    flushes_held: bool,
+    cut: TruncationState,
+    stored_start: StoredStart,
+    trust: Trust,
+    quorum: quorum::QuorumState,
+    health: Health,
+    tier: Option<Box<Tier>>,
+    /// Set if the topic has an Iceberg table.
+    table_wait: Option<Box<TableWait>>,
+    /// The offset up to which the next cleaning may run, while the backup copies the log.
+    cleaner_limit: Option<Offset>,
+    /// The remote tier is ahead of this leader's log. The leader serves no requests until `restart_after_tier` has run.
+    is_behind_tier: bool,
+    /// This leader serves no requests while it commits a tier head that is ahead of its log.
+    awaits_tier: bool,
+    /// `None` while another node leads.
+    leading: Option<LeaderEpoch>,
+    leader: NodeId,
+    /// This node's id.
+    me: NodeId,
+    /// This replica is being added by automatic rebalancing.
+    is_rebalance_target: bool,
+    is_out_of_sync: bool,
+    is_under_replicated: bool,
+    /// Present if this node is not a replica.
+    observer_copy: Option<Box<dohle_partition_logic::observer_copy::ObserverCopy>>,
+    /// The partition mirrors one in another cluster.
+    mirrors: bool,
+    /// The log start offset that the source cluster last reported.
+    source_start: Offset,
+    /// The current leader epoch, whichever broker leads.
+    leader_epoch: LeaderEpoch,
+    /// The epoch in which the current leadership term began (`PartitionState::reign`). Waiting requests are tied to it.
+    reign: LeaderEpoch,
+    /// Set while this node leads a partition that has followers.
+    replicated: Option<Box<Leading>>,
+    /// The queue for the leader's ISR change requests.
+    changes: Option<Arc<IsrChanges>>,
+    config: Arc<TopicConfig>,
+    /// The log end offset when this node's leadership term began.
+    leading_from: Offset,
+    high_watermark: Offset,
+    /// The last stable offset of which waiting readers were last notified.
+    notified_last_stable: Offset,
+    /// The total bytes appended, and how many of them are below the high watermark.
+    appended_bytes: u64,
+    /// The time of the last append.
+    appended_at: Option<Instant>,
+    readable_bytes: u64,
+    flushed_bytes: FlushedBytes,
+    unflushed_acks: Option<UnflushedAcks>,
+    queued_to_flush: bool,
+    /// See `FlushStep::Files`.
+    is_flushing_files: bool,
+    /// Each is released when the log is durable up to its offset.
+    write_permits: Vec<(Offset, WritePermit)>,
+    /// The `flush.ms` timer is running.
+    flush_timer: bool,
+    /// Waiters for the high watermark or, on a follower, for the flush.
+    commits: VecDeque<(Offset, oneshot::Sender<CommitOutcome>)>,
+    /// The fetcher that waits for the next flush of this follower.
+    flush_listener: Option<Arc<Notify>>,
+    readers: Vec<Arc<FetchWaiter>>,
+    subscribers: Subscribers,
+    /// Set once, when the partition is deleted or its disk fails.
+    closed: Option<ErrorCode>,
+}
+
+pub struct Partition {
+    pub topic: Arc<str>,
+    pub topic_id: TopicId,
+    pub index: PartitionId,
+    pub(crate) load: load::LoadCounters,
+    pub counters: Arc<TopicCounters>,
+    state: StateLock,
+    _memory: Lease,
+}
+
+impl Partition {
+    pub fn new(
+        mut log: PartitionLog,
+        config: Arc<TopicConfig>,
+        counters: Arc<TopicCounters>,
+        place: Place,
+        high_watermark: Offset,
+    ) -> Self {
+        let bounded = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
+        log.on_high_watermark_updated(bounded);
+        log.require_verification();
+        Self {
+            topic: Arc::clone(&log.topic_partition().topic),
+            load: load::LoadCounters::default(),
+            topic_id: log.topic_id(),
+            index: log.topic_partition().partition,
+            counters,
+            _memory: budget().charge(Purpose::Partitions, size_of::<Self>() + REPLICATION_BYTES),
+            state: StateLock::new(State {
+                stored_start: StoredStart::new(log.log_start_offset()),
+                log,
+                place,
+                future: None,
+                flushes_held: false,
+                cut: TruncationState::default(),
+                trust: Trust::default(),
+                quorum: quorum::QuorumState::default(),
+                health: Health::default(),
+                tier: None,
+                table_wait: None,
+                cleaner_limit: None,
+                is_behind_tier: false,
+                awaits_tier: false,
+                leading: None,
+                leader: NodeId::NONE,
+                me: NodeId::NONE,
+                is_rebalance_target: false,
+                is_out_of_sync: false,
+                is_under_replicated: false,
+                observer_copy: None,
+                mirrors: false,
+                source_start: Offset::ZERO,
+                leader_epoch: LeaderEpoch::UNKNOWN,
+                reign: LeaderEpoch::UNKNOWN,
+                replicated: None,
+                changes: None,
+                config,
+                leading_from: Offset::ZERO,
+                high_watermark: bounded,
+                notified_last_stable: bounded,
+                appended_bytes: 0,
+                appended_at: None,
+                readable_bytes: 0,
+                flushed_bytes: FlushedBytes::default(),
+                unflushed_acks: None,
+                queued_to_flush: false,
+                is_flushing_files: false,
+                write_permits: Vec::new(),
+                flush_timer: false,
+                commits: VecDeque::new(),
+                flush_listener: None,
+                readers: Vec::new(),
+                subscribers: Subscribers::default(),
+                closed: None,
+            }),
+        }
+    }
+
+    pub fn configure(self: &Arc<Self>, config: Arc<TopicConfig>) {
+        let future = {
+            let mut state = self.state.lock();
+            state.log.set_config(LogConfig::from(&*config));
+            state.config = Arc::clone(&config);
+            // Waiting producers are about to be acknowledged without a flush.
+            if !config.durable_acks
+                && state.usable().is_ok()
+                && let Err(error) = state.log.write_tail()
+            {
+                state.on_failed_write(self, &error);
+                state.fail_waiters(ErrorCode::KafkaStorageError);
+            }
+            self.advance_high_watermark(&mut state);
+            state.future.clone()
+        };
+        if let Some(future) = future {
+            future.with_log(|log| log.set_config(LogConfig::from(&*config)));
+        }
+    }
+
+    pub fn config(&self) -> Arc<TopicConfig> {
+        Arc::clone(&self.state.lock().config)
+    }
+
+    /// Appends as the leader. With `wait`, the result has a receiver for the commit.
+    pub fn append<'a>(
+        self: &Arc<Self>,
+        records: &[u8],
+        source: impl Into<AppendSource<'a>>,
+        wait: bool,
+        now: TimestampMs,
+    ) -> Result<Appended, ProduceError> {
+        self.append_locked(self.state.lock(), records, source.into(), wait, now)
+    }
+
+    /// Appends like a client with `acks=all`, but only if the leader epoch and the log end are still those that the caller saw.
+    pub fn append_at(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        end: Offset,
+        records: &[u8],
+        now: TimestampMs,
+    ) -> Result<Appended, ProduceError> {
+        let state = self.state.lock();
+        if state.leading != Some(epoch) || state.log.log_end_offset() != end {
+            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+        }
+        self.append_locked(state, records, AppendOrigin::Client.into(), true, now)
+    }
+
+    fn append_locked(
+        self: &Arc<Self>,
+        mut state: StateGuard<'_>,
+        records: &[u8],
+        source: AppendSource<'_>,
+        wait: bool,
+        now: TimestampMs,
+    ) -> Result<Appended, ProduceError> {
+        let epoch = state.leading_epoch().map_err(ProduceError::Unavailable)?;
+        state.check_settled().map_err(ProduceError::Unavailable)?;
+        if state.log.are_producers_unknown() {
+            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+        }
+        if state.mirrors {
+            return Err(ProduceError::Mirrored);
+        }
+        let admitted = state.check_admission(source.origin, wait);
+        admitted.map_err(ProduceError::Unavailable)?;
+        if wait && state.is_under_min_isr() {
+            return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
+        }
+        self.check_producer_memory(&mut state, source, records, now)?;
+        let space = state.place.dir.space();
+        if !space.admits(source.origin) {
+            return Err(ProduceError::DiskFull {
+                free: space.usable(),
+                floor: space.floor(),
+            });
+        }
+        let origin = source.origin;
+        // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
+        let is_buffered = wait && state.may_buffer(records.len());
+        if !is_buffered {
+            dohle_host::wakeups::run_delayed();
+        }
+        let appended = state.log.buffering(is_buffered, |log| {
+            log.append_as_leader(records, epoch, source, now)
+        });
+        let mut info = match appended {
+            Ok(info) => info,
+            Err(error) => {
+                if let AppendError::Disk(cause) = &error {
+                    state.on_failed_write(self, cause);
+                }
+                if error.code() == ErrorCode::OutOfOrderSequenceNumber
+                    && state.is_log_end_unconfirmed()
+                {
+                    return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+                }
+                return Err(error.into());
+            }
+        };
+        info.log_start_offset = state.log_start();
+        self.appended(&mut state, &info);
+        if !wait {
+            state.trust.on_answered_alone(dohle_host::monotonic_clock);
+        }
+        if !wait && origin == AppendOrigin::Client {
+            state.on_early_ack();
+        }
+        let target = info.last_offset.plus(1);
+        let commit = (wait && state.high_watermark < target).then(|| {
+            let (sender, receiver) = oneshot::channel();
+            state.commits.push_back((target, sender));
+            receiver
+        });
+        Ok(Appended { info, commit })
+    }
+
+    /// Updates the counters after a leader append, and wakes waiters.
+    fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
+        state.appended_bytes += info.bytes as u64;
+        state.appended_at = Some(Instant::now());
+        let TopicCounters {
+            messages_in,
+            bytes_in,
+            ..
+        } = &*self.counters;
+        messages_in.fetch_add(info.records as u64, Ordering::Relaxed);
+        self.count_produced(info.bytes as u64);
+        bytes_in.fetch_add(info.bytes as u64, Ordering::Relaxed);
+        let (end, all_bytes) = (state.log.log_end_offset(), state.appended_bytes);
+        if let Some(leading) = &mut state.replicated {
+            leading.appended(end, all_bytes, info.bytes);
+        }
+        self.advance_high_watermark(state);
+    }
+
+    /// Called before a producer writes a transactional batch. Returns `None` if it may write, or a guard if the transaction must first be
+    /// verified with the coordinator.
+    pub fn begin_transaction(
+        &self,
+        new: NewTransaction,
+        now: TimestampMs,
+    ) -> Result<Option<VerificationGuard>, ErrorCode> {
+        let mut state = self.state.lock();
+        state.leading_epoch()?;
+        if state.mirrors {
+            // Reject the transaction now, because its markers could not be written to a mirror partition either.
+            return Err(ProduceError::Mirrored.code());
+        }
+        let begun = state.log.begin_transaction(new, now);
+        begun.map_err(|error| AppendError::from(error).code())
+    }
+
+    /// Records that the coordinator has confirmed this partition as part of the transaction.
+    pub fn verified(&self, producer: ProducerId, guard: VerificationGuard) {
+        self.state.lock().log.transaction_verified(producer, guard);
+    }
+
+    /// Runs a short closure on the log. Fails unless this node is the leader.
+    pub fn with_leader_log<T>(
+        &self,
+        current_leader_epoch: LeaderEpoch,
+        read: impl FnOnce(LogView<'_>) -> T,
+    ) -> Result<T, ErrorCode> {
+        self.with_certain_log(current_leader_epoch, None, read)
+    }
+
+    /// Like `with_leader_log`. `certain` is the epoch for which the possible successors have confirmed that they are not the leader
+    /// (`leadership_check`).
+    pub fn with_certain_log<T>(
+        &self,
+        current_leader_epoch: LeaderEpoch,
+        certain: Option<LeaderEpoch>,
+        read: impl FnOnce(LogView<'_>) -> T,
+    ) -> Result<T, ErrorCode> {
+        let mut state = self.state.lock();
+        state.check_epoch(current_leader_epoch)?;
+        let leader_epoch = state.leading_epoch()?;
+        let (high_watermark, last_stable_offset, leading_from) = (
+            state.high_watermark,
+            state.last_stable_offset(),
+            state.leading_from,
+        );
+        let seen = read(LogView {
+            log: &mut state.log,
+            leader_epoch,
+            leading_from,
+            high_watermark,
+            last_stable_offset,
+        });
+        if certain != Some(leader_epoch) {
+            state.is_sole_leader()?;
+        }
+        Ok(seen)
+    }
+
+    /// The log's producers, by id. Also available on a follower.
+    pub fn producers(&self) -> Result<Vec<(ProducerId, ProducerEntry)>, ErrorCode> {
+        let state = self.state.lock();
+        state.usable()?;
+        let entries = state.log.producers().entries().into_iter();
+        Ok(entries.map(|(id, entry)| (id, entry.clone())).collect())
+    }
+
+    /// Whether this node leads the partition, and it has a transaction that is open long past the maximum timeout.
+    pub fn has_late_transaction(&self, now: TimestampMs, max_timeout_ms: i64) -> bool {
+        let state = self.state.lock();
+        let producers = state.log.producers();
+        state.leading_epoch().is_ok() && producers.has_late_transaction(now, max_timeout_ms)
+    }
+
+    /// On the leader: the producer whose open transaction blocks `read_committed` consumers, and the number of records that it holds back.
+    pub fn held_back(&self) -> Option<(ProducerId, i64)> {
+        let state = self.state.lock();
+        state.leading_epoch().ok()?;
+        let producer = state.log.producers().first_undecided_producer()?;
+        let lag = state.high_watermark.0 - state.last_stable_offset().0;
+        (lag > 0).then_some((producer, lag))
+    }
+
+    /// Runs a short closure on the log, whether or not this node leads.
+    pub fn with_log<T>(&self, read: impl FnOnce(&mut PartitionLog) -> T) -> T {
+        read(&mut self.state.lock().log)
+    }
+
+    pub fn count_failed_produce(&self) {
+        self.counters
+            .failed_produces
+            .fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        self.state.lock().leading_epoch()
+    }
+
+    /// The epoch in which this node's leadership term began. Fails unless this node is the leader.
+    pub fn reign(&self) -> Result<LeaderEpoch, ErrorCode> {
+        let state = self.state.lock();
+        state.leading_epoch().map(|_| state.reign)
+    }
+
+    pub fn offsets(&self) -> PartitionOffsets {
+        let state = self.state.lock();
+        PartitionOffsets {
+            log_start: state.log_start(),
+            high_watermark: state.high_watermark,
+            log_end: state.log.log_end_offset(),
+            recovery_point: state.log.recovery_point(),
+            size_bytes: state.log.size_bytes(),
+            segments: state.log.segment_count(),
+        }
+    }
+
+    /// Creates the directory of a new log, unless it exists or the partition is closed.
+    pub(crate) fn create_log(&self) {
+        let mut state = self.state.lock();
+        if state.closed.is_some() {
+            return;
+        }
+        if let Err(error) = state.log.ensure_made() {
+            // The first append retries, and returns any error to the producer.
+            dohle_base::error!(partition = %self, %error, "failed to create the partition directory");
+        }
+    }
+
+    pub fn dir(&self) -> Arc<LogDir> {
+        Arc::clone(&self.state.lock().place.dir)
+    }
+
+    pub fn is_online(&self) -> bool {
+        let state = self.state.lock();
+        state.closed != Some(ErrorCode::KafkaStorageError) && state.place.dir.is_online()
+    }
+
+    /// Closes the log permanently. Waiting requests fail with `code`.
+    pub fn close(&self, code: ErrorCode) {
+        self.state.lock().close(code);
+    }
+}
+
+/// A locked log, with the offsets that limit what clients may see.
+pub struct LogView<'a> {
+    pub log: &'a mut PartitionLog,
+    pub leader_epoch: LeaderEpoch,
+    /// The log end offset when the leadership term began.
+    pub leading_from: Offset,
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
+}
+
+impl State {
+    /// Does not check leadership.
+    fn usable(&self) -> Result<(), ErrorCode> {
+        match self.closed {
+            Some(code) => Err(code),
+            None if !self.place.dir.is_online() => Err(ErrorCode::KafkaStorageError),
+            None => Ok(()),
+        }
+    }
+
+    fn leading_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        let leading = Some(self.replicating_epoch()?).filter(|_| !self.quorum.is_unconfirmed);
+        leading.ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// KIP-320: a client whose leader epoch differs from this replica's must refresh its metadata or retry.
+    fn check_epoch(&self, client: LeaderEpoch) -> Result<(), ErrorCode> {
+        let mine = self.leader_epoch;
+        if self.closed.is_some() || client == LeaderEpoch::UNKNOWN || client == mine {
+            Ok(())
+        } else if client < mine {
+            Err(ErrorCode::FencedLeaderEpoch)
+        } else {
+            Err(ErrorCode::UnknownLeaderEpoch)
+        }
+    }
+
+    fn has_recent_append(&self) -> bool {
+        self.appended_at
+            .is_some_and(|at| at.elapsed() < STAYS_CACHED)
+    }
+
+    /// All transactions below this offset are decided, and their outcome cannot be lost.
+    fn last_stable_offset(&self) -> Offset {
+        self.log
+            .first_unstable_offset()
+            .map_or(self.high_watermark, |first| first.min(self.high_watermark))
+    }
+
+    /// Wakes `read_committed` readers if the last stable offset has moved.
+    fn notify_last_stable(&mut self) {
+        let last_stable = self.last_stable_offset();
+        if last_stable != self.notified_last_stable {
+            self.notified_last_stable = last_stable;
+            for reader in &self.readers {
+                reader.on_last_stable_advanced();
+            }
+        }
+    }
+
+    /// Completes the waiters whose target offset is at most `reached`.
+    fn answer_commits(&mut self, reached: Offset) {
+        while let Some((target, _)) = self.commits.front() {
+            if *target > reached {
+                break;
+            }
+            if let Some((_, sender)) = self.commits.pop_front() {
+                // The producer may have disconnected.
+                dohle_host::wakeups::wake(move || _ = sender.send(Ok(())));
+            }
+        }
+    }
+
+    /// Whether the ISR is smaller than `min.insync.replicas`, in which case `acks=all` requests are rejected.
+    fn is_under_min_isr(&self) -> bool {
+        let min_insync = self.config.min_insync_replicas;
+        let replicated = self.replicated.as_ref();
+        replicated.is_some_and(|leading| leading.replicas.is_under_min_isr(min_insync))
+    }
+
+    fn fail_waiters(&mut self, code: ErrorCode) {
+        for (_, sender) in self.commits.drain(..) {
+            let _ = sender.send(Err(code));
+        }
+        self.notify_flush_listener();
+        self.wake_readers();
+    }
+
+    /// Wakes waiting consumers and followers.
+    fn wake_readers(&mut self) {
+        self.subscribers.invalidate();
+        self.readers.drain(..).for_each(|reader| reader.wake());
+        if let Some(leading) = &mut self.replicated {
+            leading.wake_followers();
+        }
+    }
+
+    /// Handles a failed write, which has left the log unchanged. After a full disk or a process limit, the next write may succeed. Other errors take
+    /// the log offline.
+    fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
+        if is_disk_full(error) {
+            self.place.flusher.monitor().on_no_space();
+            dohle_base::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
+        } else if error.kind() == io::ErrorKind::NotFound
+            && self.closed.is_none()
+            && self.log.restore_folder().unwrap_or(false)
+        {
+            partition.note_damage(self);
+        } else if !warn_if_limit(error) {
+            if self.place.dir.is_online() {
+                dohle_base::error!(%partition, %error, "failed to write to the log; taking the partition offline");
+            }
+            self.close(ErrorCode::KafkaStorageError);
+        }
+    }
+
+    fn flush_failed(&mut self, error: &io::Error) {
+        if self.closed.is_none() {
+            self.place.dir.fail("a flush failed", error);
+            self.close(ErrorCode::KafkaStorageError);
+        }
+    }
+
+    fn close(&mut self, code: ErrorCode) {
+        self.closed = Some(code);
+        self.leading = None;
+        self.replicated = None;
+        self.log.abort_cleaning();
+        self.fail_waiters(code);
+    }
+}
+
+impl std::fmt::Display for Partition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}-{}", self.topic, self.index)
+    }
+}
+
+/// Shows only the name. Otherwise, a log message with a partition or its owner could be hundreds of kilobytes long.
+impl std::fmt::Debug for Partition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{self}")
+    }
+}

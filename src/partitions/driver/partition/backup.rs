@@ -1,0 +1,132 @@
+//! The partition state that the backup to the bucket needs. `dohle_tiered_logic::backup` decides what to upload.
+
+use std::sync::Arc;
+
+use super::{Partition, State};
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_tiered_logic::backup::manifest::{BackupView, Bounds, SegmentShape};
+
+/// Keeps the last value of every key in a `BackupView` readable, by limiting the cleaner. A partition has at most one pin.
+#[derive(Debug)]
+pub struct BackupPin {
+    partition: Arc<Partition>,
+    reign: LeaderEpoch,
+}
+
+impl BackupPin {
+    /// False once the leadership term has ended, because the log may then have been truncated.
+    pub fn is_valid(&self) -> bool {
+        self.partition.reign() == Ok(self.reign)
+    }
+}
+
+impl Drop for BackupPin {
+    fn drop(&mut self) {
+        self.partition.state.lock().cleaner_limit = None;
+    }
+}
+
+impl Partition {
+    /// Whether this broker leads the partition, and its log is ready.
+    pub fn can_back_up(&self, now: TimestampMs) -> bool {
+        self.state.lock().backup_view(now).is_some()
+    }
+
+    /// `None` unless `can_back_up`.
+    pub fn pin_for_backup(self: &Arc<Self>, now: TimestampMs) -> Option<(BackupView, BackupPin)> {
+        let mut state = self.state.lock();
+        let view = state.backup_view(now)?;
+        state.cleaner_limit = Some(view.cleaner_limit());
+        state.forbid_second_cleaning();
+        let (partition, reign) = (Arc::clone(self), state.reign);
+        Some((view, BackupPin { partition, reign }))
+    }
+}
+
+impl State {
+    /// The offset below which the next cleaning may run.
+    pub(super) fn compaction_bound(&mut self, now: TimestampMs) -> Offset {
+        let bound = self.cleanup_bound(now);
+        self.cleaner_limit.map_or(bound, |limit| limit.min(bound))
+    }
+
+    /// A pin allows one cleaning, so that a slow store cannot stop compaction. A second one could remove the tombstone or the abort marker of a
+    /// record that is already copied.
+    pub(super) fn forbid_second_cleaning(&mut self) {
+        if self.log.is_being_cleaned() {
+            self.cleaner_limit = self.cleaner_limit.and(Some(Offset::ZERO));
+        }
+    }
+
+    fn backup_view(&self, now: TimestampMs) -> Option<BackupView> {
+        let leader_epoch = self.leading_epoch().ok()?;
+        if self.is_behind_tier || self.check_settled().is_err() {
+            return None;
+        }
+        let (log, head) = (&self.log, self.tier_head());
+        let local_start = log.log_start_offset();
+        let segments = (0..log.segment_count())
+            .filter_map(|at| log.segment_extent(at))
+            .map(|(offsets, bytes)| SegmentShape {
+                start: offsets.start,
+                end: offsets.end,
+                bytes,
+            });
+        let bounds = Bounds {
+            log_start: self.log_start(),
+            start: head.map_or(local_start, |head| head.end().max(local_start)),
+            stable: self.last_stable_offset(),
+            end: self.high_watermark,
+            tier: head.map(|head| head.directory.clone()),
+        };
+        // A new leader's high watermark can still be below the end of the tier, or of the compacted records.
+        (bounds.start <= bounds.end && log.cleaner_checkpoint() <= Some(bounds.end)).then(|| {
+            BackupView {
+                now,
+                leader_epoch,
+                may_regain_records: self.is_log_end_unconfirmed(),
+                delete_retention_ms: log
+                    .may_be_compacted()
+                    .then_some(self.config.delete_retention_ms),
+                bounds,
+                segments: segments.collect(),
+                epochs: log.leader_epochs().entries().to_vec(),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::read_committed::{partition, plain};
+
+    #[test]
+    fn a_pin_allows_one_cleaning_within_its_view() {
+        let (partition, now) = (partition(&[("durable.acks", "false")]), TimestampMs(1));
+        let add_segment = || {
+            plain(&partition, 1);
+            partition.roll_for_upload().unwrap();
+        };
+        add_segment();
+        let (view, pin) = partition.pin_for_backup(now).unwrap();
+        add_segment();
+        partition.with_log(|log| {
+            let work = log.begin_flush_of_all().unwrap();
+            let point = work.up_to;
+            work.run().unwrap();
+            log.finish_flush(point);
+            let mut config = log.config().clone();
+            config.cleanup_policy.compact = true;
+            log.set_config(config);
+        });
+        let clean = || {
+            let plan = partition.begin_cleaning(now).unwrap()?;
+            partition.with_log(|log| log.end_cleaning(None));
+            Some(plan.first_uncleanable())
+        };
+        assert_eq!([clean(), clean()], [Some(view.bounds.end), None]);
+        drop(pin);
+        assert_eq!(clean(), Some(Offset(2)));
+    }
+}

@@ -1,0 +1,424 @@
+//! A partition in the follower role: appends the leader's batches unchanged, truncates where the logs diverge, and acknowledges records
+//! once they are as durable as the topic requires.
+//!
+//! Owned by the partition and protected by its lock. Every operation carries the leader epoch of its fetch, so a late response from an
+//! earlier leadership term has no effect.
+
+use std::sync::Arc;
+
+use tokio::sync::{Notify, oneshot};
+
+use super::{CommitOutcome, Partition, State};
+use dohle_base::disk::LogDir;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_host::monotonic_clock;
+use dohle_log::{AppendError, CutLog};
+use dohle_partition_logic::diverging::{self, LeadersEpoch};
+use dohle_partition_logic::fetcher::Position;
+use dohle_partition_logic::flush_pipeline::FlushProgress;
+use dohle_partition_logic::observer_copy::{Fetched, compacted_range};
+use dohle_partition_logic::quota::Throttled;
+use dohle_partition_logic::repair::FollowerAlert;
+
+/// Resolves when the appended data is durable.
+pub type OnDisk = oneshot::Receiver<CommitOutcome>;
+
+/// One partition of a leader's fetch response.
+#[derive(Debug, Clone, Copy)]
+pub struct FromLeader<'a> {
+    /// The leader epoch of the fetch request.
+    pub leader_epoch: LeaderEpoch,
+    pub records: &'a [u8],
+    pub high_watermark: Offset,
+    pub log_start: Offset,
+}
+
+/// Why nothing was appended.
+#[derive(Debug, thiserror::Error)]
+pub enum FollowError {
+    /// The replica now follows another leader, or none.
+    #[error("the leader has changed")]
+    Stale,
+    /// DeleteRecords has moved the leader's log start offset into the middle of a batch, which begins at this offset. The local log can accept the
+    /// batch after it restarts at that offset.
+    #[error("the leader's log starts in the middle of a batch")]
+    BeginsWithin(Offset),
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    #[error("disk error: {0}")]
+    Disk(#[from] std::io::Error),
+}
+
+impl State {
+    /// A response for an earlier epoch of the same leadership term is valid, because it comes from the same leader.
+    fn follows(&self, epoch: LeaderEpoch) -> Result<(), FollowError> {
+        let is_in_term = (self.reign..=self.leader_epoch).contains(&epoch);
+        // The leader of a mirror partition follows the source cluster.
+        if self.closed.is_none() && (self.leading.is_none() || self.mirrors) && is_in_term {
+            Ok(())
+        } else {
+            Err(FollowError::Stale)
+        }
+    }
+
+    pub(super) fn position(&self) -> Position {
+        let log_start = match (self.leading, self.health.alert().or(self.quorum_alert())) {
+            // The leader of a mirror partition confirms nothing to the source cluster.
+            (Some(_), _) => self.log.log_start_offset(),
+            (None, alert) => alert.map_or(self.stored_start.offset, FollowerAlert::as_log_start),
+        };
+        Position {
+            offset: self.log.log_end_offset(),
+            log_start,
+            last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
+            leader_epoch: self.leader_epoch,
+        }
+    }
+
+    /// Appends are refused until a truncation is persisted. Otherwise the truncated records could reappear after the new ones.
+    pub(super) fn check_settled(&self) -> Result<(), ErrorCode> {
+        match self.cut {
+            TruncationState::Settled => Ok(()),
+            TruncationState::NeedsSync(_) | TruncationState::Settling => {
+                Err(ErrorCode::NotLeaderOrFollower)
+            }
+        }
+    }
+
+    /// Whether a batch from the leader overlaps this log, and all records of this log are below the leader's log start offset.
+    pub(super) fn begins_within(&self, batch: Offset, leaders_start: Offset) -> bool {
+        let end = self.log.log_end_offset();
+        let is_empty = self.log.log_start_offset() == end;
+        batch < end && (is_empty || end <= leaders_start)
+    }
+
+    pub(super) fn notify_flush_listener(&mut self) {
+        if let Some(listener) = self.flush_listener.take() {
+            dohle_host::wakeups::wake(move || listener.notify_one());
+        }
+    }
+
+    /// Adopts the leader's high watermark and log start offset, as far as this log reaches.
+    fn take_marks(&mut self, high_watermark: Offset, log_start: Offset) -> std::io::Result<()> {
+        let reached = high_watermark.min(self.log.log_end_offset());
+        if reached > self.high_watermark {
+            self.high_watermark = reached;
+            self.log.on_high_watermark_updated(reached);
+            // Wake the consumers that fetch from this follower.
+            self.readers.iter().for_each(|reader| reader.wake());
+        }
+        if log_start > self.log.log_start_offset() {
+            if self.leading.is_none() && self.config.remote_storage_enable {
+                // The leader may have applied the tier head from the metadata before this broker has.
+                self.log.set_tiered(true);
+            }
+            self.log.delete_records_before(log_start)?;
+        }
+        Ok(())
+    }
+}
+
+/// The progress of persisting a truncation. See `ReplicaStore::settle_cuts`.
+#[derive(Debug, Default)]
+pub(super) enum TruncationState {
+    #[default]
+    Settled,
+    NeedsSync(CutLog),
+    Settling,
+}
+
+impl Partition {
+    /// Takes the truncation that needs to be persisted, with its log directory.
+    pub(crate) fn take_truncation(&self) -> Option<(Arc<LogDir>, CutLog)> {
+        let mut state = self.state.lock();
+        match std::mem::take(&mut state.cut) {
+            TruncationState::NeedsSync(cut) => {
+                state.cut = TruncationState::Settling;
+                Some((Arc::clone(&state.place.dir), cut))
+            }
+            other => {
+                state.cut = other;
+                None
+            }
+        }
+    }
+
+    /// Marks the truncation as persisted, unless the log was truncated again meanwhile.
+    pub(crate) fn cut_settled(&self) {
+        let mut state = self.state.lock();
+        if matches!(state.cut, TruncationState::Settling) {
+            state.cut = TruncationState::Settled;
+            state.log.cut_settled();
+        }
+    }
+
+    /// The fetch position, or `None` if the replica is not following.
+    pub fn position(&self) -> Option<Position> {
+        let state = self.state.lock();
+        let follows = state.closed.is_none() && state.leading.is_none();
+        follows.then(|| state.position())
+    }
+
+    /// Why replication to this replica is throttled, if it is.
+    pub fn throttled(&self) -> Throttled {
+        let state = self.state.lock();
+        let listed = &state.config.follower_replication_throttled_replicas;
+        Throttled {
+            by_topic: listed.has(self.index, state.me),
+            by_plan: state.is_rebalance_target,
+        }
+    }
+
+    /// Returns the position to fetch from, and a flush that must finish before the first fetch. The flush is needed because the end of this log may
+    /// have been written in an earlier leadership term, and may not be durable yet. Returns `None` if the replica is not following.
+    pub fn begin_following(self: &Arc<Self>) -> Option<(Position, Option<OnDisk>)> {
+        let mut state = self.state.lock();
+        let follows = state.closed.is_none() && state.leading.is_none();
+        follows.then(|| {
+            let on_disk = self.request_flush(&mut state);
+            (state.position(), on_disk)
+        })
+    }
+
+    /// Returns a receiver if the log must be flushed before its end offset may be reported to a leader.
+    fn request_flush(self: &Arc<Self>, state: &mut State) -> Option<OnDisk> {
+        let target = state.log.log_end_offset();
+        let durable = state.config.durable_acks;
+        self.queue_flush(state, durable);
+        let waits = durable && state.log.durable_offset() < target;
+        waits.then(|| {
+            let (sender, receiver) = oneshot::channel();
+            state.commits.push_back((target, sender));
+            receiver
+        })
+    }
+
+    /// How much of the log may be acknowledged to the leader of `epoch`, or `None` if that leadership term has ended or the disk has
+    /// failed. If records remain unflushed, `listener` is notified once when the result may have changed.
+    pub fn flush_progress(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        listener: &Arc<Notify>,
+    ) -> Option<FlushProgress> {
+        let mut state = self.state.lock();
+        if state.follows(epoch).is_err() || state.leading.is_some() || state.usable().is_err() {
+            return None;
+        }
+        let log_end = state.log.log_end_offset();
+        let durable = match state.config.durable_acks {
+            true => state.log.durable_offset().min(log_end),
+            false => log_end,
+        };
+        if durable < log_end {
+            self.queue_flush(&mut state, true);
+            // After a move between directories, the previous fetcher may still be listening.
+            let other = state.flush_listener.replace(Arc::clone(listener));
+            if let Some(other) = other.filter(|other| !Arc::ptr_eq(other, listener)) {
+                other.notify_one();
+            }
+        }
+        Some(FlushProgress { durable, log_end })
+    }
+
+    /// Whether this is an observer's copy that may have missed a tombstone or a transaction marker. Call this before every `append_fetched`.
+    pub(crate) fn is_stale_copy(&self, sent: FromLeader<'_>) -> bool {
+        let mut state = self.state.lock();
+        if sent.records.is_empty()
+            || !state.log.may_be_compacted()
+            || state.config.remote_storage_enable
+            || state.follows(sent.leader_epoch).is_err()
+        {
+            return false;
+        }
+        let end = state.log.log_end_offset();
+        let fetched = Fetched {
+            term: state.reign,
+            high_watermark: sent.high_watermark,
+            compacted: compacted_range(end, sent.records),
+            is_copy_empty: state.log.log_start_offset() == end,
+        };
+        state
+            .observer_copy
+            .as_mut()
+            .is_some_and(|copy| copy.on_fetched(&fetched, monotonic_clock()))
+    }
+
+    /// Appends the leader's batches, but only if the log still ends at `fetch_offset`. The log itself accepts gaps, because compaction leaves them.
+    /// Without this check, the response to a fetch from before a truncation would skip records.
+    pub fn append_fetched(
+        self: &Arc<Self>,
+        sent: FromLeader<'_>,
+        fetch_offset: Option<Offset>,
+        now: TimestampMs,
+    ) -> Result<(Position, Option<OnDisk>), FollowError> {
+        let mut state = self.state.lock();
+        state.follows(sent.leader_epoch)?;
+        if fetch_offset.is_some_and(|offset| offset != state.log.log_end_offset()) {
+            return Err(FollowError::Stale);
+        }
+        state.check_settled().map_err(|_| FollowError::Stale)?;
+        if !sent.records.is_empty() && self.lacks_space_to_replicate(&state) {
+            // Still apply the leader's log start offset, because doing so frees space.
+            state.take_marks(sent.high_watermark, sent.log_start)?;
+            return Err(FollowError::Stale);
+        }
+        if !sent.records.is_empty() {
+            let is_buffered = state.may_buffer(sent.records.len());
+            if !is_buffered {
+                dohle_host::wakeups::run_delayed();
+            }
+            let appended = state.log.buffering(is_buffered, |log| {
+                log.append_as_follower(sent.records, sent.leader_epoch, now)
+            });
+            if let Err(error) = appended {
+                return Err(match error {
+                    AppendError::UnexpectedOffset { found, .. }
+                        if state.begins_within(found, sent.log_start) =>
+                    {
+                        FollowError::BeginsWithin(found)
+                    }
+                    AppendError::Disk(cause) => {
+                        state.on_failed_write(self, &cause);
+                        AppendError::Disk(cause).into()
+                    }
+                    error => error.into(),
+                });
+            }
+        }
+        state.take_marks(sent.high_watermark, sent.log_start)?;
+        state.health.on_log_matches_leader();
+        let (end, has_got) = (state.log.log_end_offset(), !sent.records.is_empty());
+        match state.quorum.is_unconfirmed {
+            true => state.trust.on_followed_unconfirmed(),
+            false => state.trust.on_followed(end, sent.high_watermark, has_got),
+        }
+        let on_disk = self.request_flush(&mut state);
+        Ok((state.position(), on_disk))
+    }
+
+    /// Truncates the records that the leader does not have. Appends are refused until `Partitions::settle_cuts`.
+    pub fn truncate_to_leader(
+        self: &Arc<Self>,
+        leader_epoch: LeaderEpoch,
+        leaders: LeadersEpoch,
+    ) -> Result<Position, FollowError> {
+        self.cut(leader_epoch, |state| {
+            let own = state.log.end_offset_for_epoch(leaders.epoch);
+            let end = diverging::truncation(leaders, own, state.log.log_end_offset());
+            if end < state.high_watermark {
+                self.before_losing_committed(state, end)?;
+            }
+            let is_damaged = state.first_damaged_records().is_some();
+            let cut = state.log.cut_to(end)?;
+            // A damaged block is removed as a whole, so the truncation may also have removed records that this replica has acknowledged.
+            if is_damaged && state.log.log_end_offset() < end {
+                state.trust.on_discarded(end);
+            }
+            Ok(cut)
+        })
+    }
+
+    /// Called before a truncation that would remove committed records.
+    ///
+    /// Only an unclean election justifies that, and it leaves no other replica in the ISR or ELR. A replica in either set therefore refuses the truncation. Any
+    /// other replica cannot tell whether it is justified, and saves a copy of the records first.
+    fn before_losing_committed(&self, state: &mut State, end: Offset) -> Result<(), FollowError> {
+        let (leader, high_watermark) = (state.leader.0, state.high_watermark);
+        if state.health.may_lead() && !state.mirrors {
+            if state.health.refuse_truncation() {
+                dohle_base::error!(partition = %self, leader, offset = end.0, high_watermark = high_watermark.0, "refusing to truncate committed records; asking the leader to step down");
+            }
+            return Err(FollowError::Stale);
+        }
+        dohle_base::warn!(
+            partition = %self, offset = end.0, high_watermark = high_watermark.0,
+            "truncating committed records that the leader does not have; they were compacted away, the leader was elected uncleanly, or its disk lost them"
+        );
+        let is_expected = state.mirrors
+            || !state.config.durable_acks
+            || state.config.unclean_leader_election_enable;
+        if !is_expected {
+            match state.log.copy_to_stray(end..high_watermark) {
+                Ok(None) => {}
+                Ok(Some(folder)) => {
+                    state.place.dir.strays_added(1);
+                    dohle_base::warn!(partition = %self, folder = %folder.display(), "saved a copy of the committed records before truncating them");
+                }
+                Err(error) => {
+                    dohle_base::warn!(partition = %self, %error, "failed to save a copy of the committed records before truncating them")
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
+    pub fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
+        let epoch = self.state.lock().leader_epoch;
+        let discard = |state: &mut State| {
+            let first = state
+                .first_damaged_records()
+                .filter(|_| state.leading.is_none() && !state.health.is_in_sync());
+            let range = first.ok_or(FollowError::Stale)?;
+            dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
+            state.trust.on_discarded(state.log.log_end_offset());
+            // Fetch a compacted log again from its start, because the leader may have removed tombstones for records that this log still has.
+            let from = if state.log.may_be_compacted() {
+                state.log.log_start_offset()
+            } else {
+                range.first
+            };
+            Ok(state.log.cut_to(from)?)
+        };
+        self.rewriting_from(Offset::ZERO, || self.cut(epoch, discard))
+    }
+
+    /// Discards the whole log, because it does not overlap the leader's log. Appends are refused until `Partitions::settle_cuts`.
+    pub fn start_again_at(
+        self: &Arc<Self>,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Result<Position, FollowError> {
+        self.cut(leader_epoch, |state| Ok(state.log.begin_anew_at(offset)?))
+    }
+
+    pub(super) fn cut(
+        self: &Arc<Self>,
+        leader_epoch: LeaderEpoch,
+        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
+    ) -> Result<Position, FollowError> {
+        let mut state = self.state.lock();
+        state.follows(leader_epoch)?;
+        self.truncate_locked(&mut state, cut)
+    }
+
+    pub(super) fn truncate_locked(
+        self: &Arc<Self>,
+        state: &mut State,
+        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
+    ) -> Result<Position, FollowError> {
+        match cut(state) {
+            Ok(Some(cut)) => state.cut = TruncationState::NeedsSync(cut),
+            Ok(None) => {}
+            Err(FollowError::Disk(error)) => {
+                state.on_failed_write(self, &error);
+                return Err(error.into());
+            }
+            Err(error) => return Err(error),
+        }
+        state.health.on_log_matches_leader();
+        self.note_damage(state);
+        for (_, waiting) in state.commits.drain(..) {
+            let _ = waiting.send(Err(ErrorCode::NotLeaderOrFollower));
+        }
+        state.notify_flush_listener();
+        let (start, end) = (state.log.log_start_offset(), state.log.log_end_offset());
+        state.stored_start.on_truncated(start);
+        state.high_watermark = state.high_watermark.clamp(start, end);
+        Ok(state.position())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,231 @@
+//! The leader of a mirror topic's partition (`metadata/controller/links.rs`): appends the source cluster's batches unchanged, like a follower, then
+//! commits them like any other append on a leader.
+//!
+//! Owned by the partition and protected by its lock. Every operation carries the local leader epoch under which the fetch was sent.
+
+use std::sync::Arc;
+
+use super::{Partition, State};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId, TimestampMs};
+use dohle_log::{AppendError, Checked, ProducerEntry};
+use dohle_partition_logic::copied_producers::{LogCheck, StoredProducer};
+use dohle_partition_logic::fetcher::Position;
+use dohle_partition_logic::link_lifecycle::cleanup::{self, DiskUsage};
+use dohle_partition_logic::link_lifecycle::sealing;
+use dohle_protocol::end_txn_marker::EndTxnMarker;
+use dohle_protocol::record_batch::{BatchHeader, next_batch};
+
+/// One partition of the source cluster's fetch response.
+#[derive(Debug, Clone, Copy)]
+pub struct FromSource<'a> {
+    /// The leader epoch when the fetch was sent.
+    pub leader_epoch: LeaderEpoch,
+    /// The fetch offset.
+    pub offset: Offset,
+    pub records: &'a [u8],
+    pub log_start: Offset,
+}
+
+/// Why nothing was appended.
+#[derive(Debug, thiserror::Error)]
+pub enum MirrorError {
+    /// The partition has a new leader, or was promoted.
+    #[error("this broker no longer mirrors the partition")]
+    Stale,
+    /// The partition's leader epoch must first be raised to this value. Batches keep their source epochs, and replicas reject any epoch that is ahead
+    /// of the partition's.
+    #[error("the source cluster's leader epoch {0} is not yet known to this cluster")]
+    NewEpoch(LeaderEpoch),
+    /// The source's log start offset is in the middle of a batch, which begins at this offset. The local log can accept the batch after it restarts
+    /// at that offset.
+    #[error("the source cluster's log starts in the middle of a batch")]
+    BeginsWithin(Offset),
+    #[error("the log directory is too full")]
+    DiskFull,
+    #[error(transparent)]
+    Append(#[from] AppendError),
+}
+
+impl State {
+    /// Whether the log may be a mirror. That is unknown until the partition has seen its metadata.
+    fn may_be_mirrored(&self) -> bool {
+        self.mirrors || self.leader_epoch == LeaderEpoch::UNKNOWN
+    }
+
+    pub(super) fn applies_retention(&self) -> bool {
+        cleanup::may_delete_records(self.may_be_mirrored())
+    }
+
+    /// Whether this node appends mirrored batches, and those fetched in `epoch` are still valid.
+    fn mirrors_under(&self, epoch: LeaderEpoch) -> bool {
+        let is_in_term = (self.reign..=self.leader_epoch).contains(&epoch);
+        self.mirrors && is_in_term && self.leading_epoch().is_ok() && self.check_settled().is_ok()
+    }
+
+    /// Advances a mirror's log start offset toward the source's, up to the high watermark. A fetched batch may contain records that are already
+    /// deleted at the source. They are deleted here as soon as they commit, before any consumer can read them, and without waiting for another
+    /// response from the source.
+    pub(super) fn begin_with_source(&mut self) -> std::io::Result<()> {
+        let start = self.source_start.min(self.high_watermark);
+        match self.mirrors {
+            true => self.log.delete_records_before(start),
+            false => Ok(()),
+        }
+    }
+}
+
+fn summarize(entry: &ProducerEntry) -> StoredProducer {
+    StoredProducer {
+        epoch: entry.epoch,
+        last_offset: entry.batches.back().map(|last| last.last_offset),
+        coordinator_epoch: entry.coordinator_epoch,
+    }
+}
+
+impl Partition {
+    pub fn stored_producer(&self, producer: ProducerId) -> Option<StoredProducer> {
+        let state = self.state.lock();
+        state.log.producers().entry(producer).map(summarize)
+    }
+
+    /// Checks a client's batch against the producer state, without appending it. On a replica that is not the leader, every batch passes.
+    pub fn check_producer(&self, batch: &BatchHeader) -> LogCheck {
+        let state = self.state.lock();
+        if state.leading_epoch().is_err() {
+            return LogCheck::Accepted;
+        }
+        let producers = state.log.producers();
+        match producers.check(batch, None, AppendOrigin::Client) {
+            Ok(Checked::Fresh) => LogCheck::Accepted,
+            Ok(Checked::Duplicate(known)) => LogCheck::Duplicate {
+                last_offset: known.last_offset,
+                timestamp: known.timestamp,
+            },
+            Err(_) => {
+                let stored = producers.entry(batch.producer_id).map(summarize);
+                stored.map_or(LogCheck::Accepted, LogCheck::Rejected)
+            }
+        }
+    }
+
+    /// Whether a DeleteRecords request may move the log start offset.
+    pub fn may_delete_records(&self) -> bool {
+        cleanup::may_delete_records(self.state.lock().mirrors)
+    }
+
+    pub(crate) fn may_compact(&self) -> bool {
+        let state = self.state.lock();
+        let space = state.place.dir.space();
+        let disk = DiskUsage {
+            log: state.log.size_bytes(),
+            free: space.usable(),
+            min_free: space.floor(),
+        };
+        cleanup::may_compact(state.may_be_mirrored(), disk)
+    }
+
+    /// The position to fetch from the source, or `None` if this node is not mirroring the partition.
+    pub fn mirrored_position(&self) -> Option<Position> {
+        let state = self.state.lock();
+        let epoch = state.leader_epoch;
+        state.mirrors_under(epoch).then(|| state.position())
+    }
+
+    /// Appends records from the source, and returns the new fetch position.
+    pub fn append_from_source(
+        self: &Arc<Self>,
+        sent: FromSource<'_>,
+        now: TimestampMs,
+    ) -> Result<Position, MirrorError> {
+        let mut state = self.state.lock();
+        // A response to a fetch from before a truncation would leave a gap.
+        if !state.mirrors_under(sent.leader_epoch) || sent.offset > state.log.log_end_offset() {
+            return Err(MirrorError::Stale);
+        }
+        if !sent.records.is_empty() {
+            if !state.place.dir.space().admits(AppendOrigin::Client) {
+                return Err(MirrorError::DiskFull);
+            }
+            let epoch = state.leader_epoch;
+            match state.log.append_as_follower(sent.records, epoch, now) {
+                Ok(Some(info)) => self.appended(&mut state, &info),
+                Ok(None) => {
+                    let next = epoch_of(sent.records).filter(|next| *next > epoch);
+                    return match next {
+                        Some(next) => Err(MirrorError::NewEpoch(next)),
+                        // An incomplete batch arrives in full when it is fetched alone.
+                        None => Ok(state.position()),
+                    };
+                }
+                Err(AppendError::UnexpectedOffset { found, .. })
+                    if state.begins_within(found, sent.log_start) =>
+                {
+                    return Err(MirrorError::BeginsWithin(found));
+                }
+                Err(error) => {
+                    if let AppendError::Disk(cause) = &error {
+                        state.on_failed_write(self, cause);
+                    }
+                    return Err(error.into());
+                }
+            }
+        }
+        state.source_start = sent.log_start;
+        state.begin_with_source().map_err(AppendError::Disk)?;
+        Ok(state.position())
+    }
+
+    /// Aborts the transactions that the source left open in a promoted partition, and returns the offset at which this cluster's own
+    /// records start. `last_epoch` and `recorded` come from the metadata. Returns `None` if the call must be repeated later.
+    pub fn seal_at(
+        self: &Arc<Self>,
+        last_epoch: LeaderEpoch,
+        recorded: Option<i64>,
+        now: TimestampMs,
+    ) -> Option<Offset> {
+        let (own_from, markers) = {
+            let state = self.state.lock();
+            if state.mirrors || state.leading_epoch().is_err() || state.log.are_producers_unknown()
+            {
+                return None;
+            }
+            let log = &state.log;
+            let mut epochs = log.leader_epochs().entries().iter();
+            let own = epochs.find(|(epoch, _)| *epoch > last_epoch);
+            let is_copied = |first: Offset| {
+                sealing::is_copied(first.0, log.epoch_of(first), last_epoch, recorded)
+            };
+            let mut markers = Vec::new();
+            if log.producers().first_undecided_offset().is_some() {
+                for (id, producer) in log.producers().entries() {
+                    if producer.current_txn_first_offset.is_some_and(is_copied) {
+                        let marker = EndTxnMarker {
+                            committed: false,
+                            coordinator_epoch: producer.coordinator_epoch.max(0),
+                        };
+                        markers.push(marker.to_batch(id, producer.epoch, now));
+                    }
+                }
+            }
+            (own.map_or(log.log_end_offset(), |own| own.1), markers)
+        };
+        for marker in markers {
+            let origin = AppendOrigin::Marker {
+                transaction_version: 0,
+            };
+            self.append(&marker, origin, false, now).ok()?;
+            dohle_base::warn!(partition = %self, "aborted a transaction that the source cluster left open");
+        }
+        sealing::is_final(own_from.0, self.offsets().high_watermark.0).then_some(own_from)
+    }
+}
+
+/// The leader epoch of the first batch.
+fn epoch_of(records: &[u8]) -> Option<LeaderEpoch> {
+    let batch = next_batch(records).ok()??;
+    let header = BatchHeader::parse(batch).ok()?;
+    Some(header.leader_epoch)
+}
+
+#[cfg(test)]
+mod tests;

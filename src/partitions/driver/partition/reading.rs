@@ -1,0 +1,176 @@
+//! Reads a partition for a fetch, and registers the fetches that wait for more.
+//!
+//! Owned by the partition and protected by its lock.
+
+use std::sync::Arc;
+
+use super::tier::TierRead;
+use super::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest, State};
+use crate::fetch_waiter::FetchWaiter;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, NodeId};
+use dohle_log::{ReadError, Reads};
+use dohle_partition_logic::quota::Throttled;
+
+impl Partition {
+    /// Reads with or without blocking on the disk; see `Reads`. Only `Reads::Blocking` always returns a result.
+    pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
+        let mut state = self.state.lock();
+        state.check_epoch(request.current_leader_epoch)?;
+        if !request.is_repair() && (!request.any_replica || state.leader == NodeId::NONE) {
+            match request.isolation {
+                Isolation::LogEnd => state.replicating_epoch()?,
+                _ => state.leading_epoch()?,
+            };
+        }
+        let is_unconfirmed_leader = state.leading.is_some() && state.quorum.is_unconfirmed;
+        if is_unconfirmed_leader && request.isolation != Isolation::LogEnd {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        state.usable()?;
+        let mut outcome = ReadOutcome {
+            high_watermark: state.high_watermark,
+            last_stable_offset: state.last_stable_offset(),
+            log_start_offset: match request.isolation {
+                Isolation::LogEnd => state.log.log_start_offset(),
+                _ => state.log_start(),
+            },
+            log_end_offset: state.log.log_end_offset(),
+            slice: None,
+            more_readable: false,
+            aborted: None,
+            diverging: None,
+            preferred: None,
+            throttled: Throttled::default(),
+            held_back: false,
+            is_unsure: false,
+        };
+        let is_unconfirmed = |state: &State| {
+            request.isolation != Isolation::LogEnd && state.is_log_end_unconfirmed()
+        };
+        if request.offset > outcome.log_end_offset && is_unconfirmed(&state) {
+            return Err(ErrorCode::NotLeaderOrFollower.into());
+        }
+        // A log that is merely short must not look like a truncated one.
+        if request.offset > outcome.log_end_offset
+            && request.isolation != Isolation::LogEnd
+            && state.may_lag()
+        {
+            return Err(ErrorCode::OffsetOutOfRange.into());
+        }
+        if request.last_fetched_epoch != LeaderEpoch::UNKNOWN {
+            let led_in = state.leading.unwrap_or(LeaderEpoch::UNKNOWN);
+            let (epoch, end) = state
+                .log
+                .end_offset_up_to(request.last_fetched_epoch, led_in)
+                .ok_or(NotRead::Refused(ErrorCode::OffsetOutOfRange))?;
+            if epoch < request.last_fetched_epoch || end < request.offset {
+                if is_unconfirmed(&state) {
+                    return Err(ErrorCode::NotLeaderOrFollower.into());
+                }
+                outcome.diverging = Some((epoch, end));
+                return Ok(outcome);
+            }
+        }
+        if is_unconfirmed_leader && request.offset > outcome.log_end_offset && !request.is_repair()
+        {
+            // OFFSET_OUT_OF_RANGE would make the follower discard its log, without a call of `before_cut`.
+            outcome.diverging = Some((request.last_fetched_epoch, outcome.log_end_offset));
+            return Ok(outcome);
+        }
+        let request = match state.read_tier(self.tier_key(), &request, &mut outcome)? {
+            TierRead::Done => return Ok(outcome),
+            TierRead::Local(offset) => ReadRequest { offset, ..request },
+        };
+        let found = match request.is_repair() {
+            true => self.read_for_repair(&mut state, reads, &request, &mut outcome),
+            false => state.read_log(reads, &request, &mut outcome),
+        };
+        found.map_err(|error| match error {
+            ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange.into(),
+            ReadError::NotCached(missing) => NotRead::NotCached(missing),
+            ReadError::Io(error) => self.read_failed(&mut state, &error).into(),
+        })?;
+        // Only an empty response to a consumer needs certain leadership, because it implies that there are no more records. Committed records stay valid under
+        // any leader.
+        outcome.is_unsure = outcome.slice.is_none()
+            && request.isolation != Isolation::LogEnd
+            && state.leading.is_some()
+            && state.is_sole_leader().is_err();
+        Ok(outcome)
+    }
+
+    /// Reads, and blocks on the disk if necessary.
+    pub fn read(&self, request: ReadRequest) -> Result<ReadOutcome, ErrorCode> {
+        match self.read_as(Reads::Blocking, request) {
+            Ok(outcome) => Ok(outcome),
+            Err(NotRead::Refused(code)) => Err(code),
+            Err(NotRead::NotCached(_)) => Err(ErrorCode::KafkaStorageError),
+        }
+    }
+
+    /// Registers a waiting fetch, or wakes it immediately if the partition has changed since the read that returned `seen`.
+    pub fn watch(&self, waiter: &Arc<FetchWaiter>, seen: &ReadOutcome) {
+        let mut state = self.state.lock();
+        if waiter.isolation() == Isolation::LogEnd {
+            let news = seen.log_end_offset != state.log.log_end_offset();
+            let has_advanced = seen.high_watermark != state.high_watermark;
+            match &mut state.replicated {
+                Some(leading) if has_advanced && leading.has_reading_followers() => waiter.wake(),
+                Some(leading) if !news => leading.wait(waiter),
+                _ => waiter.wake(),
+            }
+            return;
+        }
+        let news = (seen.high_watermark, seen.last_stable_offset)
+            != (state.high_watermark, state.last_stable_offset());
+        if news || state.usable().is_err() || state.leader == NodeId::NONE {
+            waiter.wake();
+        } else {
+            state.readers.push(Arc::clone(waiter));
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn waiting_readers(&self) -> usize {
+        self.state.lock().readers.len()
+    }
+
+    pub fn unwatch(&self, waiter: &Arc<FetchWaiter>) {
+        let mut state = self.state.lock();
+        if let Some(at) = state.readers.iter().position(|r| Arc::ptr_eq(r, waiter)) {
+            state.readers.swap_remove(at);
+        } else if let Some(leading) = &mut state.replicated {
+            leading.leave(waiter);
+        }
+    }
+}
+
+impl State {
+    /// Reads the available records into `outcome`.
+    pub(super) fn read_log(
+        &self,
+        reads: Reads,
+        request: &ReadRequest,
+        outcome: &mut ReadOutcome,
+    ) -> Result<(), ReadError> {
+        let bound = outcome.bound(request.isolation);
+        let (offset, max_bytes) = (request.offset, request.max_bytes);
+        let log = &self.log;
+        outcome.slice = log.read_as(reads, offset, max_bytes, bound, request.min_one_batch)?;
+        if let Some(slice) = &mut outcome.slice {
+            slice.is_recent &= self.has_recent_append();
+        }
+        let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
+        outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));
+        if request.isolation == Isolation::ReadCommitted
+            || request.is_repair() && log.may_be_compacted()
+        {
+            outcome.aborted = Some(match next {
+                Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound))?,
+                None => Vec::new(),
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,190 @@
+//! A partition's lock, and the fetch sessions and the fetcher that subscribe to the partition's changes.
+//!
+//! Nothing polls a partition, so a missed notification would stall a reader forever. The lock therefore does the work, and no other code can forget it:
+//!
+//! * Acquiring the lock applies the heartbeats of the followers' sessions, so the followers' fetch times are always current.
+//! * Releasing the lock notifies the subscribers if the `Visible` state has changed. `replication::partition_changes` decides.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::{Partition, State};
+use crate::change_inbox::ChangeInbox;
+use dohle_base::state_machine::Tick;
+use dohle_host::{long_work, wakeups};
+use dohle_partition_logic::fetch_session::FetchKey;
+use dohle_partition_logic::partition_changes::Visible;
+
+#[derive(Debug, Default)]
+pub(super) struct Subscribers {
+    /// The sessions of followers come first.
+    list: Vec<Subscriber>,
+    /// The state when the lock was last released. Stale while there is no subscriber.
+    published: Visible,
+    version: u32,
+}
+
+#[derive(Debug)]
+struct Subscriber {
+    inbox: Arc<ChangeInbox>,
+    key: FetchKey,
+    /// The last heartbeat that was applied, or that preceded the subscription.
+    heartbeat: Tick,
+}
+
+impl Subscribers {
+    /// Makes all sessions read the partition again.
+    pub(super) fn invalidate(&mut self) {
+        self.version = self.version.wrapping_add(1);
+    }
+}
+
+/// The holder may be stuck in a write to a hanging disk, so a worker thread hands its connections to another thread before a long wait for the lock.
+#[derive(Debug)]
+pub(super) struct StateLock(Mutex<State>);
+
+impl StateLock {
+    pub(super) fn new(state: State) -> Self {
+        Self(Mutex::new(state))
+    }
+
+    pub(super) fn lock(&self) -> StateGuard<'_> {
+        StateGuard::new(long_work::lock(&self.0))
+    }
+
+    pub(super) fn try_lock_for(&self, timeout: Duration) -> Option<StateGuard<'_>> {
+        self.0.try_lock_for(timeout).map(StateGuard::new)
+    }
+}
+
+pub(super) struct StateGuard<'a> {
+    state: MutexGuard<'a, State>,
+    may_have_changed: bool,
+    /// Dropped after `state`, so that a woken thread finds the lock free.
+    _wakeups: wakeups::Delay,
+}
+
+impl<'a> StateGuard<'a> {
+    fn new(mut state: MutexGuard<'a, State>) -> Self {
+        state.apply_heartbeats();
+        Self {
+            state,
+            may_have_changed: false,
+            _wakeups: wakeups::delay(),
+        }
+    }
+}
+
+impl Deref for StateGuard<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl DerefMut for StateGuard<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        self.may_have_changed = true;
+        &mut self.state
+    }
+}
+
+impl Drop for StateGuard<'_> {
+    fn drop(&mut self) {
+        if self.may_have_changed && !self.state.subscribers.list.is_empty() {
+            self.state.publish();
+        }
+    }
+}
+
+impl State {
+    fn apply_heartbeats(&mut self) {
+        let Some(leading) = &mut self.replicated else {
+            return;
+        };
+        for subscriber in &mut self.subscribers.list {
+            let Some(node) = subscriber.inbox.follower else {
+                return;
+            };
+            let at = subscriber.inbox.heartbeat();
+            if std::mem::replace(&mut subscriber.heartbeat, at) < at {
+                leading
+                    .replicas
+                    .on_heartbeat(node, self.log.log_end_offset(), at);
+            }
+        }
+    }
+
+    fn visible(&self) -> Visible {
+        let leading = self.replicated.as_ref();
+        Visible {
+            version: self.subscribers.version,
+            is_open: self.closed.is_none(),
+            is_leader: self.leading_epoch().is_ok(),
+            has_reading_followers: leading.is_some_and(|leading| leading.has_reading_followers()),
+            last_epoch: self.log.latest_epoch(),
+            local_start: self.log.log_start_offset(),
+            log_start: self.log_start(),
+            last_stable: self.last_stable_offset(),
+            high_watermark: self.high_watermark,
+            log_end: self.log.log_end_offset(),
+            acknowledged_end: self.unflushed_acks.map(|acks| acks.end),
+            appended_bytes: self.appended_bytes,
+            readable_bytes: self.readable_bytes,
+            has_inherited_records: self.high_watermark < self.leading_from,
+        }
+    }
+
+    fn publish(&mut self) {
+        let now = self.visible();
+        let before = std::mem::replace(&mut self.subscribers.published, now);
+        if now != before {
+            self.subscribers
+                .list
+                .retain(|Subscriber { inbox, key, .. }| {
+                    let change = now.change_since(&before, inbox.interest);
+                    change.is_none_or(|change| inbox.add(key, change))
+                });
+        }
+    }
+}
+
+impl Partition {
+    /// Adds `key` to the inbox when the partition next changes. Subscribe before reading, so that no change is missed.
+    pub(crate) fn subscribe(&self, inbox: &Arc<ChangeInbox>, key: &FetchKey) {
+        let mut guard = self.state.lock();
+        let state = &mut *guard.state;
+        if state.subscribers.list.is_empty() {
+            state.subscribers.published = state.visible();
+        }
+        let list = &mut state.subscribers.list;
+        if list.iter().any(|known| Arc::ptr_eq(&known.inbox, inbox)) {
+            return;
+        }
+        if list.len() == list.capacity() {
+            list.retain(|known| !known.inbox.is_closed());
+            // Most partitions have one or two subscribers, and a vector would start with room for four.
+            list.reserve_exact(1 + list.len() / 4);
+        }
+        let subscriber = Subscriber {
+            inbox: Arc::clone(inbox),
+            key: key.clone(),
+            heartbeat: inbox.heartbeat(),
+        };
+        list.insert(inbox.follower.map_or(list.len(), |_| 0), subscriber);
+    }
+
+    pub(crate) fn unsubscribe(&self, inbox: &Arc<ChangeInbox>) {
+        let list = &mut self.state.lock().subscribers.list;
+        list.retain(|known| !Arc::ptr_eq(&known.inbox, inbox));
+    }
+
+    /// Whether this broker has a replica that is outside the ISR. An observer's copy is not a replica.
+    pub(crate) fn is_out_of_sync(&self) -> bool {
+        self.state.lock().is_out_of_sync
+    }
+}

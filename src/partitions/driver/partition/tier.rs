@@ -1,0 +1,377 @@
+//! A partition's view of its remote tier. `dohle_tiered_logic` makes the decisions, and the tiered storage service executes them.
+//!
+//! The local log knows only whether a tier exists. The start of the local log is the *local* log start offset, which is also what followers
+//! replicate. The log start offset that clients see comes from the tier's head. Tiered records are never lost: a leader whose log lacks some of them
+//! restarts its log at the end of the tier.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::following::FollowError;
+use super::{Isolation, Partition, ReadOutcome, ReadRequest, State};
+use crate::fetch_waiter::FetchWaiter;
+use crate::remote_log::{RemoteLogSlot, RemoteRange, RemoteRead};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_controller::topics::is_internal;
+use dohle_log::TimestampOffset;
+use dohle_partition_logic::fetcher::Position;
+use dohle_tiered_logic::policy::{self, LeaderView, LocalSegment};
+use dohle_tiered_logic::{TierHead, TierKey};
+
+#[derive(Debug)]
+pub(super) struct Tier {
+    head: Arc<TierHead>,
+    remote: RemoteLogSlot,
+}
+
+/// Where a read that starts before the local log continues.
+pub(super) enum TierRead {
+    Done,
+    Local(Offset),
+}
+
+impl State {
+    /// The head of the tier, unless there is none or it is retired.
+    pub(super) fn tier_head(&self) -> Option<&Arc<TierHead>> {
+        let head = self.tier.as_ref().map(|tier| &tier.head);
+        head.filter(|head| !head.is_retired)
+    }
+
+    fn tier_ahead_of_log(&self) -> Option<&Arc<TierHead>> {
+        let is_due = self.is_behind_tier && self.usable().is_ok() && self.trust.yields().is_none();
+        self.tier_head().filter(|_| is_due)
+    }
+
+    /// The log start offset over both tiers.
+    pub(super) fn log_start(&self) -> Offset {
+        let local = self.log.log_start_offset();
+        match self.tier_head() {
+            Some(head) if head.live_list().is_some() => head.start,
+            Some(head) => head.start.max(local),
+            None => local,
+        }
+    }
+
+    fn remote_range(&self, key: TierKey) -> Option<RemoteRange> {
+        let head = self.tier_head()?;
+        let offsets = head.start..head.end().min(self.log.log_start_offset());
+        (!offsets.is_empty()).then(|| RemoteRange {
+            key,
+            head: Arc::clone(head),
+            offsets,
+        })
+    }
+
+    /// Compares a leader's log with the head, and applies the head's log start offset. Followers get that offset from the leader.
+    pub(super) fn check_tier(&mut self) {
+        let is_tiered = self.tier_head().is_some();
+        self.log.set_tiered(is_tiered);
+        let head = self
+            .tier_head()
+            .filter(|_| self.leading.is_some() && !self.mirrors && !self.quorum.is_unconfirmed);
+        let Some(head) = head.cloned() else {
+            self.is_behind_tier = false;
+            return;
+        };
+        let log = &self.log;
+        let epoch_before = |end: Offset| {
+            log.epoch_of(end.plus(-1))
+                .filter(|_| end > log.log_start_offset())
+        };
+        self.is_behind_tier = policy::is_behind_tier(&head, log.log_end_offset(), epoch_before);
+        if !self.is_behind_tier {
+            // Raise the high watermark to the head's log start offset. That is safe, because a former leader's high watermark had reached it.
+            self.high_watermark = self.high_watermark.max(head.start);
+            // This changes only memory, and cannot fail.
+            let _ = self.log.delete_records_before(head.start);
+        }
+    }
+
+    /// Whether a follower's log ends at the local log start offset, in an epoch that neither tier can confirm. Its records may have diverged in an
+    /// unclean election, and a crash could move its local log start offset back to them.
+    fn has_unconfirmed_records(&self, request: &ReadRequest) -> bool {
+        let Some(list) = self.tier_head().and_then(|head| head.live_list()) else {
+            return false;
+        };
+        let (offset, epoch) = (request.offset, request.last_fetched_epoch);
+        let first = self.log.leader_epochs().entries().first();
+        request.isolation == Isolation::LogEnd
+            && offset == self.log.log_start_offset()
+            && offset > self.log_start()
+            && epoch != LeaderEpoch::UNKNOWN
+            && first.is_some_and(|(first, _)| epoch < *first)
+            && (list.end, list.last_epoch) != (offset, epoch)
+    }
+
+    /// Handles an offset that is below the log start offset of either tier.
+    pub(super) fn read_tier(
+        &self,
+        key: TierKey,
+        request: &ReadRequest,
+        outcome: &mut ReadOutcome,
+    ) -> Result<TierRead, ErrorCode> {
+        if self.has_unconfirmed_records(request) {
+            // The follower restarts its log, with this leader's producer state.
+            return Err(ErrorCode::OffsetMovedToTieredStorage);
+        }
+        let local_start = self.log.log_start_offset();
+        // A follower may not have applied the head yet.
+        let may_lag = self.leading.is_none() && self.config.remote_storage_enable;
+        let is_tiered = self.tier_head().is_some() || may_lag;
+        if !is_tiered || request.is_repair() || request.offset >= local_start.max(self.log_start())
+        {
+            return Ok(TierRead::Local(request.offset));
+        }
+        if request.isolation == Isolation::LogEnd {
+            return match request.offset {
+                offset if offset >= local_start => Ok(TierRead::Local(offset)),
+                offset if offset >= self.log_start() => Err(ErrorCode::OffsetMovedToTieredStorage),
+                _ => Err(ErrorCode::OffsetOutOfRange),
+            };
+        }
+        let range = self.remote_range(key);
+        let range = range.filter(|range| range.offsets.contains(&request.offset));
+        let read = match (range, self.tier.as_ref().and_then(|tier| tier.remote.get())) {
+            (Some(range), Some(remote)) => remote.read(&range, request),
+            (Some(_), None) => RemoteRead::Failed(ErrorCode::KafkaStorageError),
+            // A follower's metadata may be older than the log start offset that it got from its leader.
+            (None, _) if self.leading.is_none() => {
+                RemoteRead::Failed(ErrorCode::NotLeaderOrFollower)
+            }
+            (None, _) if request.offset < self.log_start() => {
+                RemoteRead::Failed(ErrorCode::OffsetOutOfRange)
+            }
+            (None, _) => RemoteRead::Exhausted,
+        };
+        let is_committed = request.isolation == Isolation::ReadCommitted;
+        outcome.aborted = is_committed.then(Vec::new);
+        match read {
+            RemoteRead::Ready(slice, aborted) => {
+                outcome.aborted = is_committed.then_some(aborted);
+                (outcome.slice, outcome.more_readable) = (Some(slice), true);
+            }
+            RemoteRead::TooLarge => {}
+            RemoteRead::Loading => outcome.hold_back(),
+            RemoteRead::Exhausted if self.leading.is_none() => {
+                return Err(ErrorCode::NotLeaderOrFollower);
+            }
+            RemoteRead::Exhausted => return Ok(TierRead::Local(local_start)),
+            RemoteRead::Failed(code) => return Err(code),
+        }
+        Ok(TierRead::Done)
+    }
+}
+
+impl Partition {
+    pub fn tier_key(&self) -> TierKey {
+        (self.topic_id, self.index)
+    }
+
+    /// Applies a committed tier head. For a new partition or a new leader, call this before `on_metadata`.
+    pub fn set_tier(&self, head: Option<&Arc<TierHead>>, remote: &RemoteLogSlot) {
+        let mut state = self.state.lock();
+        let before = state.log.log_start_offset();
+        state.tier = head.map(|head| {
+            Box::new(Tier {
+                head: Arc::clone(head),
+                remote: Arc::clone(remote),
+            })
+        });
+        state.check_tier();
+        if state.log.log_start_offset() != before {
+            state.wake_readers();
+        }
+    }
+
+    /// The head of the tier, unless there is none or it is retired.
+    pub fn tier_head(&self) -> Option<Arc<TierHead>> {
+        self.state.lock().tier_head().cloned()
+    }
+
+    /// Returns `None` unless this broker leads the partition, and the partition has or needs a tier. A mirror topic is tiered only after its
+    /// promotion. May block on the disk.
+    pub fn tier_view(&self, now: TimestampMs) -> io::Result<Option<LeaderView>> {
+        let mut state = self.state.lock();
+        // Coordinators load only the local log, so internal topics are never tiered.
+        let is_enabled = state.config.remote_storage_enable && !is_internal(&self.topic);
+        let is_relevant = is_enabled || state.tier.is_some();
+        if !is_relevant
+            || state.mirrors
+            || state.leading_epoch().is_err()
+            || state.check_settled().is_err()
+        {
+            return Ok(None);
+        }
+        let mut segments = Vec::with_capacity(state.log.segment_count());
+        for at in 0..state.log.segment_count() {
+            let written = state.log.segment_write_time(at, now)?;
+            let extent = state.log.segment_extent(at);
+            segments.extend(extent.map(|(offsets, bytes)| LocalSegment {
+                start: offsets.start,
+                end: offsets.end,
+                bytes,
+                written,
+            }));
+        }
+        let held_from = state.held_from(now);
+        let bound = state.cleanup_bound(now);
+        let (expired_below, oversized_below) = state.log.retention_offsets(bound, now)?;
+        Ok(Some(LeaderView {
+            leader_epoch: state.reign,
+            now,
+            config: Arc::clone(&state.config),
+            head: state.tier.as_ref().map(|tier| Arc::clone(&tier.head)),
+            local_start: state.log.log_start_offset(),
+            last_stable_offset: state.last_stable_offset(),
+            segments,
+            expired_below,
+            oversized_below,
+            held_from,
+        }))
+    }
+
+    /// Closes the active segment, so that it can be uploaded. It blocks on the disk.
+    pub fn roll_for_upload(&self) -> io::Result<()> {
+        let mut state = self.state.lock();
+        match state.leading_epoch().and(state.check_settled()) {
+            Ok(()) => state.log.roll(),
+            Err(_) => Ok(()),
+        }
+    }
+
+    /// Moves the local log start offset up to `offset`, but never beyond the tier. `delete_old_segments` then removes the files.
+    pub fn release_tiered(&self, term_epoch: LeaderEpoch, offset: Offset) -> io::Result<()> {
+        let mut state = self.state.lock();
+        let Some(head) = state.tier_head().filter(|_| state.leads_since(term_epoch)) else {
+            return Ok(());
+        };
+        let offset = offset.min(head.end()).min(state.high_watermark);
+        state.log.delete_records_before(offset)?;
+        if let Some(leading) = &mut state.replicated {
+            leading.wake_followers();
+        }
+        Ok(())
+    }
+
+    /// Whether `delete_old_segments` would delete files that the tier has made unnecessary.
+    pub fn has_released_segments(&self) -> bool {
+        let state = self.state.lock();
+        let log = &state.log;
+        state.tier_head().is_some()
+            && log.size_bytes() > 0
+            && log.end_of(0) <= log.log_start_offset()
+    }
+
+    /// Whether tiered storage can have work for this replica even if it does not change.
+    pub fn may_have_tier_work(&self) -> bool {
+        self.has_released_segments() || {
+            let state = self.state.lock();
+            state.leading.is_some() && !state.mirrors
+        }
+    }
+
+    /// Makes the partition reject requests until `resume_after_tier`, unless the log has grown beyond `log_end`. Returns whether this call paused the
+    /// partition.
+    pub fn pause_for_tier(&self, log_end: Offset) -> bool {
+        let mut state = self.state.lock();
+        let can_pause = !state.awaits_tier && state.log.log_end_offset() == log_end;
+        state.awaits_tier |= can_pause;
+        can_pause
+    }
+
+    pub fn resume_after_tier(&self) {
+        self.state.lock().awaits_tier = false;
+    }
+
+    /// The head of the tier, if this leader must call `restart_after_tier`.
+    pub fn tier_ahead_of_log(&self) -> Option<Arc<TierHead>> {
+        self.state.lock().tier_ahead_of_log().cloned()
+    }
+
+    /// Restarts a leader's log at `end`, if the log is behind the tier and the tier still ends there. `producers` is the producer snapshot at that
+    /// offset, or empty. Returns whether the log was restarted; nothing is appended before `Partitions::settle_cuts`. It blocks on the disk.
+    pub fn restart_after_tier(self: &Arc<Self>, end: Offset, producers: &[u8]) -> bool {
+        let mut state = self.state.lock();
+        let is_due = state
+            .tier_ahead_of_log()
+            .is_some_and(|head| head.end() == end);
+        let Some(epoch) = state.leading.filter(|_| is_due) else {
+            return false;
+        };
+        dohle_base::warn!(
+            partition = %self, log_end = %state.log.log_end_offset(), tiered_end = end.0,
+            "the local log lacks records of the remote tier; restarting it at the end of the tier"
+        );
+        let log_end = state.log.log_end_offset();
+        if end < log_end
+            && let Ok(Some(folder)) = state.log.copy_to_stray(end..log_end)
+        {
+            state.place.dir.strays_added(1);
+            dohle_base::warn!(partition = %self, folder = %folder.display(), "saved a copy of the diverged records before discarding them");
+        }
+        let restarted = self.truncate_locked(&mut state, |state| {
+            Ok(state.log.restart_with_producers(end, producers)?)
+        });
+        if let Err(error) = restarted {
+            dohle_base::error!(partition = %self, %error, "failed to restart the local log");
+            return false;
+        }
+        state.log.assign_epoch_start(epoch, end);
+        (state.leading_from, state.is_behind_tier) = (end, false);
+        true
+    }
+
+    /// The producer state for a follower that starts at `offset`; `None` if the partition has no tier.
+    pub fn export_producers(&self, offset: Offset) -> Option<Vec<u8>> {
+        let state = self.state.lock();
+        state
+            .tier_head()
+            .map(|_| state.log.export_producers(offset))
+    }
+
+    /// Like `start_again_at`, with the leader's producer state for that offset.
+    pub fn start_with_producers(
+        self: &Arc<Self>,
+        leader_epoch: LeaderEpoch,
+        offset: Offset,
+        producers: &[u8],
+    ) -> Result<Position, FollowError> {
+        self.cut(leader_epoch, |state| {
+            Ok(state.log.restart_with_producers(offset, producers)?)
+        })
+    }
+
+    /// Wakes `waiter` when the download for a held-back read has finished. Returns how long a fetch should wait for the download.
+    pub fn watch_download(&self, waiter: &Arc<FetchWaiter>, offset: Offset) -> Duration {
+        let state = self.state.lock();
+        let Some(remote) = state.tier.as_ref().and_then(|tier| tier.remote.get()) else {
+            return Duration::ZERO;
+        };
+        remote.watch(self.tier_key(), offset, waiter);
+        remote.max_wait()
+    }
+
+    /// Finds the first record that is no longer local and whose timestamp is at least `timestamp`. Call this after the local search, so that a
+    /// segment that is deleted locally between the two searches is not missed.
+    pub async fn search_tier(
+        &self,
+        timestamp: TimestampMs,
+    ) -> Result<Option<TimestampOffset>, ErrorCode> {
+        let search = {
+            let state = self.state.lock();
+            let Some(range) = state.remote_range(self.tier_key()) else {
+                return Ok(None);
+            };
+            let remote = state.tier.as_ref().and_then(|tier| tier.remote.get());
+            remote
+                .ok_or(ErrorCode::KafkaStorageError)?
+                .search(range, timestamp)
+        };
+        search.await
+    }
+}
+
+#[cfg(test)]
+mod tests;

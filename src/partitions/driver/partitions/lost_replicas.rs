@@ -1,0 +1,156 @@
+//! Reports partitions that restart with an empty log because their disk was replaced. If another replica has all the records, they are
+//! replicated and nothing is lost. If the local replica becomes the leader instead, the records are lost without clients noticing, so a
+//! warning is logged.
+//!
+//! A log can also lose records without a disk replacement. Evidence of that found at startup is passed to `replication::trust`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+
+use super::Partitions;
+use dohle_base::types::{NodeId, Offset, PartitionId, TopicId, TopicPartition, Zxid};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::records::DirectoryId;
+use dohle_controller::topic_image::{PartitionState, TopicImage};
+use dohle_log::FoundLog;
+use dohle_partition_logic::trust::LogConfidence;
+
+#[derive(Debug, Default)]
+pub(super) struct RecreatedReplicas {
+    /// Partitions for which it is not yet known whether another replica has all records.
+    waiting: Mutex<BTreeMap<TopicId, BTreeSet<PartitionId>>>,
+    /// None of the current log directories was used by this node's previous process.
+    has_new_disks: AtomicBool,
+    /// The disks are an old copy: they were last written by a process that ran before the previous one.
+    is_old_copy: AtomicBool,
+}
+
+impl RecreatedReplicas {
+    fn add(&self, topic: TopicId, index: PartitionId) {
+        self.waiting.lock().entry(topic).or_default().insert(index);
+    }
+
+    pub(super) fn forget(&self, topic: TopicId) {
+        self.waiting.lock().remove(&topic);
+    }
+
+    /// Takes the waiting partitions that this node now leads, so that each is returned only once. Partitions that have caught up with another leader
+    /// have lost nothing, and are dropped from the list.
+    fn take_led(&self, topic: &TopicImage, me: NodeId) -> Vec<i32> {
+        let mut all = self.waiting.lock();
+        let Some(waiting) = all.get_mut(&topic.id) else {
+            return Vec::new();
+        };
+        let mut led = Vec::new();
+        waiting.retain(|index| {
+            let Some(state) = topic.partition(*index) else {
+                return false;
+            };
+            if state.leader == me {
+                led.push(index.0);
+            }
+            state.leader == NodeId::NONE || !state.isr.contains(&me)
+        });
+        if waiting.is_empty() {
+            all.remove(&topic.id);
+        }
+        led
+    }
+}
+
+impl Partitions {
+    /// Must be called before this process registers, while the metadata still has the previous process's disks.
+    pub fn compare_disks(&self, image: &MetadataImage) {
+        let has_new_disks = self.has_other_disks(image);
+        let known = &self.recreated.has_new_disks;
+        known.store(has_new_disks, Ordering::Relaxed);
+    }
+
+    /// Must also be called before this process registers. `ended_cleanly` is the broker epoch of the process that closed these logs.
+    pub fn compare_stops(&self, image: &MetadataImage, ended_cleanly: Option<Zxid>) {
+        let last = image.broker(self.me).map(|broker| broker.epoch);
+        if ended_cleanly
+            .zip(last)
+            .is_some_and(|(ended, last)| ended < last)
+        {
+            dohle_base::warn!(
+                "the log directories are older than this broker's last run and may have been restored from a backup; the replicas cannot become leaders until they have caught up"
+            );
+            self.recreated.is_old_copy.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// How far a replica's log can be trusted, whether it was found or is about to be created.
+    pub(super) fn confidence_in(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        found: Option<&FoundLog>,
+    ) -> LogConfidence {
+        if self.started.load(Ordering::Acquire) {
+            return LogConfidence::None;
+        }
+        let mut stores = self.logs.stores().iter();
+        let owed = match found {
+            Some(found) => found.is_short().then_some(found.high_watermark),
+            None => stores.find_map(|store| store.vanished_of(name, id)),
+        };
+        match owed {
+            Some(owed) => {
+                let end = found.map_or(0, |found| found.log.log_end_offset().0);
+                dohle_base::warn!(partition = %name, end, committed = owed.0, "log is missing committed records");
+                LogConfidence::Short(owed)
+            }
+            None if self.recreated.is_old_copy.load(Ordering::Relaxed) => {
+                LogConfidence::Short(Offset::ZERO)
+            }
+            None => LogConfidence::Unproven,
+        }
+    }
+
+    /// Called when an empty log was created for a partition that may have had records here.
+    pub(super) fn note_created(&self, topic: TopicId, index: PartitionId, state: &PartitionState) {
+        let before = state.directory(self.me);
+        let is_gone = match before.is_reserved() {
+            // Logs created after startup belong to new replicas.
+            true => {
+                self.recreated.has_new_disks.load(Ordering::Relaxed)
+                    && !self.started.load(Ordering::Acquire)
+            }
+            false => !self.is_local_directory(before),
+        };
+        // An unclean election has restarted the partition with an empty log.
+        if is_gone || state.recovering && state.leader == self.me {
+            self.recreated.add(topic, index);
+        }
+    }
+
+    pub(super) fn log_recreated(&self, topic: &TopicImage) {
+        let partitions = self.recreated.take_led(topic, self.me);
+        if !partitions.is_empty() {
+            dohle_base::warn!(
+                topic = %topic.name,
+                ?partitions,
+                "recreating partitions with empty logs: their disk is missing, and no other replica has all of their records"
+            );
+        }
+    }
+
+    fn is_local_directory(&self, directory: DirectoryId) -> bool {
+        let mut places = self.dirs.places().iter();
+        places.any(|place| place.id() == Some(directory))
+    }
+
+    /// Whether this node's last registration has none of its current directories.
+    fn has_other_disks(&self, image: &MetadataImage) -> bool {
+        let registered = image.broker(self.me);
+        registered.is_some_and(|broker| {
+            !broker
+                .directories
+                .iter()
+                .any(|dir| self.is_local_directory(*dir))
+        })
+    }
+}

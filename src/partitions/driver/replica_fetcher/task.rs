@@ -1,0 +1,626 @@
+//! One fetcher task: a connection to a leader, its fetch session, and the partitions replicated over it.
+//!
+//! The task continues to fetch while earlier records are being flushed, and reports each flush to the leader
+//! (`replication::flush_pipeline`). `replication::fetcher` builds the requests, and the partitions append the records. Adding a partition
+//! interrupts a waiting fetch (`replication::fetch_interrupt`), because that partition's producers are waiting for this replica.
+
+mod truncation;
+
+use std::collections::HashMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{Notify, mpsc};
+
+use super::log_starts::UnstoredStarts;
+use super::{Change, FetcherParts, TaskId};
+use crate::change_feed::ChangeFeed;
+use crate::partition::Partition;
+use crate::partition::following::{FollowError, FromLeader};
+use dohle_base::error::ErrorCode;
+use dohle_base::memory::{Purpose, budget};
+use dohle_base::metrics::events::Event;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use dohle_host::timer::Timer;
+use dohle_host::{long_work, monotonic_clock, wall_clock};
+use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
+use dohle_partition_logic::diverging::LeadersEpoch;
+use dohle_partition_logic::fetch_interrupt::InterruptSupport;
+use dohle_partition_logic::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
+use dohle_partition_logic::flush_pipeline::FlushPipeline;
+use dohle_partition_logic::partition_changes::Interest;
+use dohle_partition_logic::quota::Side;
+use dohle_protocol::durable_offsets::{self, DurableOffset, DurableOffsets, FetchId, FlushReport};
+use dohle_protocol::messages::fetch_request::{
+    FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
+};
+use dohle_protocol::messages::fetch_response::PartitionData;
+use dohle_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
+
+const RECONNECT_AFTER: Duration = Duration::from_millis(50);
+/// The fetch timeout. A leader responds slightly later than the fetch's maximum wait.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
+
+type Connecting = BoxFuture<'static, Result<BrokerConnection, ConnectionError>>;
+
+pub(super) struct Task {
+    parts: FetcherParts,
+    id: TaskId,
+    changes: mpsc::UnboundedReceiver<Change>,
+    partitions: HashMap<FollowedPartition, Arc<Partition>>,
+    fetcher: Fetcher,
+    pipeline: FlushPipeline,
+    /// Notified when a partition in the pipeline has been flushed.
+    flushed: Arc<Notify>,
+    flush_timer: Timer,
+    /// The partitions whose logs may no longer end at their fetch positions.
+    feed: ChangeFeed,
+    connection: Option<BrokerConnection>,
+    interrupts: InterruptSupport,
+    /// The leader is unreachable, and that has been logged.
+    unreachable: bool,
+    /// Partitions whose logs must be truncated at the damaged range before the next fetch.
+    to_recopy: Vec<Arc<Partition>>,
+    unstored_starts: Arc<UnstoredStarts>,
+}
+
+/// The follow-up work from one response.
+#[derive(Default)]
+struct Work {
+    diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
+    out_of_range: Vec<Arc<Partition>>,
+    begins_within: Vec<BeginsWithin>,
+}
+
+/// A log that restarts at `offset`, and its first data. Either the leader's log starts inside a batch, or an observer's copy is stale.
+struct BeginsWithin {
+    partition: Arc<Partition>,
+    offset: Offset,
+    leader_epoch: LeaderEpoch,
+    data: PartitionData,
+}
+
+impl Task {
+    pub(super) fn new(
+        parts: FetcherParts,
+        id: TaskId,
+        changes: mpsc::UnboundedReceiver<Change>,
+    ) -> Self {
+        Self {
+            parts,
+            id,
+            changes,
+            partitions: HashMap::new(),
+            fetcher: Fetcher::default(),
+            pipeline: FlushPipeline::default(),
+            flushed: Arc::default(),
+            flush_timer: Timer::default(),
+            feed: ChangeFeed::new(Interest::Position),
+            connection: None,
+            interrupts: InterruptSupport::Unknown,
+            unreachable: false,
+            to_recopy: Vec::new(),
+            unstored_starts: Arc::default(),
+        }
+    }
+
+    /// Runs until the channel of partition changes is closed.
+    pub(super) async fn run(self, own_changes: mpsc::WeakUnboundedSender<Change>) {
+        let (id, partitions) = (self.id, Arc::clone(&self.parts.partitions));
+        let storing = Arc::clone(&self.unstored_starts).run(Arc::clone(&partitions), own_changes);
+        tokio::select! {
+            () = self.replicate() => {}
+            () = storing => {}
+        }
+        partitions.events.emit(|| Event::FetcherLag(id, None));
+    }
+
+    async fn replicate(mut self) {
+        loop {
+            long_work::for_partitions(self.changes.len(), || {
+                while let Ok(change) = self.changes.try_recv() {
+                    self.take(change);
+                }
+            });
+            if !self.to_recopy.is_empty() {
+                self.recopy().await;
+            }
+            self.realign_changed();
+            self.parts
+                .partitions
+                .events
+                .emit(|| Event::FetcherLag(self.id, self.fetcher.max_lag()));
+            if self.connection.is_none() {
+                self.forget_leader_support();
+            }
+            self.refresh_pipeline();
+            let Some(unflushed) = self.pipeline.for_fetch(monotonic_clock()) else {
+                if !self.wait_for_flush().await {
+                    return;
+                }
+                continue;
+            };
+            self.hold_back();
+            let Some(next) = self.fetcher.next_fetch(monotonic_clock()) else {
+                if !self.wait_for_change().await {
+                    return;
+                }
+                continue;
+            };
+            match self.fetch(next, unflushed).await {
+                Ok(Some(answer)) => {
+                    self.parts
+                        .partitions
+                        .events
+                        .emit(|| Event::FetcherResponse(self.id));
+                    let is_idle = answer.responses.is_empty();
+                    self.take_answer(answer).await;
+                    self.trim_buffer(is_idle);
+                }
+                Ok(None) => {}
+                Err(error) => {
+                    self.lose_connection(&error);
+                    tokio::time::sleep(RECONNECT_AFTER).await;
+                }
+            }
+        }
+    }
+
+    fn take(&mut self, change: Change) {
+        match change {
+            Change::Follow(partition) | Change::NewEpoch(partition) => {
+                let key = (partition.topic_id, partition.index);
+                self.feed.subscribe(&partition);
+                match partition.begin_following() {
+                    Some((position, _)) => {
+                        self.fetcher.follow(key, position);
+                        self.pipeline.track(key, position, 0);
+                        self.unstored_starts.check(&partition);
+                        self.partitions.insert(key, partition);
+                    }
+                    // The replica is now the leader, or was removed. That change is also sent to this task.
+                    None => self.fetcher.unfollow(key),
+                }
+            }
+            Change::Recopy(partition) => self.to_recopy.push(partition),
+            Change::ReportAgain(key) => {
+                if let Some(partition) = self.partitions.get(&key).cloned() {
+                    self.take(Change::Follow(partition));
+                }
+            }
+            Change::Unfollow(key) => {
+                if let Some(partition) = self.partitions.remove(&key) {
+                    self.feed.unsubscribe(&partition);
+                }
+                self.pipeline.forget(key);
+                self.fetcher.unfollow(key);
+                self.to_recopy
+                    .retain(|log| (log.topic_id, log.index) != key);
+            }
+            Change::Release(handover) => {
+                self.take(Change::Unfollow(handover.key()));
+                handover.complete();
+            }
+        }
+    }
+
+    /// Resets the fetcher's position to the local log's if the two differ, and returns whether they did.
+    fn realign(&mut self, key: FollowedPartition, partition: &Partition) -> bool {
+        let Some(position) = partition.position() else {
+            // The partition is closed, or this node leads it. Stop fetching, because a fetch would acknowledge records that this replica cannot
+            // serve.
+            self.pipeline.forget(key);
+            self.fetcher.unfollow(key);
+            return true;
+        };
+        let is_stale = self.fetcher.realign(key, position);
+        if is_stale {
+            dohle_base::debug!(%partition, offset = position.offset.0, "fetch offset does not match the log end; continuing from the log end");
+            self.pipeline.track(key, position, 0);
+        }
+        is_stale
+    }
+
+    /// Checks the partitions that were truncated or closed, because an idle partition gets no response that would reveal a stale position.
+    fn realign_changed(&mut self) {
+        let changed = self.feed.take();
+        long_work::for_partitions(changed.len(), || {
+            for key in changed {
+                if let Some(partition) = self.partitions.get(&key).cloned() {
+                    self.feed.subscribe(&partition);
+                    self.realign(key, &partition);
+                }
+            }
+        });
+    }
+
+    /// Keeps the receive buffer only while records are arriving and no other fetcher is likely to need the memory.
+    fn trim_buffer(&mut self, is_idle: bool) {
+        let is_short =
+            || budget().available_bytes(Purpose::Replication) < budget().limit_bytes() / 4;
+        if let Some(connection) = &mut self.connection {
+            connection.release_buffer_if(|| is_idle || is_short());
+        }
+    }
+
+    /// Must not run while a fetch is in progress, because that fetch's records would be appended after a gap.
+    async fn recopy(&mut self) {
+        let (logs, partitions) = (
+            std::mem::take(&mut self.to_recopy),
+            Arc::clone(&self.parts.partitions),
+        );
+        let keys: Vec<FollowedPartition> =
+            logs.iter().map(|log| (log.topic_id, log.index)).collect();
+        let cut = tokio::task::spawn_blocking(move || {
+            // If the truncation fails, the log keeps its damage and is reviewed again later.
+            logs.iter().for_each(|log| drop(log.discard_from_damage()));
+            partitions.settle_cuts(&logs);
+        });
+        if cut.await.is_ok() {
+            keys.into_iter()
+                .for_each(|key| self.take(Change::ReportAgain(key)));
+        }
+    }
+
+    /// Records a new position, which was reached by appending `bytes`.
+    fn advance(&mut self, key: FollowedPartition, position: Position, bytes: usize) {
+        self.fetcher.moved(key, position);
+        self.pipeline.track(key, position, bytes);
+        if let Some(partition) = self.partitions.get(&key) {
+            self.unstored_starts.check(partition);
+        }
+    }
+
+    /// Returns the durable offsets that have changed.
+    fn refresh_pipeline(&mut self) -> Vec<DurableOffset> {
+        let refreshed = self.pipeline.refresh(monotonic_clock(), |key, epoch| {
+            self.partitions
+                .get(&key)?
+                .flush_progress(epoch, &self.flushed)
+        });
+        // If one of these partitions must be followed again, this task will receive a change for it.
+        for key in refreshed.lost {
+            self.fetcher.unfollow(key);
+        }
+        refreshed.advanced
+    }
+
+    /// Returns false when the node stops.
+    async fn wait_for_flush(&mut self) -> bool {
+        let wait = self.pipeline.fetch_due().map_or(RESPONSE_TIMEOUT, until);
+        tokio::select! {
+            () = self.flushed.notified() => true,
+            () = self.flush_timer.sleep_until(tokio::time::Instant::now() + wait) => true,
+            change = self.changes.recv() => change.map(|change| self.take(change)).is_some(),
+        }
+    }
+
+    /// Leaves out throttled, out-of-sync replicas while their quota is exceeded.
+    fn hold_back(&mut self) {
+        let exceeded = self.parts.quotas.exceeded(Side::Follower);
+        if !exceeded.is_any() {
+            return;
+        }
+        let waiting = self.fetcher.behind().filter_map(|key| {
+            let throttled = self.partitions.get(&key)?.throttled();
+            Some((key, exceeded.until(throttled)?))
+        });
+        for (key, until) in waiting.collect::<Vec<_>>() {
+            self.fetcher.hold_back(key, until);
+        }
+    }
+
+    /// Returns false once the channel is closed.
+    async fn wait_for_change(&mut self) -> bool {
+        let rest = self.fetcher.next_deadline().map(until);
+        let change = match rest {
+            Some(rest) => match tokio::time::timeout(rest, self.changes.recv()).await {
+                Ok(change) => change,
+                Err(_) => return true,
+            },
+            None => {
+                // There is nothing to fetch, so do not keep a connection open on the leader.
+                self.connection = None;
+                self.fetcher.begin_again();
+                self.changes.recv().await
+            }
+        };
+        let more = change.is_some();
+        change.into_iter().for_each(|change| self.take(change));
+        more
+    }
+
+    fn lose_connection(&mut self, error: &ConnectionError) {
+        if !std::mem::replace(&mut self.unreachable, true) {
+            dohle_base::warn!(leader = self.id.0.0, %error, "cannot fetch from the leader; retrying until it responds or leadership changes");
+        }
+        self.connection = None;
+        self.fetcher.begin_again();
+    }
+
+    /// The next connection may reach a leader that runs another release.
+    fn forget_leader_support(&mut self) {
+        self.pipeline.on_disconnected();
+        self.interrupts = InterruptSupport::Unknown;
+    }
+
+    fn connect(&self, delay_ms: u64) -> Connecting {
+        let (parts, (leader, number)) = (self.parts.clone(), self.id);
+        Box::pin(async move {
+            if delay_ms > 0 {
+                tokio::time::sleep(Duration::from_millis(delay_ms)).await;
+            }
+            let client = format!("broker-{}-fetcher-{number}", parts.me);
+            let (image, config) = (parts.metadata.image(), parts.config.load_full());
+            let caller = Caller {
+                me: parts.me,
+                config: &config,
+                keys: &parts.own_keys,
+            };
+            let mut connection = BrokerConnection::to(leader, caller, client, &image).await?;
+            connection.lease_responses();
+            if config.replica_unreachable_timeout_ms > 0 && !parts.partitions.is_observer() {
+                connection.detect_dead_peer();
+            }
+            Ok(connection)
+        })
+    }
+
+    /// Returns `None` if the fetch was abandoned for a new connection.
+    async fn fetch(
+        &mut self,
+        next: NextFetch,
+        offsets: Vec<DurableOffset>,
+    ) -> Result<Option<FetchResponse>, ConnectionError> {
+        let (fetch, has_unflushed) = (FetchId(rand::random()), !offsets.is_empty());
+        let mut request = self.request(next);
+        let tags = &mut request.unknown_tagged_fields;
+        tags.insert(PIPELINE_TAG, DurableOffsets { fetch, offsets }.encode());
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect(0).await?,
+        };
+        // The unbounded channel cannot grow without limit, because each report needs a flush of records that were fetched before this request.
+        let (reports, queued) = mpsc::unbounded_channel();
+        let answered = {
+            let answer = connection.call_with_notices(&request, queued);
+            let mut answer = pin!(tokio::time::timeout(RESPONSE_TIMEOUT, answer));
+            let (mut is_interrupted, mut replacement) = (false, None);
+            loop {
+                let change = tokio::select! {
+                    biased;
+                    answered = &mut answer => break answered,
+                    Some(change) = self.changes.recv() => change,
+                    () = self.flushed.notified(), if has_unflushed => {
+                        let offsets = self.refresh_pipeline();
+                        if !offsets.is_empty() {
+                            // The receiver lives as long as the request.
+                            let _ = reports.send(self.report(fetch, offsets));
+                        }
+                        continue;
+                    }
+                    Some(connection) = connected(&mut replacement) => {
+                        self.connection = Some(connection);
+                        self.forget_leader_support();
+                        self.fetcher.begin_again();
+                        return Ok(None);
+                    }
+                };
+                let is_new = !matches!(
+                    change,
+                    Change::Unfollow(_) | Change::Release(_) | Change::NewEpoch(_)
+                );
+                self.take(change);
+                if is_new && !std::mem::replace(&mut is_interrupted, true) {
+                    if self.interrupts == InterruptSupport::Present {
+                        let _ = reports.send(self.report(fetch, Vec::new()));
+                    }
+                    replacement = Some(self.connect(self.interrupts.reconnect_after_ms()));
+                }
+            }
+        };
+        let answer = answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+        self.connection = Some(connection);
+        let field = answer.unknown_tagged_fields.get(&PIPELINE_TAG);
+        self.pipeline.on_response(field.is_some());
+        self.interrupts = InterruptSupport::of(field.map(|field| &**field));
+        if std::mem::take(&mut self.unreachable) {
+            dohle_base::info!(leader = self.id.0.0, "resumed fetching from the leader");
+        }
+        Ok(Some(answer))
+    }
+
+    /// The frame of a flush report. Without offsets, it is an interrupt.
+    fn report(&self, fetch: FetchId, offsets: Vec<DurableOffset>) -> bytes::Bytes {
+        let (follower, durable) = (self.parts.me, DurableOffsets { fetch, offsets });
+        FlushReport { follower, durable }.to_frame()
+    }
+
+    fn request(&self, next: NextFetch) -> FetchRequest {
+        let config = self.parts.config.load();
+        let image = self.parts.metadata.image();
+        let epoch = image.broker(self.parts.me).map(|broker| broker.epoch.0);
+        let rest = self
+            .fetcher
+            .next_deadline()
+            .map(|due| until(due).as_millis());
+        let rest = rest
+            .and_then(|ms| i32::try_from(ms).ok())
+            .unwrap_or(i32::MAX);
+        let mut topics: Vec<FetchTopic> = Vec::new();
+        for ((topic, index), position) in next.partitions {
+            let partition = FetchPartition::default()
+                .with_partition(index.0)
+                .with_current_leader_epoch(position.leader_epoch.0)
+                .with_fetch_offset(position.offset.0)
+                .with_last_fetched_epoch(position.last_fetched_epoch.0)
+                .with_log_start_offset(position.log_start.0)
+                .with_partition_max_bytes(config.replica_fetch_max_bytes);
+            match topics.last_mut() {
+                Some(last) if last.topic_id == topic.0 => last.partitions.push(partition),
+                _ => topics.push(
+                    FetchTopic::default()
+                        .with_topic_id(topic.0)
+                        .with_partitions(vec![partition]),
+                ),
+            }
+        }
+        let forgotten = next.forgotten.into_iter().map(|(topic, index)| {
+            ForgottenTopic::default()
+                .with_topic_id(topic.0)
+                .with_partitions(vec![index.0])
+        });
+        let replica = ReplicaState::default()
+            .with_replica_id(BrokerId(self.parts.me.0))
+            .with_replica_epoch(
+                epoch
+                    .and_then(|epoch| i64::try_from(epoch).ok())
+                    .unwrap_or(-1),
+            );
+        FetchRequest::default()
+            .with_replica_state(replica)
+            .with_max_wait_ms(
+                self.interrupts
+                    .max_wait_ms(config.replica_fetch_wait_max_ms.min(rest)),
+            )
+            .with_min_bytes(config.replica_fetch_min_bytes)
+            .with_max_bytes(config.replica_fetch_response_max_bytes)
+            .with_session_id(next.session_id)
+            .with_session_epoch(next.session_epoch)
+            .with_topics(topics)
+            .with_forgotten_topics_data(forgotten.collect())
+    }
+
+    async fn take_answer(&mut self, answer: FetchResponse) {
+        if answer.error_code != 0 {
+            // The leader no longer has the fetch session.
+            self.fetcher.begin_again();
+            return;
+        }
+        self.fetcher.answered(answer.session_id);
+        let mut work = Work::default();
+        let topics = answer.responses;
+        let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+        long_work::for_partitions(partitions, || {
+            for topic in topics {
+                let id = TopicId(topic.topic_id);
+                for data in topic.partitions {
+                    let key = (id, PartitionId(data.partition_index));
+                    if let Some(partition) = self.partitions.get(&key).cloned() {
+                        self.take_partition(key, partition, data, &mut work);
+                    }
+                }
+            }
+        });
+        if !work.begins_within.is_empty() {
+            self.begin_within(work.begins_within).await;
+        }
+        if !work.diverging.is_empty() {
+            self.truncate(work.diverging).await;
+        }
+        if !work.out_of_range.is_empty() {
+            self.start_again(work.out_of_range).await;
+        }
+    }
+
+    fn take_partition(
+        &mut self,
+        key: FollowedPartition,
+        partition: Arc<Partition>,
+        mut data: PartitionData,
+        work: &mut Work,
+    ) {
+        let Some(requested) = self.fetcher.requested_position(key) else {
+            return;
+        };
+        if self.realign(key, &partition) {
+            return;
+        }
+        match ErrorCode::from_code(data.error_code) {
+            Some(ErrorCode::None) => {}
+            Some(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage) => {
+                work.out_of_range.push(partition);
+                return;
+            }
+            code => {
+                dohle_base::debug!(%partition, leader = self.id.0.0, ?code, "leader returned a fetch error");
+                self.fetcher.refused(key, monotonic_clock());
+                return;
+            }
+        }
+        if data.diverging_epoch.end_offset >= 0 {
+            let leaders = LeadersEpoch {
+                epoch: LeaderEpoch(data.diverging_epoch.epoch),
+                end: Offset(data.diverging_epoch.end_offset),
+            };
+            work.diverging
+                .push((partition, requested.leader_epoch, leaders));
+            return;
+        }
+        if let Some(resolver) = self.parts.partitions.stub_resolver().get() {
+            data.records = data
+                .records
+                .map(|records| resolver.restore_batches(records));
+        }
+        let sent = from_leader(&data, requested.leader_epoch);
+        if !sent.records.is_empty() {
+            let (throttled, bytes) = (partition.throttled(), sent.records.len());
+            self.parts.quotas.record(Side::Follower, throttled, bytes);
+        }
+        if self.parts.partitions.is_observer() && partition.is_stale_copy(sent) {
+            dohle_base::info!(%partition, "the leader compacted records while this observer broker was not fetching; copying the partition again");
+            work.begins_within.push(BeginsWithin {
+                partition,
+                offset: sent.log_start,
+                leader_epoch: requested.leader_epoch,
+                data: data.with_records(None),
+            });
+            return;
+        }
+        match partition.append_fetched(sent, Some(requested.offset), wall_clock()) {
+            Ok((position, _)) => {
+                self.fetcher.heard(key, sent.high_watermark);
+                self.advance(key, position, sent.records.len());
+            }
+            Err(FollowError::BeginsWithin(offset)) => work.begins_within.push(BeginsWithin {
+                partition,
+                offset,
+                leader_epoch: requested.leader_epoch,
+                data,
+            }),
+            // The disk is too full for the records, or this task will receive the partition's new state shortly.
+            Err(FollowError::Stale) => {
+                self.unstored_starts.check(&partition);
+                self.fetcher.refused(key, monotonic_clock());
+            }
+            Err(error) => {
+                dohle_base::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");
+                self.fetcher.refused(key, monotonic_clock());
+            }
+        }
+    }
+}
+
+/// Completes a connection attempt. Returns `None` if there is none, or if it fails. Cancel safe.
+async fn connected(attempt: &mut Option<Connecting>) -> Option<BrokerConnection> {
+    let result = attempt.as_mut()?.await;
+    *attempt = None;
+    result.ok()
+}
+
+fn from_leader(data: &PartitionData, leader_epoch: LeaderEpoch) -> FromLeader<'_> {
+    FromLeader {
+        leader_epoch,
+        records: data.records.as_deref().unwrap_or_default(),
+        high_watermark: Offset(data.high_watermark),
+        log_start: Offset(data.log_start_offset),
+    }
+}
+
+fn until(due: Tick) -> Duration {
+    Duration::from_millis(due.0.saturating_sub(monotonic_clock().0).max(1))
+}

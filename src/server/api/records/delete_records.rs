@@ -1,0 +1,269 @@
+//! DeleteRecords (21), versions 0–2 (KIP-107): advances the log start offset.
+//!
+//! v2 is flexible. Offset -1 means the high watermark. The response waits until every replica has advanced its log start offset, which
+//! is immediate with a single replica. Retention later removes segments that lie entirely below that offset. Kafka checkpoints the log
+//! start offset once a minute, so deleted records can reappear after a crash; dohle responds once it is durable on every live replica. The offset
+//! is also committed to the metadata if a replica has missed it, or if the partition is tiered.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kafka_protocol::messages::delete_records_response::{
+    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
+};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout_at};
+
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId};
+use dohle_controller::Reply;
+use dohle_controller::deleted_records::DeletedRecords;
+use dohle_controller::tiers::TierChange;
+use dohle_controller::topics::is_internal;
+use dohle_log::CheckpointKind;
+use dohle_node::long_work;
+use dohle_node::replicas::partition::Partition;
+use dohle_security::{Operation, ResourceType};
+
+/// In a request: delete up to the high watermark.
+const HIGH_WATERMARK: i64 = -1;
+/// In a response: the low watermark is unknown.
+const INVALID_LOW_WATERMARK: i64 = -1;
+/// The time that the controller gets, however short the request's timeout is.
+const MIN_CONTROLLER_WAIT: Duration = Duration::from_secs(1);
+/// The pause after a failed checkpoint. On a full disk, the deletion itself may free the space.
+const CHECKPOINT_BACKOFF: Duration = Duration::from_millis(500);
+
+pub(crate) async fn handle(
+    ctx: RequestContext,
+    request: DeleteRecordsRequest,
+) -> DeleteRecordsResponse {
+    let within = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    let deadline = Instant::now() + within;
+    let mut named = Vec::new();
+    for topic in &request.topics {
+        let indexes = topic
+            .partitions
+            .iter()
+            .map(|requested| PartitionId(requested.partition_index));
+        named.extend(indexes.map(|index| (topic.name.as_str(), index)));
+    }
+    let stalled = super::unflushed_acks::wait(&ctx, &named).await;
+    let minimum = Instant::now() + MIN_CONTROLLER_WAIT;
+    // Delete from all partitions before waiting for any.
+    let mut deleted = Vec::new();
+    for topic in &request.topics {
+        let allowed = may_delete(&ctx, &topic.name);
+        let partitions = topic.partitions.iter().map(|requested| {
+            let index = PartitionId(requested.partition_index);
+            let is_stalled = stalled.contains(&(topic.name.as_str(), index));
+            let deleted = allowed
+                .and_then(|()| delete(&ctx, &topic.name, index, requested.offset, is_stalled));
+            (index, deleted)
+        });
+        let in_time = |(index, deleted): (PartitionId, Result<Deleted, ErrorCode>)| {
+            let ctx = &ctx;
+            async move {
+                let moved = timeout_at(deadline.max(minimum), move_tier(ctx, deleted)).await;
+                (index, moved.unwrap_or(Err(ErrorCode::RequestTimedOut)))
+            }
+        };
+        let partitions = join_all(partitions.map(in_time).collect::<Vec<_>>()).await;
+        deleted.push((topic.name.clone(), partitions));
+    }
+    let moved = deleted.iter().flat_map(|(_, partitions)| partitions);
+    let moved = moved.filter_map(|(_, deleted)| deleted.as_ref().ok());
+    let unstored =
+        checkpoint_log_starts(&ctx, moved.map(|(partition, _)| partition), deadline).await;
+    let mut topics = Vec::new();
+    for (name, partitions) in deleted {
+        let confirm = |(index, deleted): (PartitionId, Result<Deleted, ErrorCode>)| {
+            let confirmed = everywhere(&ctx, deleted, &unstored, deadline);
+            async move { (index, confirmed.await) }
+        };
+        let confirmations: Vec<_> = partitions.into_iter().map(confirm).collect();
+        let mut answers = Vec::new();
+        for (index, low_watermark) in join_all(confirmations).await {
+            let response = DeleteRecordsPartitionResult::default().with_partition_index(index.0);
+            answers.push(match low_watermark {
+                Ok(low_watermark) => response.with_low_watermark(low_watermark.0),
+                Err(code) => response
+                    .with_low_watermark(INVALID_LOW_WATERMARK)
+                    .with_error_code(code.code()),
+            });
+        }
+        topics.push(
+            DeleteRecordsTopicResult::default()
+                .with_name(name)
+                .with_partitions(answers),
+        );
+    }
+    let mut response = DeleteRecordsResponse::default().with_topics(topics);
+    if ctx.has_proxies() {
+        super::proxy::delete_records(&ctx, &request, &mut response).await;
+    }
+    response
+}
+
+/// A partition and its new log start offset.
+type Deleted = (Arc<Partition>, Offset);
+
+/// Commits the log start offset of a tiered partition. The leader's log follows when the metadata is applied.
+async fn move_tier(
+    ctx: &RequestContext,
+    deleted: Result<Deleted, ErrorCode>,
+) -> Result<Deleted, ErrorCode> {
+    let (partition, start) = deleted?;
+    if partition.tier_head().is_none() {
+        return Ok((partition, start));
+    }
+    let (key, change) = (partition.tier_key(), TierChange::MoveStart(start));
+    let moved = ctx
+        .node
+        .replicas
+        .change_tier(key, partition.reign()?, change)
+        .await;
+    moved.map_err(|refused| match refused.error {
+        ErrorCode::UnknownTopicId => ErrorCode::UnknownTopicOrPartition,
+        ErrorCode::RequestTimedOut => ErrorCode::RequestTimedOut,
+        _ => ErrorCode::NotLeaderOrFollower,
+    })?;
+    let start = partition.offsets().log_start;
+    Ok((partition, start))
+}
+
+/// Checkpoints the log start offsets on a blocking thread. Requests that arrive meanwhile share a write. Returns the directories that still fail at
+/// the deadline.
+async fn checkpoint_log_starts(
+    ctx: &RequestContext,
+    moved: impl Iterator<Item = &Arc<Partition>>,
+    deadline: Instant,
+) -> BTreeSet<PathBuf> {
+    let mut dirs: BTreeSet<PathBuf> = moved.map(|log| log.dir().path().to_owned()).collect();
+    while !dirs.is_empty() {
+        let (partitions, mut failed) = (Arc::clone(&ctx.node.partitions), dirs.clone());
+        let written = long_work::block_for(ctx.application(), move || {
+            failed.retain(|dir| !partitions.checkpoint_dir(CheckpointKind::LogStartOffset, dir));
+            failed
+        });
+        dirs = written.await.unwrap_or(dirs);
+        if dirs.is_empty() || Instant::now() + CHECKPOINT_BACKOFF >= deadline {
+            break;
+        }
+        tokio::time::sleep(CHECKPOINT_BACKOFF).await;
+    }
+    dirs
+}
+
+/// Returns the low watermark once no replica can serve the records again. `unstored` is the result of `checkpoint_log_starts`.
+async fn everywhere(
+    ctx: &RequestContext,
+    deleted: Result<Deleted, ErrorCode>,
+    unstored: &BTreeSet<PathBuf>,
+    deadline: Instant,
+) -> Result<Offset, ErrorCode> {
+    let (partition, start) = deleted?;
+    let is_in_metadata = partition
+        .tier_head()
+        .is_some_and(|head| head.start >= start);
+    if !is_in_metadata && unstored.contains(partition.dir().path()) {
+        return Err(ErrorCode::KafkaStorageError);
+    }
+    let term_epoch = partition.reign()?;
+    if partition.leads_replicas() {
+        let low = partition.deleted_below(start, |node| ctx.node.metadata().is_active(node));
+        timeout_at(deadline, low)
+            .await
+            .map_err(|_| ErrorCode::RequestTimedOut)?;
+    }
+    if !is_in_metadata && start > Offset::ZERO && !partition.have_all_deleted(start) {
+        let deadline = deadline.max(Instant::now() + MIN_CONTROLLER_WAIT);
+        let committed = timeout_at(deadline, commit_deletion(ctx, &partition)).await;
+        committed.unwrap_or(Err(ErrorCode::RequestTimedOut))?;
+    }
+    // The wait also ends with the leadership term, and the next leader may still have the records.
+    match partition.reign()? == term_epoch {
+        true => Ok(start),
+        false => Err(ErrorCode::NotLeaderOrFollower),
+    }
+}
+
+/// Commits the log start offset for the replicas that have not confirmed it.
+async fn commit_deletion(ctx: &RequestContext, partition: &Partition) -> Result<(), ErrorCode> {
+    let key = (partition.topic_id, partition.index);
+    let deleted = DeletedRecords {
+        leader_epoch: partition.leader_epoch()?,
+        before: partition.offsets().log_start,
+    };
+    loop {
+        let image = ctx.node.metadata();
+        if DeletedRecords::of(&image, key) >= Some(deleted) {
+            return Ok(());
+        }
+        let command = image.replace_service_record(&key, Some(&deleted));
+        let reply = ctx.node.replicas.submit_while_led(command).await;
+        match reply.map_err(|_| ErrorCode::RequestTimedOut)? {
+            Reply::Done(Err(refused)) if refused.error == ErrorCode::InvalidUpdateVersion => {}
+            Reply::Done(Err(_)) => return Err(ErrorCode::RequestTimedOut),
+            // Committed, unless the controller runs a release that cannot store the record.
+            _ => return Ok(()),
+        }
+    }
+}
+
+fn may_delete(ctx: &RequestContext, topic: &str) -> Result<(), ErrorCode> {
+    if !ctx.authorize(Operation::Delete, ResourceType::Topic, topic) {
+        return Err(ErrorCode::TopicAuthorizationFailed);
+    }
+    if ctx.node.metadata().topic(topic).is_none() {
+        return Err(ErrorCode::UnknownTopicOrPartition);
+    }
+    Ok(())
+}
+
+/// `is_stalled` means that acknowledged records are still above the high watermark.
+fn delete(
+    ctx: &RequestContext,
+    topic: &str,
+    index: PartitionId,
+    before: i64,
+    is_stalled: bool,
+) -> Result<Deleted, ErrorCode> {
+    let partition = ctx.node.partition_by_name(topic, index)?;
+    if is_internal(topic) {
+        return Err(ErrorCode::InvalidTopicException);
+    }
+    // A compact-only topic must not lose records, because one could be the latest value of its key.
+    let policy = partition.config().cleanup_policy;
+    if (policy.compact && !policy.delete) || !partition.may_delete_records() {
+        return Err(ErrorCode::PolicyViolation);
+    }
+    let is_tiered = partition.tier_head().is_some();
+    let old_start = partition.offsets().log_start;
+    let start = partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| {
+        if is_stalled && (before == HIGH_WATERMARK || before > view.high_watermark.0) {
+            return Err(ErrorCode::RequestTimedOut);
+        }
+        let before = match before {
+            HIGH_WATERMARK => view.high_watermark,
+            offset => Offset(offset),
+        };
+        if before.0 < 0 || before > view.high_watermark {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
+        if is_tiered {
+            return Ok(before);
+        }
+        view.log
+            .delete_records_before(before)
+            .map_err(|_| ErrorCode::KafkaStorageError)?;
+        Ok(view.log.log_start_offset())
+    })??;
+    crate::audit::log_start(topic, index, old_start, start.max(old_start));
+    Ok((partition, start))
+}

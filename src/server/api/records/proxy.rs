@@ -1,0 +1,427 @@
+//! A follower's duties toward the clients that see it as the leader (`services/zones/README.md`).
+//!
+//! The ordinary handler authorizes a request first. The partitions that it rejects with NOT_LEADER_OR_FOLLOWER are then sent to their leaders. If a leader is
+//! unreachable, that error remains.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+
+use super::list_offsets::{is_searched_for, search_follower};
+use crate::RequestContext;
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{NodeId, Offset, PartitionId, TopicId};
+use dohle_controller::{MetadataImage, PartitionState};
+use dohle_node::peers::broker_connection::InterBrokerRequest;
+use dohle_node::replicas::fetch::{FetchResult, FetchTarget};
+use dohle_node::replicas::partition::Partition;
+use dohle_node::zones::{Client, Flow, ZoneHook};
+use dohle_protocol::messages::delete_records_request::DeleteRecordsTopic;
+use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use dohle_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderTopic;
+use dohle_protocol::messages::{
+    BrokerId, DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, StrBytes, TopicName,
+};
+use dohle_zones_logic::proxy::ExemptionTrigger;
+use dohle_zones_logic::reading::{Lookup, RangeCheck, needs_leader};
+
+const LATEST: i64 = -1;
+
+impl RequestContext {
+    /// `None` for a node of this cluster, and on a broker without the zone service.
+    pub(crate) fn zones(&self) -> Option<(&Arc<dyn ZoneHook>, Client<'_>)> {
+        let zones = self
+            .node
+            .hooks
+            .zones()
+            .filter(|_| !self.principal.is_server())?;
+        Some((
+            zones,
+            Client {
+                activity: &self.activity,
+                address: self.client.ip(),
+                id: self.client_id(),
+                listener: &self.listener,
+            },
+        ))
+    }
+
+    pub(crate) fn uses_bucket(&self, topic: TopicId) -> bool {
+        self.zones()
+            .is_some_and(|(zones, _)| zones.uses_bucket(topic))
+    }
+
+    /// dohle's own tools read from the replica that they choose.
+    pub(crate) fn may_mistake_leader(&self) -> bool {
+        self.zones().is_some_and(|(zones, client)| {
+            zones.has_zone(&self.node, client) && !client.activity.is_dohle()
+        })
+    }
+
+    pub(crate) fn has_proxies(&self) -> bool {
+        self.zones()
+            .is_some_and(|(zones, client)| zones.has_proxies(&self.node, client))
+    }
+
+    /// The follower to show as the leader.
+    pub(crate) fn proxy(
+        &self,
+        image: &MetadataImage,
+        topic: TopicId,
+        state: &PartitionState,
+    ) -> Option<NodeId> {
+        let (zones, client) = self.zones()?;
+        zones
+            .proxy(image, client, (topic, state))
+            .filter(|_| !zones.is_exempt(client))
+    }
+
+    /// The real leader, if this broker is the client's proxy.
+    pub(crate) fn proxied_leader(&self, topic: &str, index: PartitionId) -> Option<NodeId> {
+        let image = self.node.metadata();
+        let topic = image.topic(topic)?;
+        let state = topic.partition(index)?;
+        let (zones, client) = self.zones()?;
+        (zones.proxy(&image, client, (topic.id, state))? == self.node.id
+            && client.may_be_proxied_by(&self.node))
+        .then_some(state.leader)
+    }
+
+    /// For a request that no proxy serves. If the client has a proxy for this partition, it sees the real leaders from now on.
+    pub(crate) fn require_real_leader(&self, topic: TopicId, index: PartitionId) {
+        let image = self.node.metadata();
+        let state = image
+            .topic_by_id(topic)
+            .and_then(|topic| topic.partition(index));
+        if let Some(state) = state {
+            self.exempt(&ExemptionTrigger::LeaderRequest {
+                uses_bucket: self.uses_bucket(topic),
+                is_leader: state.leader == self.node.id,
+            });
+        }
+    }
+
+    pub(crate) fn keep_real_leaders(&self) {
+        self.exempt(&ExemptionTrigger::ShareHeartbeat);
+    }
+
+    fn exempt(&self, trigger: &ExemptionTrigger) {
+        if let Some((zones, client)) = self.zones()
+            && let Some(period_ms) = trigger.repeat_after_ms(zones.has_proxies(&self.node, client))
+        {
+            zones.exempt(&self.node, client, period_ms);
+        }
+    }
+
+    pub(crate) fn count_consumed(&self, rack: &str, partition: &Partition, bytes: usize) {
+        if let Some((zones, client)) = self.zones() {
+            zones.count(&self.node, Flow::ToConsumer(client, rack), partition, bytes);
+        }
+    }
+}
+
+/// The partitions to forward: by leader, their entries in the request, and by partition, their entries in the response.
+struct Misdirected<'a, Q, A> {
+    requested: BTreeMap<NodeId, BTreeMap<TopicName, Vec<Q>>>,
+    results: HashMap<(TopicName, i32), &'a mut A>,
+}
+
+impl<'a, Q: Clone, A> Misdirected<'a, Q, A> {
+    fn new() -> Self {
+        Self {
+            requested: BTreeMap::new(),
+            results: HashMap::new(),
+        }
+    }
+
+    fn add(
+        &mut self,
+        ctx: &RequestContext,
+        (topic, index, error): (&TopicName, i32, i16),
+        requested: &Q,
+        result: &'a mut A,
+    ) {
+        if needs_leader(error)
+            && let Some(leader) = ctx.proxied_leader(topic, PartitionId(index))
+        {
+            self.requested
+                .entry(leader)
+                .or_default()
+                .entry(topic.clone())
+                .or_default()
+                .push(requested.clone());
+            self.results.insert((topic.clone(), index), result);
+        }
+    }
+
+    async fn send<R: InterBrokerRequest>(
+        &mut self,
+        ctx: &RequestContext,
+        build: impl Fn(BTreeMap<TopicName, Vec<Q>>) -> R,
+    ) -> Vec<R::Response> {
+        let mut calls = Vec::new();
+        for (leader, topics) in std::mem::take(&mut self.requested) {
+            let request = build(topics);
+            calls.push(async move { ctx.node.call_broker(leader, &request).await });
+        }
+        join_all(calls).await.into_iter().flatten().collect()
+    }
+
+    fn result(&mut self, topic: &TopicName, index: i32) -> Option<&'a mut A> {
+        self.results.remove(&(topic.clone(), index))
+    }
+}
+
+fn list_offsets_request(
+    topics: BTreeMap<TopicName, Vec<ListOffsetsPartition>>,
+) -> ListOffsetsRequest {
+    let topics = topics
+        .into_iter()
+        .map(|(name, partitions)| ListOffsetsTopic {
+            name,
+            partitions,
+            ..Default::default()
+        });
+    ListOffsetsRequest {
+        replica_id: BrokerId(-1),
+        topics: topics.collect(),
+        ..Default::default()
+    }
+}
+
+fn latest_of(partition_index: i32) -> ListOffsetsPartition {
+    ListOffsetsPartition {
+        partition_index,
+        current_leader_epoch: -1,
+        timestamp: LATEST,
+        ..Default::default()
+    }
+}
+
+async fn leader_latest(
+    ctx: &RequestContext,
+    topic: &TopicName,
+    index: i32,
+    isolation_level: i8,
+) -> Option<Offset> {
+    let leader = ctx.proxied_leader(topic, PartitionId(index))?;
+    let request = ListOffsetsRequest {
+        isolation_level,
+        ..list_offsets_request(BTreeMap::from([(topic.clone(), vec![latest_of(index)])]))
+    };
+    let response = ctx.node.call_broker(leader, &request).await.ok()?;
+    let found = response.topics.first()?.partitions.first()?;
+    (found.error_code == 0).then_some(Offset(found.offset))
+}
+
+pub(super) async fn list_offsets(
+    ctx: &RequestContext,
+    request: &ListOffsetsRequest,
+    response: &mut ListOffsetsResponse,
+) {
+    let (mut misdirected, mut searches) = (Misdirected::new(), HashMap::new());
+    for (topic, results) in request.topics.iter().zip(&mut response.topics) {
+        for (requested, result) in topic.partitions.iter().zip(&mut results.partitions) {
+            if is_searched_for(requested.timestamp) {
+                searches.insert((topic.name.clone(), requested.partition_index), requested);
+            }
+            misdirected.add(
+                ctx,
+                (&topic.name, result.partition_index, result.error_code),
+                requested,
+                result,
+            );
+        }
+    }
+    let build = |topics| ListOffsetsRequest {
+        isolation_level: request.isolation_level,
+        timeout_ms: request.timeout_ms,
+        ..list_offsets_request(topics)
+    };
+    for topic in misdirected
+        .send(ctx, build)
+        .await
+        .into_iter()
+        .flat_map(|response| response.topics)
+    {
+        for mut found in topic.partitions {
+            // Retention can run here before it does on the leader, and the client will fetch from this log.
+            let index = found.partition_index;
+            if let Ok(partition) = ctx.node.partition_by_name(&topic.name, PartitionId(index)) {
+                let start = partition.offsets().log_start;
+                let search = searches.get(&(topic.name.clone(), index));
+                match (
+                    Lookup::choose(Offset(found.offset), start, search.is_some()),
+                    search,
+                ) {
+                    (Lookup::Leader, _) => {}
+                    (Lookup::LocalSearch, Some(&requested)) => {
+                        let isolation = request.isolation_level;
+                        let latest = leader_latest(ctx, &topic.name, index, isolation).await;
+                        found = search_follower(ctx, partition, requested, isolation, latest).await;
+                    }
+                    _ => (found.offset, found.leader_epoch) = (start.0, -1),
+                }
+            }
+            if ctx.version < 4 {
+                found.leader_epoch = -1;
+            }
+            if ctx.version < 5 && found.error_code == ErrorCode::OffsetNotAvailable.code() {
+                found.error_code = ErrorCode::LeaderNotAvailable.code();
+            }
+            if let Some(result) = misdirected.result(&topic.name, found.partition_index) {
+                *result = found;
+            }
+        }
+    }
+}
+
+pub(super) async fn offset_for_leader_epoch(
+    ctx: &RequestContext,
+    request: &OffsetForLeaderEpochRequest,
+    response: &mut OffsetForLeaderEpochResponse,
+) {
+    let mut misdirected = Misdirected::new();
+    for (topic, results) in request.topics.iter().zip(&mut response.topics) {
+        for (requested, result) in topic.partitions.iter().zip(&mut results.partitions) {
+            misdirected.add(
+                ctx,
+                (&topic.topic, result.partition, result.error_code),
+                requested,
+                result,
+            );
+        }
+    }
+    let build = |topics: BTreeMap<_, _>| {
+        let topics = topics.into_iter().map(|(name, partitions)| {
+            OffsetForLeaderTopic::default()
+                .with_topic(name)
+                .with_partitions(partitions)
+        });
+        OffsetForLeaderEpochRequest::default()
+            .with_replica_id(BrokerId(-1))
+            .with_topics(topics.collect())
+    };
+    for topic in misdirected
+        .send(ctx, build)
+        .await
+        .into_iter()
+        .flat_map(|response| response.topics)
+    {
+        for found in topic.partitions {
+            if let Some(result) = misdirected.result(&topic.topic, found.partition) {
+                *result = found;
+            }
+        }
+    }
+}
+
+pub(super) async fn delete_records(
+    ctx: &RequestContext,
+    request: &DeleteRecordsRequest,
+    response: &mut DeleteRecordsResponse,
+) {
+    let (mut misdirected, mut starts) = (Misdirected::new(), HashMap::new());
+    for (topic, results) in request.topics.iter().zip(&mut response.topics) {
+        for (requested, result) in topic.partitions.iter().zip(&mut results.partitions) {
+            let index = result.partition_index;
+            if let Ok(partition) = ctx.node.partition_by_name(&topic.name, PartitionId(index)) {
+                starts.insert((topic.name.clone(), index), partition.offsets().log_start);
+            }
+            misdirected.add(
+                ctx,
+                (&topic.name, index, result.error_code),
+                requested,
+                result,
+            );
+        }
+    }
+    let build = |topics: BTreeMap<_, _>| {
+        let topics = topics.into_iter().map(|(name, partitions)| {
+            DeleteRecordsTopic::default()
+                .with_name(name)
+                .with_partitions(partitions)
+        });
+        DeleteRecordsRequest::default()
+            .with_timeout_ms(request.timeout_ms)
+            .with_topics(topics.collect())
+    };
+    for topic in misdirected
+        .send(ctx, build)
+        .await
+        .into_iter()
+        .flat_map(|response| response.topics)
+    {
+        for found in topic.partitions {
+            let index = found.partition_index;
+            if let Some(&before) = starts
+                .get(&(topic.name.clone(), index))
+                .filter(|_| found.error_code == 0)
+            {
+                crate::audit::log_start(
+                    &topic.name,
+                    PartitionId(index),
+                    before,
+                    Offset(found.low_watermark).max(before),
+                );
+            }
+            if let Some(result) = misdirected.result(&topic.name, index) {
+                *result = found;
+            }
+        }
+    }
+}
+
+/// A consumer resets its position if its supposed leader returns OFFSET_OUT_OF_RANGE. A proxy's log can end before the leader's, so the error stands
+/// only if the leader confirms it.
+pub(super) async fn confirm_out_of_range(
+    ctx: &RequestContext,
+    targets: &[FetchTarget],
+    results: &mut [FetchResult],
+) {
+    let (mut misdirected, mut checks) = (Misdirected::new(), HashMap::new());
+    for (target, result) in targets.iter().zip(results) {
+        if let (Ok(partition), Err(ErrorCode::OffsetOutOfRange)) = (&target.partition, &result)
+            && let Some(check) = RangeCheck::start(
+                target.request.fetch_offset,
+                partition.offsets().log_start,
+                partition.leader_epoch().is_ok(),
+            )
+        {
+            let (topic, index) = (
+                TopicName(StrBytes::from_string(partition.topic.to_string())),
+                partition.index.0,
+            );
+            let requested = latest_of(index);
+            *result = Err(check.error(None));
+            misdirected.add(
+                ctx,
+                (&topic, index, ErrorCode::NotLeaderOrFollower.code()),
+                &requested,
+                result,
+            );
+            checks.insert((topic, index), check);
+        }
+    }
+    for topic in misdirected
+        .send(ctx, list_offsets_request)
+        .await
+        .into_iter()
+        .flat_map(|response| response.topics)
+    {
+        for found in topic
+            .partitions
+            .iter()
+            .filter(|found| found.error_code == 0)
+        {
+            let index = found.partition_index;
+            if let Some(check) = checks.get(&(topic.name.clone(), index))
+                && let Some(result) = misdirected.result(&topic.name, index)
+            {
+                *result = Err(check.error(Some(Offset(found.offset))));
+            }
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! A complete in-memory node for the API tests.
+
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::indexing_slicing,
+    clippy::panic,
+    reason = "test code"
+)]
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use dohle_base::config::BrokerConfig;
+use dohle_base::metrics::Metrics;
+use dohle_controller::command::{CreatableTopic, CreateTopics};
+use dohle_controller::{Command, Reply};
+use dohle_node::Node;
+use dohle_node::clients::client_activity::Activity;
+use dohle_node::coordinators::share_partitions::ShareConnection;
+use dohle_security::Principal;
+use kafka_protocol::protocol::Encodable;
+
+use super::{APIS, BrokerHosts, RefusedBatches, RequestContext, Unsettled};
+
+pub const LISTENER: &str = "PLAINTEXT";
+
+/// Node 1, registered, with metrics for every API.
+pub async fn node(config: BrokerConfig) -> Arc<Node> {
+    let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name))).unwrap();
+    dohle_node::testing::node_with(config, metrics).await
+}
+
+/// Creates a topic with one partition and the broker's defaults.
+pub async fn make_topic(node: &Arc<Node>, name: &str) {
+    let made = Command::CreateTopics(CreateTopics {
+        topics: vec![CreatableTopic::with_defaults(name)],
+        validate_only: false,
+    });
+    let reply = node.submit(made).await.unwrap();
+    assert!(
+        matches!(&reply, Reply::CreateTopics(made) if made[0].is_ok()),
+        "{reply:?}"
+    );
+}
+
+pub fn context(node: &Arc<Node>, version: i16) -> RequestContext {
+    RequestContext {
+        node: node.clone(),
+        version,
+        correlation_id: 1,
+        client_id: None,
+        client: (Ipv4Addr::LOCALHOST, 50_000).into(),
+        principal: Principal::anonymous(),
+        may_have_tokens: true,
+        listener: LISTENER.into(),
+        broker_hosts: BrokerHosts::default(),
+        unsettled: Unsettled::default(),
+        refused: RefusedBatches::default(),
+        shares: ShareConnection::default(),
+        pace: Arc::default(),
+        activity: Activity::of((Ipv4Addr::LOCALHOST, 50_000).into()),
+    }
+}
+
+/// A response that cannot be encoded in its version is a bug that otherwise only a client would find.
+pub fn check_encodes(response: &impl Encodable, version: i16) {
+    let mut bytes = BytesMut::new();
+    response.encode(&mut bytes, version).unwrap();
+}

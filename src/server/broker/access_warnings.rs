@@ -1,0 +1,624 @@
+//! Warnings about access settings that are valid individually but almost certainly unintended in combination: they either give
+//! everyone full access, or lock out all clients or other machines. Logged at startup and reported by `dohle check`.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+
+use super::security;
+use crate::listeners::registered_host;
+use dohle_base::config::{
+    self, AuthorizerClass, BrokerConfig, ClientAuth, EnsembleVoter, Listener, PAGES,
+    SecurityProtocol,
+};
+use dohle_net::http_access::Access;
+use dohle_net::listener_security::signers_of_clients;
+use dohle_node::ensemble::zab_link::LinkOptions;
+use dohle_security::acl::AclSet;
+use dohle_security::scram::ScramMechanism;
+use dohle_security::{first_users, principal_mapping, subject};
+
+/// One line per warning, each starting with the option's name. Warnings about individual options come first.
+pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
+    let mut warnings = config::warnings(config);
+    warnings.extend(localhost_warning(config));
+    warnings.extend(unreachable_host_warning(config));
+    warnings.extend(without_zookeeper(config));
+    warnings.extend(without_authorizer(config));
+    warnings.extend(super_users_of_no_certificate(config));
+    warnings.extend(open_pages(config));
+    warnings.extend(unused_console_password(config));
+    warnings.extend(unreadable_metrics(config));
+    warnings.extend(exposed_metrics(config));
+    warnings.extend(first_users_warning(config));
+    warnings.extend(without_certificates(config));
+    warnings.extend(one_authority_for_all(config));
+    warnings.extend(refused_by_servers(config));
+    for (name, protocol) in listeners(config) {
+        let options = config.for_listener(name, None);
+        if protocol != SecurityProtocol::Ssl || options.ssl_client_auth == ClientAuth::None {
+            continue;
+        }
+        for warning in principal_mapping::warnings(&options.ssl_principal_mapping_rules) {
+            let warning = format!("ssl.principal.mapping.rules: {warning}");
+            if !warnings.contains(&warning) {
+                warnings.push(warning);
+            }
+        }
+    }
+    warnings
+}
+
+fn listeners(config: &BrokerConfig) -> impl Iterator<Item = (&str, SecurityProtocol)> {
+    config.listeners.iter().filter_map(|listener| {
+        let protocol = config.listener_security_protocol_map.get(&listener.name)?;
+        Some((listener.name.as_str(), protocol))
+    })
+}
+
+/// Whether a host name refers to the local machine.
+fn is_local_machine(host: &str) -> bool {
+    let host = host.trim_matches(['[', ']']);
+    let address = host.parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
+
+/// Warns if nodes on other machines would be told to reach this one at localhost.
+fn localhost_warning(config: &BrokerConfig) -> Option<String> {
+    let voters = &config.ensemble_voters;
+    let elsewhere =
+        |voter: &&EnsembleVoter| voter.node != config.node_id && !is_local_machine(&voter.host);
+    let other = voters.iter().find(elsewhere)?;
+    let listener = config.listeners.first()?;
+    let dialled = |listener: &Listener| registered_host(config, &listener.name);
+    if !config
+        .listeners
+        .iter()
+        .map(dialled)
+        .all(|host| is_local_machine(&host))
+    {
+        return None;
+    }
+    if config
+        .advertised_listeners
+        .iter()
+        .any(|advertised| is_local_machine(&advertised.host))
+    {
+        return Some(format!(
+            "advertised.listeners: node {} and remote clients cannot reach this node because it advertises the loopback address {}: \
+             advertise this machine's host name instead",
+            other.node,
+            dialled(listener)
+        ));
+    }
+    Some(format!(
+        "listeners: node {} and remote clients cannot reach this node because it advertises the loopback address {}. \
+         Set listeners={}://:{} to advertise this machine's host name",
+        other.node,
+        dialled(listener),
+        listener.name,
+        listener.port
+    ))
+}
+
+/// Warns if `advertised.listeners` names another host while `listeners` has its default value, at which clients on other machines cannot connect.
+fn unreachable_host_warning(config: &BrokerConfig) -> Option<String> {
+    let mut advertised = config.advertised_listeners.iter();
+    let endpoint = advertised
+        .find(|endpoint| !endpoint.host.is_empty() && !is_local_machine(&endpoint.host))?;
+    config.origin("listeners").is_none().then(|| {
+        format!(
+            "listeners: clients are told to connect to {}, but this node only listens on localhost: set listeners={}://:{}",
+            endpoint.host, endpoint.name, endpoint.port
+        )
+    })
+}
+
+/// Warns if `zookeeper.connect` is set but no ensemble is configured. Brokers that used to find each other through ZooKeeper would each bootstrap
+/// their own cluster.
+fn without_zookeeper(config: &BrokerConfig) -> Option<String> {
+    let mut ignored = config.without_effect().iter();
+    let expects_it = ignored.any(|option| option.name == "zookeeper.connect");
+    let is_alone =
+        config.ensemble_voters.is_empty() && config.ensemble_bootstrap_servers.is_empty();
+    let warning = "zookeeper.connect: dohle does not use ZooKeeper, so this node will run as a single-node cluster. To form a \
+        multi-node cluster, set ensemble.voters on every node";
+    (expects_it && is_alone).then(|| warning.to_owned())
+}
+
+/// Warns about access options that have no effect without an authorizer.
+fn without_authorizer(config: &BrokerConfig) -> Option<String> {
+    const RULE: &str = "allow.everyone.if.no.acl.found";
+    let has_rule = config.origin(RULE).is_some() && !config.allow_everyone_if_no_acl_found;
+    let option = match config.super_users.trim() {
+        _ if config.authorizer_class_name != AuthorizerClass::None => return None,
+        "" if has_rule => RULE,
+        "" => return None,
+        _ => "super.users",
+    };
+    Some(format!(
+        "{option}: has no effect because authorizer.class.name is not set; every client has full access"
+    ))
+}
+
+/// Warns about super users that look like certificate subjects, but that no certificate maps to here.
+fn super_users_of_no_certificate(config: &BrokerConfig) -> Vec<String> {
+    if config.authorizer_class_name == AuthorizerClass::None || config.listeners.is_empty() {
+        return Vec::new();
+    }
+    let encrypted = listeners(config).filter(|(_, protocol)| *protocol == SecurityProtocol::Ssl);
+    let mut rules: Vec<String> = encrypted
+        .map(|(name, _)| config.for_listener(name, None))
+        .filter(|options| options.ssl_client_auth != ClientAuth::None)
+        .map(|options| options.ssl_principal_mapping_rules)
+        .collect();
+    if config.ensemble_tls_ca_file.is_some() {
+        rules.push(match config.ensemble_tls_principal_mapping_rules.as_str() {
+            "" => config.ssl_principal_mapping_rules.clone(),
+            own => own.to_owned(),
+        });
+    }
+    let warning_for = |user: &str| {
+        let name = user.trim().strip_prefix("User:")?;
+        let is_canonical = subject::is_canonical(name)?;
+        let changes = |rules: &String| {
+            let mapped = principal_mapping::PrincipalMapping::parse(rules).ok();
+            let mapped = mapped.and_then(|rules| rules.apply(name));
+            mapped.is_some_and(|mapped| mapped != name)
+        };
+        let reason = if rules.is_empty() {
+            "no SSL listener requests client certificates (ssl.client.auth)"
+        } else if !is_canonical && rules.iter().all(|rules| rules.trim() == "DEFAULT") {
+            "certificate names have no space after a comma and use numeric OIDs for uncommon attributes. The log shows the exact \
+             name when a request is denied"
+        } else if is_canonical && rules.iter().all(changes) {
+            "ssl.principal.mapping.rules maps this name to a different user"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "super.users: no client certificate can match User:{name}: {reason}"
+        ))
+    };
+    config
+        .super_users
+        .split(';')
+        .filter_map(warning_for)
+        .collect()
+}
+
+/// Like `without_authorizer`, for stored ACLs. They can also come from an import or a cluster link, and remain after the authorizer option is
+/// removed.
+pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> Option<String> {
+    let lacks_authorizer = config.authorizer_class_name == AuthorizerClass::None;
+    (lacks_authorizer && !config.listeners.is_empty() && acls.iter().next().is_some()).then(|| {
+        "authorizer.class.name: not set, so the cluster's ACLs are not enforced; every client has full access".to_owned()
+    })
+}
+
+/// Warns if other machines can make changes over HTTP without authentication, although a Kafka listener requires it.
+fn open_pages(config: &BrokerConfig) -> Option<String> {
+    let host = config.http_listen.rsplit_once(':')?.0;
+    let needs_certificate =
+        |name: &str| config.for_listener(name, None).ssl_client_auth == ClientAuth::Required;
+    let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
+        protocol.has_sasl() || (protocol.has_tls() && needs_certificate(name))
+    };
+    let is_closed = (config.http_tls && needs_certificate(PAGES)) || !Access::new(config).is_open();
+    if is_local_machine(host) || is_closed || !listeners(config).any(authenticates) {
+        return None;
+    }
+    Some(format!(
+        "http.listen: anyone who can reach {} can drain this broker and change log levels without logging in, although Kafka \
+         clients must authenticate: set http.token or authorizer.class.name",
+        config.http_listen
+    ))
+}
+
+fn unused_console_password(config: &BrokerConfig) -> Option<String> {
+    dohle_console::LoginOptions::of(config).console_password?;
+    let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
+        protocol.has_sasl()
+            || (protocol.has_tls()
+                && config.for_listener(name, None).ssl_client_auth == ClientAuth::Required)
+    };
+    let has_users = config.authorizer_class_name != AuthorizerClass::None
+        || listeners(config).any(authenticates);
+    has_users.then(|| "console.password: has no effect, because the console requires the login of one of the cluster's users: remove the option".to_owned())
+}
+
+/// Warns if `/metrics` requires a login, but the node accepts no password, certificate or `http.token`.
+fn unreadable_metrics(config: &BrokerConfig) -> Option<String> {
+    if !config.http_metrics_login_required
+        || config.http_listen.is_empty()
+        || config.http_token.is_some()
+        || (config.http_tls && config.for_listener(PAGES, None).ssl_client_auth != ClientAuth::None)
+    {
+        return None;
+    }
+    let accepts_passwords = listeners(config)
+        .filter(|(_, protocol)| protocol.has_sasl())
+        .flat_map(|(name, _)| config.for_listener(name, None).sasl_enabled_mechanisms)
+        .any(|name| name == "PLAIN" || ScramMechanism::named(&name).is_some());
+    let warning = "http.metrics.login.required: no scraper can log in to read /metrics, because no listener uses SASL with PLAIN \
+        or SCRAM, and http.token is not set: set http.token, or add such a listener";
+    (!accepts_passwords).then(|| warning.to_owned())
+}
+
+/// Warns if other machines can reach `/metrics`, and either their credentials are not encrypted or the metrics bypass the ACLs.
+fn exposed_metrics(config: &BrokerConfig) -> Option<String> {
+    let address = &config.http_listen;
+    if is_local_machine(address.rsplit_once(':')?.0) {
+        return None;
+    }
+    if config.http_metrics_login_required {
+        let warning = "http.tls: not enabled, but /metrics requires a login. Passwords from other machines are rejected without TLS, \
+            and http.token is sent unencrypted: set http.tls=true";
+        return (!config.http_tls).then(|| warning.to_owned());
+    }
+    let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
+    let needs_certificate = config.http_tls && client_auth == ClientAuth::Required;
+    (config.authorizer_class_name != AuthorizerClass::None && !needs_certificate).then(|| {
+        format!(
+            "http.metrics.login.required: not enabled, so anyone who can reach {address} can read the names of all topics and groups \
+             in /metrics, regardless of ACLs: set http.metrics.login.required=true and http.tls=true"
+        )
+    })
+}
+
+/// Warns if a new cluster's initial users cannot log in, or if no user could create others. For an existing cluster, the options do not show this.
+fn first_users_warning(config: &BrokerConfig) -> Option<String> {
+    if !security::is_new(config) || config.listeners.is_empty() {
+        return None;
+    }
+    let enabled: BTreeSet<String> = listeners(config)
+        .filter(|(_, protocol)| protocol.has_sasl())
+        .flat_map(|(name, _)| config.for_listener(name, None).sasl_enabled_mechanisms)
+        .collect();
+    let users = config.scram_first_users.as_ref();
+    let users = users.map_or("", config::Password::text);
+    // Ignore a parse error here, because it is reported separately as a fault.
+    let users = first_users::parse(users, Vec::new).ok()?;
+    let mut kept_out = users
+        .iter()
+        .filter(|user| !enabled.contains(user.mechanism.name()));
+    if let Some(user) = kept_out.next() {
+        let (name, mechanism) = (&user.name, user.mechanism.name());
+        return Some(format!(
+            "scram.first.users: {name} cannot log in, because no listener has {mechanism} in sasl.enabled.mechanisms; the initial \
+             users are created only once per cluster"
+        ));
+    }
+    let is_scram = |name: &String| ScramMechanism::named(name).is_some();
+    let is_scram_alone = !enabled.is_empty() && enabled.iter().all(is_scram);
+    let has_users = !users.is_empty() || crate::declared_access::declares_users(config);
+    if has_users || !is_scram_alone || allows_anonymous_setup(config) {
+        return None;
+    }
+    Some(
+        "scram.first.users: a new cluster has no users, and with only SCRAM enabled no client can log in to create one: define \
+         the first user in this option"
+            .to_owned(),
+    )
+}
+
+/// Whether a client on a listener without SASL may be able to create users.
+fn allows_anonymous_setup(config: &BrokerConfig) -> bool {
+    let mut super_users = config.super_users.split(';').map(str::trim);
+    let may_all = config.authorizer_class_name == AuthorizerClass::None
+        || config.allow_everyone_if_no_acl_found
+        || super_users.any(|user| user == "User:ANONYMOUS");
+    listeners(config).any(|(name, protocol)| {
+        let shows_name = protocol.has_tls()
+            && config.for_listener(name, None).ssl_client_auth != ClientAuth::None;
+        !protocol.has_sasl() && (may_all || shows_name)
+    })
+}
+
+/// Warns about SASL_SSL listeners, which ignore the broker-wide `ssl.client.auth`.
+fn without_certificates(config: &BrokerConfig) -> Option<String> {
+    const OPTION: &str = "ssl.client.auth";
+    let own = |name: &str| format!("listener.name.{}.{OPTION}", name.to_ascii_lowercase());
+    let is_set = |option: &str| config.of_listeners().any(|(set, ..)| set == option);
+    let mut unaffected = listeners(config)
+        .filter(|(_, protocol)| *protocol == SecurityProtocol::SaslSsl)
+        .map(|(name, _)| (name, own(name)))
+        .filter(|(_, own)| config.ssl_client_auth != ClientAuth::None && !is_set(own));
+    let (name, own) = unaffected.next()?;
+    Some(format!(
+        "{OPTION}: does not apply to listener {name}, which uses SASL: set {own} to request a client certificate as well"
+    ))
+}
+
+/// Warns if the other nodes would reject this node's ensemble certificate.
+fn refused_by_servers(config: &BrokerConfig) -> Option<String> {
+    let reason = LinkOptions::rejection_reason(config)?;
+    Some(format!(
+        "ensemble.tls.certificate.file: the other nodes will reject this node's certificate: {reason}"
+    ))
+}
+
+/// Warns if a client's certificate could be used to join the ensemble, because only its issuer is checked.
+fn one_authority_for_all(config: &BrokerConfig) -> Option<String> {
+    let has_secret = config.ensemble_secret.is_some() || config.ensemble_secret_file.is_some();
+    let enforces_acls = config.authorizer_class_name != AuthorizerClass::None
+        && !config.allow_everyone_if_no_acl_found;
+    if has_secret || enforces_acls || !config.ensemble_tls_hosts.is_empty() {
+        return None;
+    }
+    let signers = CertificateDer::pem_file_iter(config.ensemble_tls_ca_file.as_ref()?).ok()?;
+    let signers: Vec<_> = signers.filter_map(Result::ok).collect();
+    let mut listeners = listeners(config).filter(|(_, protocol)| protocol.has_tls());
+    let (name, _) = listeners.find(|(name, _)| {
+        let of_clients = signers_of_clients(config, name);
+        of_clients.iter().any(|signer| signers.contains(signer))
+    })?;
+    Some(format!(
+        "ensemble.tls.ca.file: this CA also signs client certificates for listener {name}, so a client whose certificate contains \
+         a host name could join the cluster as a node, with full access. Set authorizer.class.name, ensemble.tls.hosts or ensemble.secret"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STANDARD: &str =
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    const LOGIN: &str = "listeners=SASL_SSL://h:1";
+    const BOTH: &str = "listeners=SASL_SSL://h:1,PLAINTEXT://h:2";
+    const BROKERS: &str = "inter.broker.listener.name=SASL_SSL";
+    const CERTIFICATE: &str = "listeners=SSL://h:1";
+    const REQUIRED: &str = "ssl.client.auth=required";
+    const SCRAM: &str = "sasl.enabled.mechanisms=SCRAM-SHA-256";
+    const PLAIN: &str = "sasl.enabled.mechanisms=SCRAM-SHA-256,PLAIN";
+    const ANYWHERE: &str = "http.listen=:9404";
+    const ANN: &str = "scram.first.users=SCRAM-SHA-256=[name=ann,password=p]";
+    const VOTERS: &str = "ensemble.voters=1@m:1,2@n:1,3@o:1";
+    const A: &str = "listener.security.protocol.map=A:PLAINTEXT";
+    const BOB: &str = "scram.first.users=SCRAM-SHA-512=[name=bob,password=p]";
+
+    #[test]
+    fn a_super_user_that_matches_no_certificate_is_reported() {
+        let cuts = "ssl.principal.mapping.rules=RULE:^CN=([^,]*).*$/$1/";
+        for (user, more, expected) in [
+            ("CN=a,OU=b", &[REQUIRED][..], None),
+            ("a", &[REQUIRED, cuts], None),
+            ("a=b", &[], None),
+            ("CN=a, OU=b", &[REQUIRED], Some("no space")),
+            ("EMAILADDRESS=a@b,CN=a", &[REQUIRED], Some("numeric OIDs")),
+            ("CN=a,OU=b", &[REQUIRED, cuts], Some("a different user")),
+            ("CN=a", &[], Some("no SSL listener requests")),
+        ] {
+            let user = format!("super.users=User:{user}");
+            let set = [STANDARD, CERTIFICATE, &user]
+                .into_iter()
+                .chain(more.iter().copied());
+            let set: Vec<String> = set.map(str::to_owned).collect();
+            let found = super_users_of_no_certificate(&config::load(None, &set).unwrap());
+            assert_eq!(
+                found.len(),
+                usize::from(expected.is_some()),
+                "{user}: {found:?}"
+            );
+            assert!(found.concat().contains(expected.unwrap_or("")), "{found:?}");
+        }
+    }
+
+    #[test]
+    fn metrics_that_no_scraper_can_read_are_reported() {
+        const PROTECTED: &str = "http.metrics.login.required=true";
+        let table: [(&[&str], bool); 6] = [
+            (&[], false),
+            (&[PROTECTED], true),
+            (&[PROTECTED, CERTIFICATE, REQUIRED], true),
+            (&[PROTECTED, "http.token=t"], false),
+            (&[PROTECTED, LOGIN, SCRAM], false),
+            (&[PROTECTED, LOGIN, PLAIN], false),
+        ];
+        for (options, expected) in table {
+            let set: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
+            let warning = unreadable_metrics(&config::load(None, &set).unwrap());
+            assert_eq!(warning.is_some(), expected, "{options:?}");
+        }
+    }
+
+    #[test]
+    fn exposed_metrics_are_reported() {
+        const PROTECTED: &str = "http.metrics.login.required=true";
+        const TLS: &str = "http.tls=true";
+        let table: [(&[&str], Option<&str>); 7] = [
+            (&[ANYWHERE], None),
+            (&[STANDARD], None),
+            (&[PROTECTED], None),
+            (&[ANYWHERE, STANDARD], Some("http.metrics.login.required")),
+            (
+                &[ANYWHERE, STANDARD, TLS],
+                Some("http.metrics.login.required"),
+            ),
+            (&[ANYWHERE, STANDARD, PROTECTED], Some("http.tls")),
+            (&[ANYWHERE, STANDARD, PROTECTED, TLS], None),
+        ];
+        for (options, expected) in table {
+            let set: Vec<String> = options
+                .iter()
+                .map(|setting| (*setting).to_owned())
+                .collect();
+            let warning = exposed_metrics(&config::load(None, &set).unwrap());
+            let option = warning.as_deref().and_then(|text| text.split(':').next());
+            assert_eq!(option, expected, "{options:?}");
+        }
+    }
+
+    #[test]
+    fn acls_without_an_authorizer_are_reported() {
+        use dohle_security::acl::{Acl, PatternType, Permission};
+        let mut acls = AclSet::default();
+        let is_named = |set: &[&str], acls: &AclSet| {
+            let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
+            acls_without_authorizer(&config::load(None, &set).unwrap(), acls).is_some()
+        };
+        assert!(!is_named(&[], &acls));
+        acls.insert(Acl {
+            resource: dohle_security::ResourceType::Topic,
+            pattern: PatternType::Literal,
+            name: "t".to_owned(),
+            principal: "User:a".to_owned(),
+            host: "*".to_owned(),
+            operation: dohle_security::Operation::Read,
+            permission: Permission::Deny,
+        });
+        assert!(is_named(&[], &acls) && !is_named(&[STANDARD], &acls));
+    }
+
+    #[test]
+    fn options_that_allow_or_deny_all_clients_are_reported() {
+        let table: &[(&[&str], &[&str])] = &[
+            (&[], &[]),
+            (&["super.users=User:a"], &["super.users: has no effect"]),
+            (&["super.users=User:a", STANDARD], &[]),
+            (
+                &["allow.everyone.if.no.acl.found=false"],
+                &["allow.everyone.if.no.acl.found: has no effect"],
+            ),
+            (&[VOTERS, "node.id=1"], &["listeners: node 2"]),
+            (
+                &[VOTERS, "node.id=1", "listeners=A://127.0.0.1:1", A],
+                &["listeners: node 2"],
+            ),
+            (&[VOTERS, "node.id=1", "listeners=PLAINTEXT://m:1"], &[]),
+            (
+                &[VOTERS, "node.id=1", "advertised.listeners=PLAINTEXT://m:1"],
+                &["listeners: clients are told to connect to m"],
+            ),
+            (
+                &[
+                    "listeners=PLAINTEXT://:1",
+                    "advertised.listeners=PLAINTEXT://m:1",
+                ],
+                &[],
+            ),
+            (
+                &[
+                    VOTERS,
+                    "listeners=PLAINTEXT://:1",
+                    "advertised.listeners=PLAINTEXT://localhost:1",
+                ],
+                &["advertised.listeners: node 2"],
+            ),
+            (
+                &["zookeeper.connect=z:1"],
+                &["zookeeper.connect: dohle does not"],
+            ),
+            (
+                &["zookeeper.connect=z:1", "ensemble.voters=1@localhost:1"],
+                &[],
+            ),
+            (
+                &[
+                    "ensemble.voters=1@localhost:1,2@[::1]:2,3@localhost:3",
+                    "node.id=1",
+                ],
+                &[],
+            ),
+            // Both ports are open to everyone.
+            (&[ANYWHERE], &[]),
+            // One of the listeners requires authentication.
+            (&[ANYWHERE, BOTH, BROKERS], &["http.listen: anyone"]),
+            (
+                &["http.listen=[::]:1", BOTH, BROKERS],
+                &["http.listen: anyone"],
+            ),
+            (&["http.listen=[::1]:1", BOTH, BROKERS], &[]),
+            (&[ANYWHERE, BOTH, BROKERS, "http.token=t"], &[]),
+            (
+                &[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM],
+                &["http.metrics.login.required: not enabled"],
+            ),
+            (&[ANYWHERE, LOGIN, PLAIN], &[]),
+            (&[ANYWHERE, CERTIFICATE, REQUIRED], &[]),
+            (&[LOGIN, SCRAM], &["scram.first.users: a new cluster"]),
+            (&[LOGIN, SCRAM, ANN], &[]),
+            (&[LOGIN, SCRAM, BOB], &["scram.first.users: bob cannot"]),
+            (&[LOGIN, PLAIN, BOB], &["scram.first.users: bob cannot"]),
+            (&[BOTH, SCRAM], &[]),
+            (
+                &[BOTH, SCRAM, STANDARD],
+                &["scram.first.users: a new cluster"],
+            ),
+            (
+                &[LOGIN, PLAIN, REQUIRED],
+                &["ssl.client.auth: does not apply to listener SASL_SSL"],
+            ),
+            (
+                &[
+                    LOGIN,
+                    PLAIN,
+                    REQUIRED,
+                    "listener.name.sasl_ssl.ssl.client.auth=none",
+                ],
+                &[],
+            ),
+            (
+                &[
+                    CERTIFICATE,
+                    REQUIRED,
+                    "ssl.principal.mapping.rules=RULE:.*CN=(.*)$//",
+                ],
+                &["ssl.principal.mapping.rules: RULE:"],
+            ),
+            (
+                &[CERTIFICATE, "ssl.principal.mapping.rules=RULE:.*CN=(.*)$//"],
+                &[],
+            ),
+        ];
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = format!("log.dirs={}", dir.path().display());
+        for (options, expected) in table {
+            let mut set: Vec<String> = options.iter().map(|option| (*option).to_owned()).collect();
+            set.push(dirs.clone());
+            let messages = startup_warnings(&config::load(None, &set).unwrap());
+            assert_eq!(messages.len(), expected.len(), "{options:?}: {messages:?}");
+            let mut pairs = messages.iter().zip(*expected);
+            assert!(
+                pairs.all(|(line, begins)| line.starts_with(begins)),
+                "{messages:?}"
+            );
+        }
+        // An existing cluster already has its users.
+        std::fs::create_dir(dir.path().join(dohle_log::ZAB_DIR)).unwrap();
+        let set = [dirs, LOGIN.to_owned(), SCRAM.to_owned()];
+        assert!(startup_warnings(&config::load(None, &set).unwrap()).is_empty());
+    }
+
+    #[test]
+    fn an_authority_for_clients_and_servers_is_named() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = |name: &str| {
+            let path = dir.path().join(name);
+            let key = rcgen::KeyPair::generate().unwrap();
+            let own = rcgen::CertificateParams::new(Vec::new()).unwrap();
+            std::fs::write(&path, own.self_signed(&key).unwrap().pem()).unwrap();
+            path.display().to_string()
+        };
+        let (all, clients) = (file("all"), file("clients"));
+        let ensemble = format!("ensemble.tls.ca.file={all}");
+        let rendered = |store: &str, more: &[&str]| {
+            let store = format!("ssl.truststore.location={store}");
+            let set = [CERTIFICATE, &ensemble, &store].into_iter();
+            let set = set.chain(more.iter().copied()).map(str::to_owned);
+            let config = config::load(None, &set.collect::<Vec<_>>()).unwrap();
+            one_authority_for_all(&config).is_some()
+        };
+        assert!(rendered(&all, &[REQUIRED]));
+        assert!(!rendered(&all, &[]), "nobody shows a certificate");
+        assert!(!rendered(&clients, &[REQUIRED]));
+        let open = "allow.everyone.if.no.acl.found=true";
+        assert!(rendered(&all, &[REQUIRED, STANDARD, open]));
+        for closed in ["ensemble.secret=s", "ensemble.tls.hosts=*.kafka", STANDARD] {
+            assert!(!rendered(&all, &[REQUIRED, closed]), "{closed}");
+        }
+    }
+}

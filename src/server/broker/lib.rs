@@ -1,0 +1,337 @@
+//! Starts a node and wires its components together.
+//!
+//! Startup order: bind the addresses (so that a port conflict is reported immediately), acquire the log directories, join the
+//! ensemble (which holds the cluster metadata), open the logs, apply the committed metadata to them, register the broker, and
+//! start the services, the last of which accepts clients. Shutdown runs in reverse; see `stop`.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use dohle_api::APIS;
+use dohle_audit::AuditLog;
+use dohle_audit::options::AuditOptions;
+use dohle_base::config::{BrokerConfig, Listener as ListenerConfig};
+use dohle_base::logging::LogLevels;
+use dohle_base::memory::{self, Purpose};
+use dohle_base::metrics::Metrics;
+use dohle_log::OpenError;
+use dohle_net::http::HttpState;
+use dohle_net::http_access::Access;
+use dohle_node::Node;
+use dohle_node::clients::listen::{listen, resolve};
+use dohle_node::ensemble::zab_peer::ZabPeerError;
+use dohle_node::hooks::faults::FaultHook;
+use dohle_node::monitoring::readiness::{Phase, Readiness};
+use dohle_node::storage::descriptor_budget::FileShares;
+use dohle_registry::SchemaRegistry;
+use dohle_registry::options::RegistryOptions;
+use dohle_service::Stop;
+
+mod absent_brokers;
+pub mod access_syntax;
+mod access_warnings;
+mod bucket_check;
+mod capacity;
+mod certificate_names;
+mod check;
+mod declared_access;
+mod declared_topics;
+pub mod import;
+mod kill;
+mod listeners;
+pub mod offline_audit;
+mod registration;
+pub mod released;
+mod security;
+mod services;
+mod startup;
+mod state_limits;
+pub mod stop;
+mod storage;
+pub mod supervisor;
+pub mod temporary_dirs;
+mod voters;
+
+pub use access_warnings::startup_warnings;
+pub use bucket_check::check_bucket_location;
+pub use check::{Findings, examine};
+pub use declared_access::{declares_users, preview_declared_access};
+pub use dohle_iceberg::connection_check::check_table_connections;
+pub use dohle_tiered::ownership as bucket_ownership;
+use listeners::ClientListeners;
+use security::SecurityError;
+
+/// Why a node cannot start. Each message is one line, and names the responsible option if there is one.
+#[derive(Debug, thiserror::Error)]
+pub enum BrokerError {
+    #[error("{key}: {address} {reason}")]
+    Address {
+        key: &'static str,
+        address: String,
+        reason: String,
+    },
+    #[error(transparent)]
+    Logs(#[from] OpenError),
+    #[error(transparent)]
+    Zab(#[from] ZabPeerError),
+    #[error("the broker could not join its cluster: {0}")]
+    Registration(String),
+    #[error("cannot initialize metrics: {0}")]
+    Metrics(String),
+    #[error("cannot start a service: {0}")]
+    Thread(std::io::Error),
+    #[error(transparent)]
+    Security(#[from] SecurityError),
+}
+
+/// A bound listener, with its actual port.
+#[derive(Debug, Clone)]
+pub struct BoundListener {
+    pub name: String,
+    pub address: SocketAddr,
+    pub advertised: ListenerConfig,
+}
+
+/// A running node.
+pub struct Broker {
+    pub node: Arc<Node>,
+    pub listeners: Vec<BoundListener>,
+    /// The HTTP address, if HTTP is enabled.
+    pub http: Option<SocketAddr>,
+    /// The bound address of `schema.registry.listen`.
+    pub schema_registry: Option<SocketAddr>,
+    pub readiness: Arc<Readiness>,
+    shutdown: watch::Sender<bool>,
+    stop_services: Stop,
+}
+
+/// The accept backlog of the HTTP listener.
+const HTTP_BACKLOG: i32 = 128;
+
+/// Binds the `host:port` of the option `key`, unless it is empty.
+async fn bind_http(key: &'static str, address: &str) -> Result<Option<TcpListener>, BrokerError> {
+    if address.is_empty() {
+        return Ok(None);
+    }
+    let failed = |error: std::io::Error| BrokerError::Address {
+        key,
+        address: address.to_owned(),
+        reason: reason(&error),
+    };
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let port = port.parse().map_err(|_| {
+        let cause = "the port is missing or is not a number";
+        failed(std::io::Error::new(std::io::ErrorKind::InvalidInput, cause))
+    })?;
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let addresses = resolve(host, port).await.map_err(failed)?;
+    let socket = listen(&addresses, HTTP_BACKLOG, |_| Ok(()));
+    socket.map(Some).map_err(failed)
+}
+
+/// Explains a bind error, in words that follow the address in a sentence.
+pub fn reason(error: &std::io::Error) -> String {
+    match error.kind() {
+        std::io::ErrorKind::AddrInUse => "is in use: stop the program that is using the port, or choose another port".to_owned(),
+        std::io::ErrorKind::PermissionDenied => "cannot be bound by this user (permission denied): choose port 1024 or higher".to_owned(),
+        std::io::ErrorKind::AddrNotAvailable => {
+            "is not an address of this machine: omit the host to listen on all interfaces, and put the address that clients use \
+             in advertised.listeners".to_owned()
+        }
+        _ => format!("cannot be bound: {error}"),
+    }
+}
+
+/// Returns the first startup error that can be detected without starting the node.
+pub fn check(config: &BrokerConfig) -> Result<(), BrokerError> {
+    check::faults(config).into_iter().next().map_or(Ok(()), Err)
+}
+
+/// Starts a node. Blocks on the disk.
+///
+/// The future is boxed so that the listeners and tasks are compiled in this crate, whatever the caller's optimization level.
+pub fn start(
+    config: BrokerConfig,
+    log_levels: Arc<LogLevels>,
+) -> std::pin::Pin<Box<dyn Future<Output = Result<Broker, BrokerError>> + Send>> {
+    Box::pin(open_and_start(config, log_levels, None))
+}
+
+/// Like `start`, for a broker of a test cluster. No other code installs a fault hook.
+pub fn start_with_faults(
+    config: BrokerConfig,
+    log_levels: Arc<LogLevels>,
+    faults: Arc<dyn FaultHook>,
+) -> std::pin::Pin<Box<dyn Future<Output = Result<Broker, BrokerError>> + Send>> {
+    Box::pin(open_and_start(config, log_levels, Some(faults)))
+}
+
+/// Stops the metadata service's threads if the start fails or is cancelled. They would outlive the runtime of an embedded broker.
+struct UnfinishedStart<'a>(&'a HttpState);
+
+impl Drop for UnfinishedStart<'_> {
+    fn drop(&mut self) {
+        if let (None, Some(metadata)) = (self.0.node.get(), self.0.ensemble.get()) {
+            metadata.begin_close();
+        }
+    }
+}
+
+async fn open_and_start(
+    config: BrokerConfig,
+    log_levels: Arc<LogLevels>,
+    faults: Option<Arc<dyn FaultHook>>,
+) -> Result<Broker, BrokerError> {
+    let config = voters::find(config).await?;
+    security::check_first_users(&config)?;
+    security::check_single_sign_on(&config)?;
+    let pages = security::pages(&config)?;
+    let open = listeners::open_all(&config).await?;
+    let http = bind_http("http.listen", &config.http_listen).await?;
+    let registry = &RegistryOptions::of(&config).schema_registry_listen;
+    let registry = bind_http("schema.registry.listen", registry).await?;
+    // Log this only now, so that a port conflict is reported in a single line.
+    dohle_base::info!(
+        release = env!("CARGO_PKG_VERSION"),
+        node = config.node_id,
+        "starting dohle"
+    );
+    set_memory_budget(&config);
+    let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name)));
+    let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
+    let (listeners, schemas) = (Arc::new(listeners), SchemaRegistry::default());
+    let services = services::list(Arc::clone(&listeners), open_audit_log(&config)?, &schemas);
+    let mut access = Access::new(&config);
+    let mut hooks = services.hooks(&config);
+    if let Some(faults) = faults {
+        hooks.set_faults(faults);
+    }
+    access.hooks = Arc::new(hooks);
+    let shown = HttpState {
+        access: Arc::new(access),
+        node: Arc::default(),
+        metrics: Arc::new(metrics.map_err(|error| BrokerError::Metrics(error.to_string()))?),
+        readiness: Arc::default(),
+        log_levels,
+        ensemble: Arc::default(),
+        spreads: config.auto_rebalance_enable,
+    };
+    let readiness = Arc::downgrade(&shown.readiness);
+    shown.metrics.register_collector(Arc::new(readiness));
+    dohle_jmx::install(&config, &shown);
+    let _guard = UnfinishedStart(&shown);
+    let (shutdown, _) = watch::channel(false);
+    let schema_registry = registry.and_then(|socket| {
+        let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
+        let (tls, routes) = (pages.clone(), schemas.dedicated_routes());
+        let served = dohle_net::http::serve_routes(socket, tls, shown.clone(), routes, stop);
+        tokio::spawn(served);
+        address
+    });
+    let http = http.map(|socket| {
+        let address = socket.local_addr().ok();
+        tokio::spawn(dohle_net::http::serve(
+            socket,
+            pages,
+            shown.clone(),
+            services.routes(&shown),
+            shutdown.subscribe(),
+        ));
+        address
+    });
+    let (context, bound) =
+        startup::start_node(&config, &listeners, &services, &shown, shutdown.subscribe()).await?;
+    offline_audit::record(&context.node);
+    declared_access::start(&context.node, shutdown.subscribe()).await;
+    declared_topics::start(&context.node, &shown.readiness, shutdown.subscribe()).await;
+    let stop_services = services.start(&context).map_err(BrokerError::Thread)?;
+    // This cannot fail, because the cell is set only once per node.
+    let _ = shown.node.set(Arc::clone(&context.node));
+    shown.readiness.enter(Phase::Ready);
+    Ok(Broker {
+        node: context.node,
+        listeners: bound,
+        http: http.flatten(),
+        schema_registry,
+        readiness: Arc::clone(&shown.readiness),
+        shutdown,
+        stop_services,
+    })
+}
+
+fn open_audit_log(config: &BrokerConfig) -> Result<AuditLog, BrokerError> {
+    if let Some(error) = check::audit_file_in_new_log_dir(config) {
+        return Err(error);
+    }
+    AuditLog::open(config).map_err(|error| {
+        let path = AuditOptions::of(config).audit_log_file.unwrap_or_default();
+        BrokerError::Address {
+            key: "audit.log.file",
+            address: path.display().to_string(),
+            reason: format!("cannot be opened ({error}): choose a file in a directory that this user can write to"),
+        }
+    })
+}
+
+/// Nodes that share a process share its budget, and the options of the node that starts last apply.
+fn set_memory_budget(config: &BrokerConfig) {
+    let positive = |bytes: i64| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
+    let budget_bytes =
+        positive(config.memory_budget_bytes).unwrap_or_else(memory::default_budget_bytes);
+    let limit_bytes = memory::system_limit_bytes();
+    if budget_bytes > limit_bytes / 4 * 3 {
+        dohle_base::warn!(
+            budget_bytes,
+            limit_bytes,
+            "memory.budget.bytes is above three quarters of the memory limit; the process may run out of memory"
+        );
+    }
+    memory::budget().set_limit(budget_bytes);
+    if let Some(bytes) = positive(config.queued_max_request_bytes) {
+        memory::budget().set_share(Purpose::Requests, bytes);
+        memory::budget().set_share(Purpose::DecodedRequests, bytes);
+    }
+}
+
+/// Raises the open file limit to its maximum, and divides it between segments and connections.
+fn share_files(config: &BrokerConfig) -> FileShares {
+    let mut files = getrlimit(Resource::Nofile);
+    if files.current != files.maximum {
+        let raised = Rlimit {
+            current: files.maximum,
+            ..files
+        };
+        match setrlimit(Resource::Nofile, raised) {
+            Ok(()) => files = raised,
+            Err(error) => dohle_base::warn!(%error, "cannot raise the open file limit"),
+        }
+    }
+    FileShares::new(files.current, config.log_max_open_files)
+}
+
+impl Broker {
+    /// Resolves when the metadata or the logs cannot continue, because their disk has failed. The node must then stop.
+    pub async fn failed(&self) -> String {
+        let dirs = self.node.partitions.log_dirs();
+        let reason = tokio::select! {
+            biased;
+            reason = dirs.failed() => reason,
+            stopped = self.node.metadata.stopped() => {
+                // The metadata log may be the first to notice that its whole log directory is gone.
+                dirs.fail_displaced();
+                match (dirs.places().first(), stopped) {
+                    (Some(first), _) if !first.dir.is_online() => dirs.failed().await,
+                    (_, Some(error)) => error.to_string(),
+                    (_, None) => "the metadata service has stopped".to_owned(),
+                }
+            }
+        };
+        let logs = self.node.partitions.logs();
+        dohle_node::ensemble::metadata_repair::rescue(&self.node.cluster, logs);
+        reason
+    }
+}

@@ -1,0 +1,420 @@
+//! Sets up listener security at startup, then refreshes certificates, keys and users every few seconds to match the configuration.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use ring::rand::{SecureRandom, SystemRandom};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
+use tokio::sync::watch;
+
+use dohle_base::config::{self, BrokerConfig, PAGES};
+use dohle_base::metrics::{Collect, Samples, table};
+use dohle_controller::command::{Command, Reply};
+use dohle_controller::records::SecurityProtocol;
+use dohle_controller::security_changes::{BeginSecurity, SecurityCommand, SecurityReply};
+use dohle_controller::security_image::{ScramRecord, ServerKeyRecord};
+use dohle_log::ZAB_DIR;
+use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
+use dohle_net::oauth_keys::Authority;
+use dohle_net::single_sign_on;
+use dohle_node::Node;
+use dohle_node::ensemble::zab_peer::{MetadataHandle, SubmitError};
+use dohle_node::peers::broker_connection::OwnKeys;
+use dohle_registry::options::RegistryOptions;
+use dohle_security::{certificate, first_users};
+
+/// How often to check whether all nodes have been upgraded.
+const RELEASE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often to check for changed keys and certificates.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// The minimum interval between refreshes of token signing keys.
+const SOON: Duration = Duration::from_millis(10);
+/// A certificate that expires within this time causes a daily warning.
+const EXPIRES_SOON: Duration = Duration::from_secs(14 * 24 * 3600);
+const WARN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// A dummy expiry time under which `WarningTimes` stores keytab warnings. No certificate expires at this time.
+const KEYTAB_WARNING: i64 = i64::MIN;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SecurityError {
+    #[error(transparent)]
+    Listener(#[from] ListenerSecurityError),
+    #[error("scram.first.users: {0}")]
+    FirstUsers(String),
+    #[error("cannot create the cluster's internal authentication key: {0}")]
+    Begin(String),
+}
+
+/// Looks up keys in the listeners that exist at the time of each call.
+pub(crate) fn own_keys(listeners: &Arc<ArcSwap<Secured>>) -> OwnKeys {
+    let listeners = Arc::clone(listeners);
+    OwnKeys::new(move |name| {
+        let listeners = listeners.load();
+        let mut listeners = listeners.iter();
+        listeners.find(|(own, _)| own == name)?.1.key()
+    })
+}
+
+/// Checks that every listener could switch from its current config to `new_config`.
+pub(crate) fn check_listeners(
+    served: &Secured,
+    new_config: &BrokerConfig,
+) -> Result<(), ListenerSecurityError> {
+    let mut listeners = new_config.listeners.iter();
+    let check = |name| ListenerSecurity::check_change(served, new_config, name);
+    listeners.try_for_each(|listener| check(&listener.name))
+}
+
+fn serves_https(config: &BrokerConfig) -> bool {
+    let registry = RegistryOptions::of(config).schema_registry_listen;
+    let addresses = [&config.http_listen, &registry];
+    config.http_tls && addresses.iter().any(|address| !address.is_empty())
+}
+
+/// The security config of the HTTP listener, if it uses TLS.
+pub(crate) fn pages(config: &BrokerConfig) -> Result<Option<Arc<ListenerSecurity>>, SecurityError> {
+    if !serves_https(config) {
+        return Ok(None);
+    }
+    let security = ListenerSecurity::with_protocol(config, PAGES, config::SecurityProtocol::Ssl)?;
+    Ok(Some(Arc::new(security)))
+}
+
+/// All errors in the security config of the listeners, the HTTP server and the initial users.
+pub(crate) fn faults(config: &BrokerConfig) -> Vec<SecurityError> {
+    let listeners = config.listeners.iter().filter_map(|listener| {
+        let protocol = config.listener_security_protocol_map.get(&listener.name)?;
+        Some((listener.name.as_str(), protocol))
+    });
+    let has_pages = serves_https(config);
+    let pages = has_pages.then_some((PAGES, config::SecurityProtocol::Ssl));
+    let of_listeners = listeners
+        .chain(pages)
+        .flat_map(|(name, protocol)| ListenerSecurity::faults(config, name, protocol));
+    let mut faults: Vec<SecurityError> = of_listeners.map(SecurityError::from).collect();
+    let users = config.scram_first_users.as_ref();
+    let users = users.map_or("", config::Password::text);
+    let users = first_users::parse(users, Vec::new).err();
+    faults.extend(users.map(SecurityError::FirstUsers));
+    faults.extend(check_single_sign_on(config).err());
+    faults
+}
+
+pub(crate) fn check_single_sign_on(config: &BrokerConfig) -> Result<(), SecurityError> {
+    single_sign_on::check_options(config).map_err(SecurityError::from)
+}
+
+/// Whether this node has not joined a cluster yet.
+pub(crate) fn is_new(config: &BrokerConfig) -> bool {
+    let mut dirs = config.log_dirs.iter();
+    !dirs.next().is_some_and(|dir| dir.join(ZAB_DIR).exists())
+}
+
+/// An existing cluster ignores the initial users, whether they are valid or not.
+pub(crate) fn check_first_users(config: &BrokerConfig) -> Result<(), SecurityError> {
+    let users = config.scram_first_users.as_ref();
+    let users = users.filter(|_| is_new(config));
+    let users = users.map_or("", config::Password::text);
+    let parsed = first_users::parse(users, Vec::new);
+    parsed.map(drop).map_err(SecurityError::FirstUsers)
+}
+
+/// The listener's security protocol, as the metadata represents it.
+pub(crate) fn protocol(config: &BrokerConfig, listener: &str) -> SecurityProtocol {
+    match config.listener_security_protocol_map.get(listener) {
+        Some(config::SecurityProtocol::Ssl) => SecurityProtocol::Ssl,
+        Some(config::SecurityProtocol::SaslPlaintext) => SecurityProtocol::SaslPlaintext,
+        Some(config::SecurityProtocol::SaslSsl) => SecurityProtocol::SaslSsl,
+        Some(config::SecurityProtocol::Plaintext) | None => SecurityProtocol::Plaintext,
+    }
+}
+
+fn random(len: usize) -> Result<Vec<u8>, SecurityError> {
+    let mut bytes = vec![0; len];
+    let filled = SystemRandom::new().fill(&mut bytes);
+    filled.map_err(|_| {
+        SecurityError::Begin("the system random number generator failed".to_owned())
+    })?;
+    Ok(bytes)
+}
+
+/// Creates the cluster's key and initial users, if it has no key yet.
+pub(crate) async fn begin(
+    metadata: &MetadataHandle,
+    config: &BrokerConfig,
+) -> Result<(), SecurityError> {
+    if metadata.image().security().server_key().is_some() {
+        return Ok(());
+    }
+    let users = config.scram_first_users.as_ref();
+    let users = users.map_or("", config::Password::text);
+    let salt = || random(16).unwrap_or_default();
+    let users = first_users::parse(users, salt).map_err(SecurityError::FirstUsers)?;
+    let users = users.into_iter().map(|user| ScramRecord {
+        user: user.name,
+        mechanism: user.mechanism,
+        credential: Some(user.credential),
+    });
+    let command = Command::Security(SecurityCommand::Begin(BeginSecurity {
+        key: ServerKeyRecord { key: random(32)? },
+        users: users.collect(),
+    }));
+    if let Some(older) = metadata.image().too_old_for(&command) {
+        dohle_base::info!(
+            node = older.0,
+            "the cluster's internal authentication key will be created once the older node is upgraded or unregistered"
+        );
+        tokio::spawn(begin_later(metadata.clone(), command));
+        return Ok(());
+    }
+    match metadata.submit(command).await {
+        Ok(Reply::Security(SecurityReply::Begin)) => Ok(()),
+        Ok(_) => Err(SecurityError::Begin(
+            "unexpected response type from the controller".to_owned(),
+        )),
+        Err(error) => Err(SecurityError::Begin(error.to_string())),
+    }
+}
+
+/// Creates the key of an upgraded cluster once all nodes support it. Every node tries, and the first one succeeds.
+async fn begin_later(metadata: MetadataHandle, command: Command) {
+    while metadata.image().security().server_key().is_none() {
+        tokio::time::sleep(RELEASE_CHECK_INTERVAL).await;
+        if metadata.image().too_old_for(&command).is_some() {
+            continue;
+        }
+        match metadata.submit(command.clone()).await {
+            Err(SubmitError::Closed) => return,
+            Err(error) => {
+                dohle_base::warn!(%error, "cannot create the cluster's internal authentication key; retrying")
+            }
+            Ok(_) => {}
+        }
+    }
+}
+
+/// Reloads changed keys and certificates, and warns about those that expire soon.
+pub(crate) async fn refresh(
+    node: Arc<Node>,
+    listeners: Arc<ArcSwap<Secured>>,
+    mut options: watch::Receiver<()>,
+    mut shutdown: watch::Receiver<bool>,
+) {
+    let has_something =
+        |security: &ListenerSecurity| security.tls.is_some() || security.sasl.is_some();
+    let mut warned = WarningTimes::default();
+    let mut authorities = Authorities::default();
+    loop {
+        let secured = listeners.load_full();
+        authorities.follow(&secured);
+        let has_ensemble = node.config().ensemble_tls_certificate_file.is_some();
+        if has_ensemble || secured.iter().any(|(_, security)| has_something(security)) {
+            let (checked, secured) = (Arc::clone(&node), Arc::clone(&secured));
+            let mut until_now = std::mem::take(&mut warned);
+            let look = move || {
+                maintain(&checked, &secured, &mut until_now);
+                until_now
+            };
+            match tokio::task::spawn_blocking(look).await {
+                Ok(until_now) => warned = until_now,
+                Err(_) => dohle_base::error!(
+                    "certificate reloading panicked (this is a bug); restart the node if certificates are no longer reloaded"
+                ),
+            }
+        }
+        tokio::select! {
+            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            Ok(()) = options.changed() => {}
+            _ = shutdown.changed() => return,
+        }
+    }
+}
+
+/// The time of the last warning, by listener and certificate expiry. The expiry is `None` for the warning about unsecured tokens.
+#[derive(Default)]
+struct WarningTimes(BTreeMap<(String, Option<i64>), Instant>);
+
+impl WarningTimes {
+    /// Returns true, and records the warning, if it has not been logged for a day.
+    fn is_due(&mut self, listener: &str, ends: Option<i64>, now: Instant) -> bool {
+        self.0
+            .retain(|_, logged_at| now.duration_since(*logged_at) < WARN_INTERVAL);
+        let of = (listener.to_owned(), ends);
+        let is_due = !self.0.contains_key(&of);
+        self.0.entry(of).or_insert(now);
+        is_due
+    }
+}
+
+/// Weak references to the OAUTHBEARER token issuers that the listeners use. Each issuer has its own task, so an unresponsive one blocks nothing else.
+#[derive(Default)]
+struct Authorities(Vec<Weak<Authority>>);
+
+impl Authorities {
+    fn follow(&mut self, listeners: &Secured) {
+        self.0.retain(|known| known.strong_count() > 0);
+        for (listener, security) in listeners {
+            let sasl = security.sasl.as_ref();
+            let Some(bearers) = sasl.and_then(|sasl| sasl.bearers.as_ref()) else {
+                continue;
+            };
+            let bearers = Arc::downgrade(bearers);
+            if !self.0.iter().any(|known| known.ptr_eq(&bearers)) {
+                tokio::spawn(keep_keys(listener.clone(), bearers.clone()));
+                self.0.push(bearers);
+            }
+        }
+    }
+}
+
+async fn keep_keys(listener: String, authority: Weak<Authority>) {
+    let mut warned = WarningTimes::default();
+    while let Some(bearers) = authority.upgrade() {
+        let name = listener.clone();
+        let refresh = tokio::task::spawn_blocking(move || {
+            refresh_keys(&name, &bearers, &mut warned);
+            (warned, bearers.wait())
+        });
+        let Ok((until_now, wait)) = refresh.await else {
+            dohle_base::error!(%listener, "OAUTHBEARER key refresh panicked");
+            return;
+        };
+        warned = until_now;
+        tokio::time::sleep(wait.clamp(SOON, REFRESH_INTERVAL)).await;
+    }
+}
+
+fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) {
+    if bearers.is_unsecured() && warned.is_due(listener, None, Instant::now()) {
+        dohle_base::warn!(%listener, "listener accepts unsecured OAUTHBEARER tokens: anyone who can reach it can log in as any user");
+    }
+    match bearers.refresh() {
+        Ok(true) if bearers.has_key() => {
+            dohle_base::info!(%listener, "loaded new OAUTHBEARER verification keys")
+        }
+        Ok(true) => {
+            dohle_base::warn!(%listener, "no OAUTHBEARER verification keys remain; all tokens will be rejected");
+        }
+        Ok(false) => {}
+        Err(error) if bearers.has_key() => {
+            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; keeping the previous keys");
+        }
+        Err(error) => {
+            dohle_base::error!(%listener, %error, "cannot fetch OAUTHBEARER verification keys; all tokens will be rejected");
+        }
+    }
+}
+
+/// The name of the peer connections in logs and metrics.
+const ENSEMBLE: &str = "ensemble";
+
+/// The expiry of this node's ensemble certificate, in seconds since the Unix epoch.
+fn ensemble_certificate_ends(path: &Option<PathBuf>) -> Option<i64> {
+    let own = CertificateDer::from_pem_file(path.as_ref()?).ok()?;
+    Some(certificate::parse(&own)?.validity().not_after.timestamp())
+}
+
+/// Reports the expiry times of certificates.
+pub(crate) struct Certificates {
+    pub(crate) listeners: Arc<ArcSwap<Secured>>,
+    /// `ensemble.tls.certificate.file`
+    pub(crate) of_ensemble: Option<PathBuf>,
+}
+
+impl Collect for Certificates {
+    fn collect(&self, samples: &mut Samples) {
+        if let Some(ends) = ensemble_certificate_ends(&self.of_ensemble) {
+            samples.push(table::CERTIFICATE_ENDS, &[ENSEMBLE], ends as f64);
+        }
+        for (listener, security) in self.listeners.load().iter() {
+            if let Some((tls, _)) = &security.tls {
+                let ends = tls.expires() as f64;
+                samples.push(table::CERTIFICATE_ENDS, &[listener], ends);
+            }
+        }
+    }
+}
+
+fn maintain(node: &Node, listeners: &Secured, warned: &mut WarningTimes) {
+    let config = node.config();
+    for (listener, security) in listeners {
+        match security.refresh_users(&config, listener) {
+            Ok(true) => dohle_base::info!(%listener, "reloaded PLAIN users for listener"),
+            Ok(false) => {}
+            Err(error) if warned.is_due(listener, Some(0), Instant::now()) => {
+                dohle_base::error!(%listener, %error, "cannot reload PLAIN users for listener; keeping the previous users");
+            }
+            Err(_) => {}
+        }
+        if let Err(error) = security.refresh_keytab(&config, listener)
+            && warned.is_due(listener, Some(KEYTAB_WARNING), Instant::now())
+        {
+            dohle_base::error!(%listener, %error, "cannot reload Kerberos keytab; keeping the previous keys");
+        }
+        let Some((tls, _)) = &security.tls else {
+            continue;
+        };
+        match tls.refresh(config.for_listener(listener, None)) {
+            Ok(true) => {
+                dohle_base::info!(%listener, "reloaded TLS certificate for listener");
+                for note in tls.notes() {
+                    dohle_base::warn!(%listener, "{note}");
+                }
+            }
+            Ok(false) => {}
+            Err(error) => {
+                let error = listener_security::named(&config, listener, error);
+                dohle_base::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate");
+            }
+        }
+        warn_of_end(listener, tls.expires(), node, warned);
+    }
+    if let Some(ends) = ensemble_certificate_ends(&config.ensemble_tls_certificate_file) {
+        warn_of_end(ENSEMBLE, ends, node, warned);
+    }
+}
+
+fn warn_of_end(listener: &str, ends: i64, node: &Node, warned: &mut WarningTimes) {
+    let left = ends - node.now().0 / 1000;
+    let is_soon = left < EXPIRES_SOON.as_secs().cast_signed();
+    if !is_soon || !warned.is_due(listener, Some(ends), Instant::now()) {
+        return;
+    }
+    match left > 0 {
+        true => {
+            let days = left / (24 * 3600);
+            dohle_base::warn!(%listener, days, "the TLS certificate of {listener} expires in {days} days; clients will reject it after that");
+        }
+        false => {
+            dohle_base::warn!(%listener, "the TLS certificate of {listener} has expired; clients will reject it")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_listener_is_warned_of_once_a_day() {
+        let mut warned = WarningTimes::default();
+        let started = Instant::now();
+        let day = WARN_INTERVAL;
+        let table = [
+            ("A", Some(1), started, true),
+            ("A", Some(1), started, false),
+            ("B", Some(1), started, true),
+            ("A", Some(2), started + day / 2, true),
+            ("A", None, started + day / 2, true),
+            ("B", Some(1), started + day, true),
+            ("A", Some(2), started + day, false),
+        ];
+        for (at, (listener, ends, now, is_due)) in table.into_iter().enumerate() {
+            assert_eq!(warned.is_due(listener, ends, now), is_due, "{at}");
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Discovers the voters for a node that is configured only with `ensemble.bootstrap.servers`. The node then behaves as if
+//! `ensemble.voters` had been set.
+
+use std::time::Duration;
+
+use uuid::Uuid;
+
+use super::{BrokerError, ZabPeerError, supervisor};
+use dohle_base::config::broker::absolute;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::types::NodeId;
+use dohle_log::ZAB_DIR;
+use dohle_node::ensemble::zab_link::{Address, LinkOptions, voters};
+use dohle_zab::{Hello, PROTOCOL_VERSION, Voters};
+use dohle_zab_log::newest_voters;
+
+const OPTION: &str = "ensemble.bootstrap.servers";
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Retries until a node responds. A node that has joined before continues with the voters that it knows.
+pub(crate) async fn find(mut config: BrokerConfig) -> Result<BrokerConfig, BrokerError> {
+    let servers = config.ensemble_bootstrap_servers.clone();
+    if servers.is_empty() || !config.ensemble_voters.is_empty() {
+        return Ok(config);
+    }
+    let options = LinkOptions::of(&config).map_err(ZabPeerError::from)?;
+    let mut last_reported = String::new();
+    loop {
+        let mut refusals = Vec::new();
+        for server in &servers {
+            let address = Address {
+                host: server.host.clone(),
+                port: server.port,
+            };
+            let fetched = voters::fetch(&options, hello(&config), &address).await;
+            match fetched.and_then(|found| name(&mut config, &found)) {
+                Ok(()) => return Ok(config),
+                Err(reason) => refusals.push(format!("{server}: {reason}")),
+            }
+        }
+        let known = on_disk(&config);
+        if known.is_some_and(|known| name(&mut config, &known).is_ok()) {
+            return Ok(config);
+        }
+        let refusals = refusals.join("; ");
+        if last_reported != refusals {
+            dohle_base::warn!(
+                "waiting to join the cluster: no node in {OPTION} returned a usable list of voters ({refusals})"
+            );
+            // Report the start now. Otherwise, a supervisor that starts nodes one at a time would wait forever.
+            supervisor::started(&format!("waiting: {refusals}"));
+            last_reported = refusals;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// The identity of a process that only requests the voters, and does not join.
+fn hello(config: &BrokerConfig) -> Hello {
+    Hello {
+        version: PROTOCOL_VERSION,
+        cluster_id: None,
+        is_new: None,
+        founding: None,
+        node: NodeId(config.node_id),
+        directory: Uuid::nil(),
+        is_voter: false,
+        incarnation: Uuid::nil(),
+    }
+}
+
+/// Sets `ensemble.voters`. Fails without changing anything if this node is one of the voters, or if no voter has an address.
+fn name(config: &mut BrokerConfig, voters: &Voters) -> Result<(), String> {
+    let node = NodeId(config.node_id);
+    if voters.contains(node) {
+        return Err(format!(
+            "node {node} is already a voter: use a different node.id, or add controller to process.roles"
+        ));
+    }
+    let reached = voters.iter().filter(|(_, voter)| !voter.host.is_empty());
+    let reached = Voters::new(reached.map(|(node, voter)| (node, voter.clone())));
+    if reached.is_empty() {
+        return Err("the response contains no address for any voter".to_owned());
+    }
+    let origin = config.origin(OPTION).unwrap_or(Origin::File);
+    config
+        .set_static("ensemble.voters", &reached.to_string(), origin)
+        .map_err(|error| error.to_string())
+}
+
+fn on_disk(config: &BrokerConfig) -> Option<Voters> {
+    let dir = config.log_dirs.first().map(|dir| absolute(dir))?;
+    newest_voters(&dir.join(ZAB_DIR))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_zab::Voter;
+
+    #[test]
+    fn a_node_that_fetches_the_voters_is_neither_voter_nor_standalone() {
+        let one = (NodeId(1), Voter::at("::1", 9093));
+        let two = (NodeId(2), Voter::at("two", 9094));
+        let unknown = (NodeId(3), Voter::default());
+        for (node, found, expected) in [
+            (4, vec![one.clone(), two.clone()], "1@[::1]:9093,2@two:9094"),
+            (4, vec![one.clone(), unknown.clone()], "1@[::1]:9093"),
+            (4, vec![unknown], "no address"),
+            (4, vec![], "no address"),
+            (2, vec![one, two], "node 2 is already a voter"),
+        ] {
+            let mut config = BrokerConfig::default();
+            let own = node.to_string();
+            config.set_static("node.id", &own, Origin::File).unwrap();
+            let named = name(&mut config, &Voters::new(found));
+            let voters = config.get("ensemble.voters").unwrap_or_default();
+            match named {
+                Ok(()) => assert_eq!(voters, expected),
+                Err(reason) => assert!(reason.contains(expected) && voters.is_empty(), "{reason}"),
+            }
+        }
+    }
+}

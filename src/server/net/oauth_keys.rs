@@ -1,0 +1,361 @@
+//! The keys that a listener uses to verify OAUTHBEARER tokens. They are loaded from a file or URL published by the identity
+//! provider, on the schedule in `common/security/key_schedule.rs`.
+//!
+//! As in Kafka, changes to the file take effect: a removed key is no longer trusted, and deleting the file revokes all keys. If the
+//! file is unreadable or partially written, or the JWKS endpoint does not respond, the previous keys stay in use.
+
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+
+use dohle_base::config::{BrokerOptions, TokenJudge};
+use dohle_base::url_credentials;
+use dohle_http_client::{ClientTls, HttpClient, is_http_url};
+use dohle_node::{monotonic_clock, wall_clock};
+use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
+use dohle_security::key_schedule::KeySchedule;
+use dohle_security::oauth::Bearers;
+use dohle_security::oidc::{LoginError, Verifier, is_console_token};
+use dohle_security::user_groups::{GroupClaim, UserGroups};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a key file is checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A file's inode, length and change time; `None` if the file is missing.
+type Stamp = Option<(u64, u64, i64, i64)>;
+
+fn stamp(path: &Path) -> Stamp {
+    let found = std::fs::metadata(path).ok()?;
+    Some((found.ino(), found.len(), found.ctime(), found.ctime_nsec()))
+}
+
+#[derive(Debug)]
+enum Source {
+    /// The listener accepts unsecured tokens, and needs no keys.
+    Nobody,
+    /// A key file, with its `Stamp` at the last read.
+    File(PathBuf, Mutex<Stamp>),
+    Url(String),
+}
+
+impl Source {
+    fn has_changed(&self) -> bool {
+        match self {
+            Self::File(path, read) => *read.lock() != stamp(path),
+            Self::Nobody | Self::Url(_) => false,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Authority {
+    source: Source,
+    rules: Rules,
+    group_claim: GroupClaim,
+    tls: ClientTls,
+    keys: ArcSwapOption<KeySet>,
+    /// A token referred to an unknown key.
+    lacks_key: AtomicBool,
+    schedule: Mutex<KeySchedule>,
+}
+
+impl Authority {
+    /// Without `tls`, the JWKS endpoint is verified with the stores in `options`. An error names the invalid option and the cause.
+    pub fn new(
+        options: &BrokerOptions,
+        tls: Option<ClientTls>,
+    ) -> Result<Self, (&'static str, String)> {
+        let is_unsecured = options.sasl_server_callback_handler_class == TokenJudge::Unsecured;
+        let ms = |option: i64| u64::try_from(option).unwrap_or(0);
+        let source = match &options.sasl_oauthbearer_jwks_endpoint_url {
+            _ if is_unsecured => Source::Nobody,
+            None => {
+                let reason = "required for OAUTHBEARER, to fetch the token issuer's keys; to accept unsecured tokens instead, set \
+                    sasl.server.callback.handler.class";
+                return Err(("sasl.oauthbearer.jwks.endpoint.url", reason.to_owned()));
+            }
+            Some(url) => source(url)?,
+        };
+        let (audience, issuer) = (
+            &options.sasl_oauthbearer_expected_audience,
+            &options.sasl_oauthbearer_expected_issuer,
+        );
+        let needed = [
+            (
+                "sasl.oauthbearer.expected.audience",
+                audience.is_empty() && !options.sasl_oauthbearer_allow_unverified_audience,
+                "required for OAUTHBEARER unless sasl.oauthbearer.allow.unverified.audience=true",
+            ),
+            (
+                "sasl.oauthbearer.expected.issuer",
+                issuer.is_none() && !options.sasl_oauthbearer_allow_unverified_issuer,
+                "required for OAUTHBEARER unless sasl.oauthbearer.allow.unverified.issuer=true",
+            ),
+        ];
+        if let Some((option, _, reason)) = needed.iter().find(|(_, is_missing, _)| *is_missing)
+            && !is_unsecured
+        {
+            return Err((option, (*reason).to_owned()));
+        }
+        let authority = Self {
+            source,
+            rules: Rules {
+                audience: audience.clone(),
+                issuer: issuer.clone(),
+                subject: options.sasl_oauthbearer_sub_claim_name.clone(),
+                skew_ms: i64::from(options.sasl_oauthbearer_clock_skew_seconds) * 1000,
+                scope: options.sasl_oauthbearer_scope_claim_name.clone(),
+                is_signed: !is_unsecured,
+            },
+            group_claim: GroupClaim::default(),
+            tls: tls.unwrap_or_else(|| ClientTls::of_node(options)),
+            keys: ArcSwapOption::empty(),
+            lacks_key: AtomicBool::new(false),
+            schedule: Mutex::new(KeySchedule::new(
+                ms(options.sasl_oauthbearer_jwks_endpoint_refresh_ms),
+                ms(options.sasl_oauthbearer_jwks_endpoint_retry_backoff_ms),
+                ms(options.sasl_oauthbearer_jwks_endpoint_retry_backoff_max_ms),
+            )),
+        };
+        // A missing file is a configuration error, but an endpoint may start later.
+        if matches!(authority.source, Source::File(..)) {
+            let read = authority.refresh();
+            read.map_err(|reason| ("sasl.oauthbearer.jwks.endpoint.url", reason))?;
+        }
+        Ok(authority)
+    }
+
+    pub(crate) fn with_group_claim(self, group_claim: GroupClaim) -> Self {
+        Self {
+            group_claim,
+            ..self
+        }
+    }
+
+    pub fn is_unsecured(&self) -> bool {
+        matches!(self.source, Source::Nobody)
+    }
+
+    /// The issuer, if tokens are signed and the issuer is a URL that OpenID Connect discovery can use.
+    pub(crate) fn issuer_url(&self) -> Option<&str> {
+        let issuer = self.rules.issuer.as_deref();
+        issuer.filter(|issuer| !self.is_unsecured() && is_http_url(issuer))
+    }
+
+    pub(crate) fn tls(&self) -> &ClientTls {
+        &self.tls
+    }
+
+    /// Whether the token's key is missing. If it is, the next refresh becomes due early.
+    pub(crate) fn note_unknown_key(&self, token: &str) -> bool {
+        let Ok(token) = Token::parse(token) else {
+            return false;
+        };
+        let keys = self.keys.load();
+        let is_unknown = !keys.as_deref().is_some_and(|keys| keys.has(token.key_id()));
+        self.lacks_key.fetch_or(is_unknown, Ordering::Relaxed);
+        is_unknown
+    }
+
+    /// Runs `verify` with the current keys, for the ID tokens of the client `client_id`.
+    pub(crate) fn with_verifier<T>(
+        &self,
+        client_id: &str,
+        verify: impl FnOnce(&Verifier<'_>) -> Result<T, LoginError>,
+    ) -> Result<T, LoginError> {
+        let keys = self.keys.load_full().ok_or_else(|| {
+            let cause = "no keys have been loaded from sasl.oauthbearer.jwks.endpoint.url";
+            LoginError::Unavailable(cause.to_owned())
+        })?;
+        verify(&Verifier {
+            keys: &keys,
+            rules: &self.rules,
+            group_claim: &self.group_claim,
+            client_id,
+        })
+    }
+
+    /// The time until the next call of `refresh` is due.
+    pub fn wait(&self) -> Duration {
+        if self.is_unsecured() {
+            return Duration::MAX;
+        }
+        let lacks_key = self.lacks_key.load(Ordering::Relaxed);
+        let schedule = self.schedule.lock();
+        let wait = Duration::from_millis(schedule.wait_ms(monotonic_clock(), lacks_key));
+        match self.source {
+            Source::File(..) => wait.min(CHECK_INTERVAL),
+            Source::Nobody | Source::Url(_) => wait,
+        }
+    }
+
+    /// Whether at least one usable key is loaded.
+    pub fn has_key(&self) -> bool {
+        self.keys.load().as_ref().is_some_and(|keys| keys.has(None))
+    }
+
+    /// Reloads the keys if that is due, and returns whether they changed. Blocks.
+    pub fn refresh(&self) -> Result<bool, String> {
+        if !self.wait().is_zero() && !self.source.has_changed() {
+            return Ok(false);
+        }
+        self.lacks_key.store(false, Ordering::Relaxed);
+        let fetched = self.fetch_now();
+        self.schedule
+            .lock()
+            .on_answer(monotonic_clock(), fetched.is_ok());
+        fetched
+    }
+
+    fn fetch_now(&self) -> Result<bool, String> {
+        let (from, found) = match &self.source {
+            Source::Nobody => return Ok(false),
+            Source::File(path, read) => {
+                // Record the file's stamp before reading, so that a write during the read counts as a change.
+                *read.lock() = stamp(path);
+                let text = dohle_base::config::read_text(path);
+                if text
+                    .as_ref()
+                    .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+                {
+                    self.keys.store(None);
+                }
+                (
+                    path.display().to_string(),
+                    text.map_err(|error| error.to_string()),
+                )
+            }
+            Source::Url(url) => (url_credentials::hide(url), self.fetch(url)),
+        };
+        let keys = found.and_then(|json| KeySet::parse(&json).map_err(str::to_owned));
+        let keys = keys.map_err(|reason| format!("{from}: {reason}"))?;
+        let is_new = self.keys.load().as_deref() != Some(&keys);
+        self.keys.store(Some(Arc::new(keys)));
+        Ok(is_new)
+    }
+
+    /// A new client for each request picks up renewed certificates.
+    fn fetch(&self, url: &str) -> Result<String, String> {
+        let response = HttpClient::new(url, &self.tls, REQUEST_TIMEOUT)
+            .and_then(|client| client.get("", None))
+            .map_err(|error| error.to_string())?;
+        match response.status {
+            200..300 => Ok(response.body),
+            status => Err(format!("HTTP status {status}")),
+        }
+    }
+}
+
+fn source(url: &str) -> Result<Source, (&'static str, String)> {
+    if let Some(path) = url.strip_prefix("file:") {
+        // `file:///path` and `file:/path` are the same.
+        let path = path.strip_prefix("//").unwrap_or(path).into();
+        return Ok(Source::File(path, Mutex::default()));
+    }
+    if is_http_url(url) {
+        return Ok(Source::Url(url.to_owned()));
+    }
+    let url = url_credentials::hide(url);
+    let reason = format!("{url} must start with file:, https:// or http://");
+    Err(("sasl.oauthbearer.jwks.endpoint.url", reason))
+}
+
+impl Bearers for Authority {
+    fn check(&self, token: &str) -> Result<Bearer, Refused> {
+        let token = Token::parse(token)?;
+        if is_console_token(&token) {
+            return Err("the token was issued for a console login, not for a Kafka client");
+        }
+        let keys = self.keys.load();
+        if !self.is_unsecured() {
+            let keys = keys
+                .as_deref()
+                .ok_or("the token verification keys have not been loaded yet")?;
+            if !keys.has(token.key_id()) {
+                self.lacks_key.store(true, Ordering::Relaxed);
+            }
+        }
+        token.check(keys.as_deref(), &self.rules, wall_clock().0)
+    }
+
+    fn groups(&self, token: &str) -> Result<UserGroups, Refused> {
+        self.group_claim.read(&Token::parse(token)?)
+    }
+
+    fn claimed(&self, token: &str) -> Option<String> {
+        let token = Token::parse(token).ok()?;
+        token.claimed(&self.rules).map(str::to_owned)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::config::{BrokerConfig, Origin};
+
+    #[test]
+    fn a_file_of_keys_is_followed() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("jwks.json");
+        let publish = |keys: &[(&str, &str)]| {
+            let keys = keys
+                .iter()
+                .map(|(id, n)| serde_json::json!({"kty": "RSA", "kid": id, "n": n, "e": "AQAB"}));
+            let keys: Vec<serde_json::Value> = keys.collect();
+            std::fs::write(&path, serde_json::json!({ "keys": keys }).to_string()).unwrap();
+        };
+        publish(&[("stolen", "AAAA"), ("good", "AAAA")]);
+        let mut config = BrokerConfig::default();
+        for (option, value) in [
+            (
+                "sasl.oauthbearer.jwks.endpoint.url",
+                format!("file:{}", path.display()),
+            ),
+            ("sasl.oauthbearer.expected.audience", "kafka".to_owned()),
+            ("sasl.oauthbearer.expected.issuer", "me".to_owned()),
+        ] {
+            config.set_static(option, &value, Origin::File).unwrap();
+        }
+        let authority = Authority::new(&config, None).unwrap();
+        let believed = |id| {
+            authority
+                .keys
+                .load()
+                .as_ref()
+                .is_some_and(|keys| keys.has(Some(id)))
+        };
+        assert!(believed("stolen") && believed("good"));
+        assert!(!authority.refresh().unwrap(), "nothing has changed");
+        assert!(authority.wait() <= CHECK_INTERVAL);
+        publish(&[("good", "AAAA")]);
+        assert!(authority.refresh().unwrap());
+        assert!(!believed("stolen") && believed("good"));
+        // A different key with the same id.
+        publish(&[("good", "BBBB")]);
+        assert!(authority.refresh().unwrap());
+        publish(&[]);
+        assert!(authority.refresh().unwrap());
+        assert!(!believed("good") && !authority.has_key());
+        publish(&[("good", "AAAA")]);
+        assert!(authority.refresh().unwrap() && believed("good"));
+        for half in ["", "{\"keys\": [", "{}"] {
+            std::fs::write(&path, half).unwrap();
+            assert!(authority.refresh().is_err() && believed("good"), "{half}");
+        }
+        publish(&[("other", "AAAA")]);
+        assert!(authority.refresh().unwrap() && !believed("good"));
+        publish(&[("good", "AAAA")]);
+        assert!(authority.refresh().unwrap() && believed("good"));
+        std::fs::remove_file(&path).unwrap();
+        assert!(authority.refresh().is_err() && !believed("good"));
+        publish(&[("good", "AAAA")]);
+        assert!(authority.refresh().unwrap() && believed("good"));
+    }
+}

@@ -1,0 +1,37 @@
+//! The node: it connects the ensemble, the replicas and the coordinators, and re-exports their modules.
+//!
+//! Every request gets the same `Node` handle. Decisions belong in the state machines, where they can be tested without sockets or clocks.
+
+pub mod clients;
+pub mod ensemble;
+pub mod follower_probes;
+pub mod hooks;
+pub mod links;
+pub mod monitoring;
+mod node;
+pub mod peer_requests;
+mod released;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod testing;
+pub mod topic_lists;
+pub mod zones;
+
+pub use dohle_coordinator_driver as coordinators;
+pub use dohle_host::{clock, legacy, long_work, monotonic_clock, sharing, timer, wall_clock};
+pub use dohle_metadata_driver::peers;
+pub use dohle_partition_driver::{self as replicas, storage};
+pub use dohle_security::authorizer::configured as authorizer;
+pub use node::{CheckListeners, Node, NodeParts};
+
+/// Builds the main async runtime: work stealing across `worker.threads` threads, by default one per processor. This is the only place that
+/// configures it.
+pub fn build(worker_threads: usize) -> std::io::Result<tokio::runtime::Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if worker_threads > 0 {
+        builder.worker_threads(worker_threads);
+    }
+    builder.thread_name("dohle-worker").enable_all().build()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! The Balance page: each broker's load, and the rebalance plan with its reasons and progress. `/balance` has the same data as JSON.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use maud::{Markup, html};
+
+use crate::actions::balance_button;
+use crate::admission::viewer::Viewer;
+use crate::render::layout::{Section, Tone, bytes, empty, grouped, page, segment, tile};
+use crate::render::response::{PageError, html_response};
+use crate::state::ConsoleState;
+use dohle_controller::balance::overview::Progress;
+use dohle_node::ensemble::balancer::Status;
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new().route("/console/balance", get(show))
+}
+
+pub(super) async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Status, PageError> {
+    viewer.needs_cluster()?;
+    let (node, by_file) = (Arc::clone(state.node()?), state.spreads);
+    let status =
+        tokio::task::spawn_blocking(move || Status::of(&node.metadata, Some(&*node), by_file));
+    let mut status = status.await.map_err(|_| PageError::Internal)?;
+    status.hide_topics(|topic| viewer.may_describe(topic));
+    Ok(status)
+}
+
+async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
+    let status = find(&state, &viewer).await;
+    let shown = status.map(|status| {
+        page(
+            &viewer,
+            Section::Brokers,
+            "Balance",
+            template(&viewer, &status),
+        )
+    });
+    html_response(&viewer, Section::Brokers, shown)
+}
+
+fn template(
+    viewer: &Viewer,
+    Status {
+        spread,
+        overview,
+        leaders,
+    }: &Status,
+) -> Markup {
+    html! { div id="balance" data-refresh {
+        div.switch {
+            p { (if spread.paused { "Automatic rebalancing is paused." } else { "Automatic rebalancing is on." }) }
+            (balance_button(viewer, spread.paused))
+        }
+        @for note in &overview.notes { p { (note) } }
+        div.wide { table {
+            thead { tr {
+                th.number { "Broker" } th { "Rack" } th.number { "Replicas" } th.number { "Leaders" } th.number { "Preferred leaders" }
+                th.number { "Size" } th.number { "Target size" } th.number { "Disk used" } th.number { "Traffic" }
+            } }
+            tbody { @for broker in &spread.brokers {
+                @let load = overview.loads.iter().find(|load| load.id == broker.id);
+                tr {
+                    td.number { a href={ "/console/brokers/" (broker.id) } { (broker.id) } }
+                    td { (broker.rack.as_deref().unwrap_or("–")) }
+                    td.number { (grouped(broker.replicas)) }
+                    td.number { (grouped(leaders.get(&broker.id).copied().unwrap_or(0))) }
+                    td.number { (grouped(broker.preferred_leaders)) }
+                    @if let Some(load) = load {
+                        td.number { (bytes(load.bytes as f64)) }
+                        td.number { (bytes(load.target_bytes as f64)) }
+                        td.number { (load.disk_percent) "%" }
+                        td.number { (bytes(load.traffic_bytes_per_second as f64)) "/s" }
+                    } @else { @for _ in 0..4 { td.number { "–" } } }
+                }
+            } }
+        } }
+        h2 { "Plan" }
+        @if let Some(progress) = &overview.plan { (plan(progress)) } @else { (empty("No moves are planned.", "")) }
+        p.quiet { "On the command line: " code { "dohle balance " (if spread.paused { "--resume" } else { "--pause" }) } }
+    } }
+}
+
+fn plan(plan: &Progress) -> Markup {
+    html! {
+        p { (if plan.is_preview { "A rebalance is due because " } else { "Rebalancing because " }) (plan.cause.describe()) "." }
+        dl.tiles {
+            (tile("total to copy", &bytes(plan.total_bytes as f64), Tone::Plain, ""))
+            (tile("copied", &bytes(plan.copied_bytes as f64), Tone::Plain, ""))
+            (tile("moves completed", &grouped(plan.completed_moves), Tone::Plain, ""))
+            (tile("moves remaining", &grouped(plan.running_moves + plan.pending_moves), Tone::Plain, ""))
+        }
+        div.wide { table {
+            thead { tr { th { "Topic" } th.number { "Partition" } th { "Replicas" } th { "Reason" } th.number { "To copy" } th.number { "Progress" } } }
+            tbody { @for listed in &plan.moves { tr {
+                td { a href={ "/console/topics/" (segment(&listed.topic)) } { (listed.topic) } }
+                td.number { (listed.partition) }
+                td { code { (listed.describe_replicas()) } }
+                td { (listed.reason.describe()) }
+                td.number { (bytes(listed.bytes as f64)) }
+                td.number { (listed.describe_progress()) }
+            } } }
+        } }
+        @if plan.unlisted_moves() > 0 { p.quiet { "Moves not shown: " (grouped(plan.unlisted_moves())) } }
+    }
+}

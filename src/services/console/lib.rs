@@ -1,0 +1,125 @@
+//! The web console and its JSON API, served on the HTTP port.
+//!
+//! Pages are rendered on the node, from its own metadata and from requests to the cluster, with templates that escape every value. They work
+//! without scripts and load nothing from other sites; `live.js` refreshes their figures through the public JSON routes. The cluster's users
+//! and ACLs control access (`admission`): a resource that a user may not describe appears not to exist.
+//!
+//! Each area has a `routes()` function, listed in `router`. Shared by all: `admission`, `render`, `form`, `assets` and `state`.
+
+mod actions;
+mod admission;
+mod assets;
+mod cluster;
+mod form;
+mod groups;
+mod records;
+mod render;
+mod schemas;
+mod state;
+mod tables;
+mod topics;
+mod traffic;
+mod transactions;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderValue, header};
+use axum::middleware::{self, Next};
+use axum::response::{Redirect, Response};
+use axum::routing::get;
+
+pub use admission::password::LoginOptions;
+use admission::{listings, login, password, quota, read_only, viewer};
+use cluster::{access, balance, brokers, clients, findings, overview};
+use dohle_iceberg::Tables;
+use dohle_links::ClusterLinks;
+use dohle_net::http::HttpState;
+use dohle_net::http_routes::{Authorization, Routes};
+use dohle_registry::SchemaRegistry;
+use dohle_service::Service;
+use records::{produce, record_routes};
+pub(crate) use state::ConsoleState;
+use topics::{topic_activity, topic_list, topic_routes};
+
+/// The web console service, with the other services that its pages show.
+#[derive(Clone)]
+pub struct Console {
+    pub links: ClusterLinks,
+    pub registry: SchemaRegistry,
+    pub tables: Tables,
+}
+
+impl Service for Console {
+    fn routes(&self, http: &HttpState) -> Routes {
+        let state = ConsoleState::new(http, self.clone());
+        // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.
+        Routes::filtered(router(state))
+            .authorize("/console/", Authorization::Handler)
+            .authorize("/topics/", Authorization::Handler)
+    }
+}
+
+fn router(state: ConsoleState) -> Router<HttpState> {
+    Router::new()
+        .merge(overview::routes())
+        .merge(topic_list::routes())
+        .merge(topic_routes::routes())
+        .merge(topic_activity::routes())
+        .merge(record_routes::routes())
+        .merge(produce::routes())
+        .merge(schemas::routes())
+        .merge(tables::routes())
+        .merge(groups::routes())
+        .merge(transactions::routes())
+        .merge(brokers::routes())
+        .merge(balance::routes())
+        .merge(access::routes())
+        .merge(clients::routes())
+        .merge(cluster::memory::routes())
+        .merge(cluster::zones::routes())
+        .merge(findings::routes())
+        .merge(traffic::routes())
+        .merge(actions::routes())
+        .route_layer(middleware::from_fn_with_state(
+            state.clone(),
+            listings::lease,
+        ))
+        .route_layer(middleware::from_fn_with_state(state.clone(), quota::meter))
+        .route_layer(middleware::from_fn(read_only::enforce))
+        .route_layer(middleware::from_fn(password::enforce))
+        .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))
+        .route_layer(middleware::from_fn_with_state(state.clone(), login::prompt))
+        // The routes below need no login.
+        .merge(login::routes())
+        .route(
+            "/console/",
+            get(|| async { Redirect::permanent("/console") }),
+        )
+        .merge(assets::routes())
+        .route_layer(middleware::from_fn(add_security_headers))
+        .route_layer(middleware::map_response_with_state(
+            state.clone(),
+            render::base_path::apply,
+        ))
+        .with_state(state)
+}
+
+/// Lets pages load only the console's own files, and keeps other sites from framing them.
+async fn add_security_headers(request: Request, next: Next) -> Response {
+    let mut response = next.run(request).await;
+    let headers = response.headers_mut();
+    for (name, value) in [
+        (
+            header::CONTENT_SECURITY_POLICY,
+            "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+        ),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        // With no-referrer, browsers would send `Origin: null` with our own forms.
+        (header::REFERRER_POLICY, "same-origin"),
+    ] {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    let fresh = HeaderValue::from_static("no-store");
+    headers.entry(header::CACHE_CONTROL).or_insert(fresh);
+    response
+}

@@ -1,0 +1,166 @@
+//! The list of Iceberg tables, and the page of one table. The tables service serves their JSON.
+
+use axum::extract::{Path, State};
+use axum::http::HeaderMap;
+use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use maud::{Markup, html};
+
+use crate::admission::viewer::Viewer;
+use crate::cluster::findings;
+use crate::render::formats::one_line;
+use crate::render::layout::{Section, Tone, badge, bytes, empty, or_dash, page};
+use crate::render::response::{PageError, html_response};
+use crate::state::ConsoleState;
+use crate::topics::topic_pages::{self, Tab};
+use crate::topics::topic_routes::require_topic;
+use dohle_explain::tables::{self, TableStatus, explain};
+use dohle_iceberg::admin;
+
+const HINT: &str = "To write a topic to an Iceberg table, set its option iceberg.enable=true.";
+
+pub(crate) fn routes() -> Router<ConsoleState> {
+    Router::new()
+        .route("/console/tables", get(list_page))
+        .route("/console/topics/{topic}/table", get(topic_page))
+}
+
+/// The tables of one topic or of all, as far as the viewer may see them.
+pub(crate) async fn find(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: Option<&str>,
+) -> Result<Vec<TableStatus>, PageError> {
+    Ok(admin::list(
+        &state.services.tables,
+        state.node()?,
+        viewer.caller(),
+        topic,
+    )
+    .await)
+}
+
+async fn list_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+) -> Response {
+    let found = find(&state, &viewer, None).await;
+    let response = found.map(|statuses| page(&viewer, Section::Tables, "Tables", list(&statuses)));
+    html_response(&viewer, Section::Tables, response)
+}
+
+async fn topic_page(
+    State(state): State<ConsoleState>,
+    Extension(viewer): Extension<Viewer>,
+    Path(topic): Path<String>,
+    headers: HeaderMap,
+) -> Response {
+    let response = of_topic(&state, &viewer, &topic, &headers).await;
+    html_response(&viewer, Section::Topics, response)
+}
+
+async fn of_topic(
+    state: &ConsoleState,
+    viewer: &Viewer,
+    topic: &str,
+    headers: &HeaderMap,
+) -> Result<Markup, PageError> {
+    let mut statuses = find(state, viewer, Some(topic)).await?;
+    admin::add_kept_sizes(&state.services.tables, &mut statuses).await;
+    admin::add_queries(
+        state.node()?,
+        &state.access,
+        viewer.caller(),
+        headers,
+        &mut statuses,
+    );
+    let body = details(&statuses);
+    match require_topic(state, viewer, topic) {
+        Ok(()) => Ok(topic_pages::of_topic(viewer, topic, Tab::Table, body)),
+        Err(error) if statuses.is_empty() => Err(error),
+        Err(_) => Ok(page(
+            viewer,
+            Section::Tables,
+            &format!("{topic} (deleted topic)"),
+            body,
+        )),
+    }
+}
+
+fn state_badge(state: tables::State) -> Markup {
+    let tone = match state {
+        tables::State::Starting | tables::State::Kept | tables::State::Dropping => Tone::Plain,
+        tables::State::Running => Tone::Good,
+        tables::State::Lagging => Tone::Warn,
+        tables::State::Failing | tables::State::Unreachable => Tone::Bad,
+    };
+    badge(tone, state.name())
+}
+
+fn list(statuses: &[TableStatus]) -> Markup {
+    let text = |text: Option<String>| text.unwrap_or_else(|| "–".to_owned());
+    html! { div id="tables" data-refresh {
+        (findings::shown(&explain(statuses)))
+        @if statuses.is_empty() { (empty("No tables", HINT)) } @else { div.wide { table {
+            thead { tr {
+                th { "Table" } th { "Topic" } th { "State" } th { "Mode" }
+                th.number { "Rows" } th.number { "Size" } th.number { "Lag in offsets" } th.number { "Lag in time" } th.number { "Dead letters" }
+            } }
+            tbody { @for status in statuses { tr {
+                td { a href=(topic_pages::path(&status.topic, "/table")) { (status.table) } }
+                td { (status.topic) }
+                td { (state_badge(status.state)) }
+                td { (text(status.mode.clone())) }
+                td.number { (or_dash(status.known(status.rows))) }
+                td.number { (text(status.known(status.size_bytes).map(|size| bytes(size as f64)))) }
+                td.number { (or_dash(status.known_lag())) }
+                td.number { (text(status.lag_time())) }
+                td.number { (or_dash(status.known(status.dead_letters))) }
+            } } }
+        } } }
+    } }
+}
+
+/// The queries are outside the refreshed part, so that a refresh does not clear the user's selection.
+fn details(statuses: &[TableStatus]) -> Markup {
+    html! {
+        @for status in statuses { @if let Some(query) = &status.query {
+            h2 { "Query " (status.table) " with DuckDB" }
+            pre.sql { (query) }
+        } }
+        div id="table-details" data-refresh {
+            (findings::shown(&explain(statuses)))
+            @if statuses.is_empty() { (empty("No table", HINT)) }
+            @for status in statuses {
+                h2 { (status.table) " " (state_badge(status.state)) }
+                div.wide { table { tbody { @for (label, value) in status.details() {
+                    tr { th scope="row" { (label) } td { (one_line(&value)) } }
+                } } } }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_counts_are_dashes_and_text_is_escaped() {
+        let statuses = [TableStatus {
+            state: tables::State::Unreachable,
+            error: Some("<script>".to_owned()),
+            query: Some("<script>".to_owned()),
+            ..TableStatus::default()
+        }];
+        for markup in [list(&statuses), details(&statuses)] {
+            let text = markup.into_string();
+            assert!(text.contains("&lt;script&gt;"), "{text}");
+            assert!(
+                !text.contains("<script>") && !text.contains(">0<"),
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Reports the rows that an earlier release may have left wrong: before an upgrade, during it, or after a rollback.
+//!
+//! Those releases compare keys as bytes within a partition, reject truncate events, and decode few embedded schemas.
+
+use crate::drift::Drifts;
+use crate::key_survey::KeySurvey;
+use crate::progress::Progress;
+use crate::rows::{has_embedded_columns, stores_bytes};
+use dohle_iceberg_format::Schema;
+
+pub(crate) const ADDED_PARTITIONS: &str = "partitions were added while an earlier release compared keys within each partition, so updates and deletes may have missed their rows";
+const KEY_SCHEMAS: &str = "keys had several schemas while an earlier release compared them as bytes, so updates and deletes may have missed their rows";
+const DEAD_LETTERS: &str = "an earlier release may have sent change events, such as a truncate event, to the dead-letter table";
+const UNDECODED: &str =
+    "an earlier release stored values in kafka_value, and left their typed columns null";
+
+/// The state of a table after a commit under the earlier rules.
+pub(crate) struct EarlierCommit<'a> {
+    pub progress: &'a Progress,
+    pub schema: &'a Schema,
+    pub keys: KeySurvey,
+    pub has_change_events: bool,
+    pub at_ms: i64,
+}
+
+impl EarlierCommit<'_> {
+    pub(crate) fn drifts(&self) -> Drifts {
+        let (mut drifts, progress) = (Drifts::default(), self.progress);
+        let has_grown = progress.initial_partitions.is_some_and(|initial| {
+            progress
+                .positions
+                .range(initial..)
+                .any(|(_, position)| position.offset > 0)
+        });
+        for (applies, cause) in [
+            (has_grown, ADDED_PARTITIONS),
+            (self.keys.has_several_schemas, KEY_SCHEMAS),
+            (
+                has_embedded_columns(self.schema) && stores_bytes(self.schema),
+                UNDECODED,
+            ),
+        ] {
+            if applies {
+                drifts.add(cause, self.at_ms);
+            }
+        }
+        if self.has_change_events
+            && let Some((at_ms, _)) = progress.last_dead_letter
+        {
+            drifts.add(DEAD_LETTERS, at_ms);
+        }
+        drifts
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::progress::Position;
+
+    #[test]
+    fn only_tables_with_a_cause_are_reported() {
+        let causes = |progress: &Progress, keys| {
+            let schema = &crate::rows::base_schema();
+            let commit = EarlierCommit {
+                progress,
+                schema,
+                keys,
+                has_change_events: true,
+                at_ms: 9,
+            };
+            commit.drifts().causes()
+        };
+        let position = Position {
+            offset: 1,
+            epoch: None,
+            end: 0,
+        };
+        let mut progress = Progress {
+            initial_partitions: Some(1),
+            positions: [(0, position)].into(),
+            ..Progress::default()
+        };
+        let mut keys = KeySurvey::default();
+        for schema in [Some("int"), None, Some("int")] {
+            keys.add_schema(schema.map(str::as_bytes));
+        }
+        assert!(causes(&progress, keys).is_empty());
+        keys.add_schema(Some(b"long"));
+        progress.positions.insert(1, position);
+        progress.last_dead_letter = Some((5, String::new()));
+        assert_eq!(
+            causes(&progress, keys),
+            [ADDED_PARTITIONS, KEY_SCHEMAS, DEAD_LETTERS]
+        );
+    }
+}

@@ -1,0 +1,336 @@
+//! Decides whether a record becomes typed columns, bytes, a delete or a dead letter.
+
+use std::borrow::Cow;
+
+use dohle_iceberg_format::{FormatError, Schema};
+use dohle_registry_formats::ValueError;
+use dohle_registry_formats::typed::{Decoded, Kind, Member, Origin, Value};
+use dohle_registry_formats::wire::{KEY_HEADER, VALUE_HEADER};
+
+use crate::rows::cast::nulls;
+use crate::rows::debezium::{Envelope, Event, JsonEvent, has_placeholder_in_text};
+use crate::rows::kafka_columns::KafkaColumns;
+use crate::rows::keys::decodes_key_ids;
+use crate::rows::names::{Note, VALUE, has_embedded_columns, stores_bytes};
+use crate::rows::plan::{Destination, Part, Stop};
+use crate::rows::plan_cache::PlanCache;
+use crate::rows::schema_source::{SchemaSource, is_wrapped_null};
+use crate::rows::{Mode, Outcome, Record, SchemaId, SchemaLookup, Settings, ValueFormat};
+
+const NO_KEY: &str = "the record has no key, which an upsert table requires (Debezium writes no key for tables without a primary key)";
+
+/// Converts records for one version of a table's schema.
+pub struct Converter {
+    table: Schema,
+    settings: Settings,
+    kafka_columns: KafkaColumns,
+    plans: PlanCache,
+    /// Whether the schema ids of values are looked up.
+    decodes_values: bool,
+    /// Whether embedded schemas give columns. Those of change events in an upsert table always do.
+    decodes_embedded: bool,
+    has_decoded_key: bool,
+    event: Event,
+    is_removal: bool,
+    /// The column `kafka_value`. Absent if undecodable values are dead letters.
+    bytes: Option<Destination>,
+}
+
+impl Converter {
+    /// Fails if another engine has changed the table so that rows cannot be written.
+    pub fn new(table: &Schema, settings: Settings) -> Result<Self, FormatError> {
+        let bytes = Member::new(VALUE, Origin::Synthetic, Kind::Binary);
+        let notes: Vec<_> = table.fields.iter().filter_map(Note::of_column).collect();
+        let has_bytes = stores_bytes(table);
+        let has_columns = !notes.iter().all(Note::is_synthetic);
+        let has_schema = settings.has_value_subject || has_columns;
+        let decodes_embedded = match settings.value_format {
+            ValueFormat::Auto => {
+                (!has_bytes || has_embedded_columns(table))
+                    && !settings.has_value_subject
+                    && (has_columns || settings.starts_with_embedded)
+            }
+            format => format != ValueFormat::Bytes,
+        };
+        let (decodes_values, accepts_bytes) = match settings.value_format {
+            ValueFormat::Auto => (
+                settings.has_value_subject || !has_bytes,
+                has_bytes || !has_schema,
+            ),
+            ValueFormat::Schema | ValueFormat::Latest => (true, false),
+            ValueFormat::Bytes => (false, true),
+        };
+        Ok(Self {
+            kafka_columns: KafkaColumns::new(table, settings.mode)?,
+            table: table.clone(),
+            settings,
+            plans: PlanCache::default(),
+            decodes_values,
+            decodes_embedded,
+            has_decoded_key: decodes_key_ids(table),
+            event: Event::default(),
+            is_removal: false,
+            bytes: accepts_bytes.then(|| Destination::column(bytes)),
+        })
+    }
+
+    pub fn add_schema(&mut self, id: SchemaId, lookup: SchemaLookup) {
+        self.plans.add_schema(id, lookup);
+    }
+
+    /// Describes the value of the last call to `convert`.
+    pub fn event(&self) -> &Event {
+        &self.event
+    }
+
+    pub fn convert<'a>(&mut self, record: &Record<'a>) -> Outcome<'a> {
+        self.event = Event::default();
+        if let Some(reason) = record.omission {
+            return Outcome::Bad(reason.to_owned());
+        }
+        let lacks_key = self.settings.mode == Mode::Upsert && record.key.is_none();
+        let mut row = nulls(self.table.fields.len());
+        // One request covers the key and the value, so that a record needs at most one schema change.
+        let value = self.fill_value(record, &mut row);
+        let key = match value {
+            Err(Stop::Return(Outcome::Truncate | Outcome::NeedsSchema(_))) => Ok(()),
+            _ if lacks_key => return Outcome::Bad(NO_KEY.to_owned()),
+            Ok(()) | Err(Stop::Return(Outcome::NeedsColumns(_))) => self.fill_key(record, &mut row),
+            // A delete can arrive before its row, and `KeyDecoder` needs the column to identify both alike.
+            Err(Stop::Return(Outcome::Delete)) if !self.has_decoded_key => {
+                self.fill_key(record, &mut row)
+            }
+            Err(_) => Ok(()),
+        };
+        match (value, key) {
+            (
+                Err(Stop::Return(Outcome::NeedsColumns(value))),
+                Err(Stop::Return(Outcome::NeedsColumns(key))),
+            ) => Outcome::NeedsColumns(value.and(key)),
+            (_, Err(Stop::Return(outcome))) | (Err(Stop::Return(outcome)), _) => outcome,
+            (Err(Stop::Undecodable(reason)), _) => Outcome::Bad(reason),
+            (Ok(()), _) => match self.kafka_columns.fill(record, &mut row) {
+                Ok(()) => Outcome::Row(row),
+                Err(error) => Outcome::Bad(ValueError::from(error).0),
+            },
+        }
+    }
+
+    /// Whether the last record of `is_change_event` was a truncate event or a wrapped tombstone.
+    pub fn was_removal(&self) -> bool {
+        self.is_removal
+    }
+
+    /// Whether the record is a Debezium event with a key. `None` for tombstones, bad records and events that do not concern a row.
+    /// The error is the id of a missing schema.
+    pub fn is_change_event(&mut self, record: &Record<'_>) -> Result<Option<bool>, SchemaId> {
+        self.is_removal = false;
+        let Some(data) = record.value else {
+            return Ok(None);
+        };
+        if self.is_wrapped_null(data)
+            || matches!(
+                self.embedded(data),
+                Some(SchemaSource::Embedded {
+                    payload: b"null",
+                    ..
+                })
+            )
+        {
+            self.is_removal = true;
+            return Ok(None);
+        }
+        let verdict = |is_removal: &mut bool, outcome: Option<Outcome<'_>>| {
+            *is_removal = matches!(outcome, Some(Outcome::Truncate));
+            (!matches!(outcome, Some(Outcome::Bad(_) | Outcome::Truncate)))
+                .then_some(record.key.is_some())
+        };
+        let (part, as_bytes) = (
+            Part::Value(self.settings.mode),
+            self.bytes.as_ref().map(|_| false),
+        );
+        let source = match SchemaSource::id(data, header(record, VALUE_HEADER)) {
+            Some(source) if self.decodes_values => source,
+            _ => match self.json_event(data) {
+                Some(JsonEvent::WithSchema(source)) => source,
+                Some(JsonEvent::Plain(after, _)) => {
+                    return Ok(verdict(&mut self.is_removal, after.err()));
+                }
+                None => match self
+                    .embedded(data)
+                    .filter(|_| self.decodes_embedded)
+                    .or(self.latest(data))
+                {
+                    Some(source) => source,
+                    None => return Ok(as_bytes),
+                },
+            },
+        };
+        let planned = self.plans.plan(source, part);
+        match planned.and_then(|(plan, payload)| {
+            Ok((
+                plan.decoder.decode(payload)?,
+                Envelope::of(plan.decoder.kind()),
+            ))
+        }) {
+            Ok((decoded, Some((envelope, _)))) => Ok(verdict(
+                &mut self.is_removal,
+                envelope.flatten(decoded.value).err(),
+            )),
+            Ok((_, None)) => Ok(Some(false)),
+            Err(Stop::Return(Outcome::NeedsSchema(id))) => Err(id),
+            Err(_) => Ok(as_bytes),
+        }
+    }
+
+    fn is_wrapped_null(&self, data: &[u8]) -> bool {
+        self.settings.value_format != ValueFormat::Bytes && is_wrapped_null(data)
+    }
+
+    fn json_event<'a>(&self, data: &'a [u8]) -> Option<JsonEvent<'a>> {
+        (self.settings.value_format != ValueFormat::Bytes).then(|| JsonEvent::parse(data))?
+    }
+
+    /// Other JSON can also have the members `schema` and `payload`, so the schema must be one of Connect's.
+    fn embedded<'a>(&mut self, data: &'a [u8]) -> Option<SchemaSource<'a>> {
+        let source = (self.settings.value_format != ValueFormat::Bytes)
+            .then(|| SchemaSource::embedded(data))??;
+        let (plan, _) = self
+            .plans
+            .plan(source, Part::Value(self.settings.mode))
+            .ok()?;
+        (*plan.decoder.kind() != Kind::Json).then_some(source)
+    }
+
+    fn latest<'a>(&self, payload: &'a [u8]) -> Option<SchemaSource<'a>> {
+        self.settings
+            .latest
+            .map(|id| SchemaSource::Latest { id, payload })
+    }
+
+    fn fill_key<'a>(&mut self, record: &Record<'a>, row: &mut [Value<'a>]) -> Result<(), Stop> {
+        let header = header(record, KEY_HEADER);
+        if (self.settings.has_key_subject || header.is_some())
+            && let Some(source) = record.key.and_then(|key| SchemaSource::id(key, header))
+        {
+            let (plan, payload) = self.plans.plan(source, Part::Key)?;
+            plan.fill(&self.table, payload, row, &mut Event::default())?;
+        }
+        Ok(())
+    }
+
+    fn fill_columns<'a>(
+        &mut self,
+        source: SchemaSource<'a>,
+        row: &mut [Value<'a>],
+    ) -> Result<(), Stop> {
+        let (plan, payload) = self.plans.plan(source, Part::Value(self.settings.mode))?;
+        plan.fill(&self.table, payload, row, &mut self.event)
+    }
+
+    fn fill_value<'a>(&mut self, record: &Record<'a>, row: &mut [Value<'a>]) -> Result<(), Stop> {
+        let is_upsert = self.settings.mode == Mode::Upsert;
+        let tombstone = || match is_upsert {
+            true => Err(Stop::Return(Outcome::Delete)),
+            false => Ok(()),
+        };
+        let unwraps = is_upsert || self.decodes_embedded;
+        let Some(whole) = record
+            .value
+            .filter(|value| !(unwraps && self.is_wrapped_null(value)))
+        else {
+            return tombstone();
+        };
+        let (mut data, header) = (Cow::Borrowed(whole), header(record, VALUE_HEADER));
+        let mut source = SchemaSource::id(whole, header).filter(|_| self.decodes_values);
+        if source.is_none() && unwraps {
+            source = match is_upsert.then(|| self.json_event(whole)).flatten() {
+                Some(JsonEvent::WithSchema(source)) => return self.fill_columns(source, row),
+                Some(JsonEvent::Plain(after, event)) => {
+                    self.event = event;
+                    data = after.map_err(Stop::Return)?;
+                    self.latest_for_event(
+                        whole,
+                        match data {
+                            Cow::Borrowed(after) => Some(after),
+                            Cow::Owned(_) => None,
+                        },
+                    )?
+                }
+                None => match self.embedded(whole) {
+                    Some(SchemaSource::Embedded {
+                        payload: b"null", ..
+                    }) => return tombstone(),
+                    embedded => embedded
+                        .filter(|_| self.decodes_embedded)
+                        .or(self.latest(whole)),
+                },
+            };
+        }
+        if let Some(source) = source {
+            return match self.fill_columns(source, row) {
+                Err(Stop::Undecodable(cause)) => self.fill_bytes(data, row, &|| {
+                    format!(
+                        "cannot convert the value with {}: {cause}",
+                        source.describe()
+                    )
+                }),
+                other => other,
+            };
+        }
+        self.event.has_placeholder_in_text = is_upsert
+            && self.settings.value_format != ValueFormat::Bytes
+            && has_placeholder_in_text(&data);
+        self.fill_bytes(data, row, &|| match header {
+            Some(_) => format!("the header {VALUE_HEADER} does not contain a schema id"),
+            None => "the value has no schema id; produce it with a schema registry serializer"
+                .to_owned(),
+        })
+    }
+
+    /// The subject can describe either the envelope or the row.
+    fn latest_for_event<'a>(
+        &mut self,
+        envelope: &'a [u8],
+        after: Option<&'a [u8]>,
+    ) -> Result<Option<SchemaSource<'a>>, Stop> {
+        let Some(source) = self.latest(envelope) else {
+            return Ok(None);
+        };
+        let (plan, _) = self.plans.plan(source, Part::Value(Mode::Upsert))?;
+        let is_envelope = Envelope::of(plan.decoder.kind()).is_some();
+        Ok(match is_envelope {
+            true => Some(source),
+            false => after.and_then(|after| self.latest(after)),
+        })
+    }
+
+    /// Fails with `reason` if the table does not accept values as bytes.
+    fn fill_bytes<'a>(
+        &mut self,
+        data: Cow<'a, [u8]>,
+        row: &mut [Value<'a>],
+        reason: &dyn Fn() -> String,
+    ) -> Result<(), Stop> {
+        let destination = self
+            .bytes
+            .as_mut()
+            .ok_or_else(|| Stop::Undecodable(reason()))?;
+        destination.fill(
+            &self.table,
+            Decoded {
+                value: Value::Bytes(data),
+                has_undeclared: false,
+            },
+            row,
+        )
+    }
+}
+
+fn header<'a>(record: &Record<'a>, name: &str) -> Option<&'a [u8]> {
+    record
+        .headers
+        .iter()
+        .rfind(|(key, _)| *key == name.as_bytes())?
+        .1
+}

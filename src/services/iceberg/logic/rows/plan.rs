@@ -1,0 +1,154 @@
+//! Writes the keys or values of one schema to the columns of one version of a table.
+
+use std::slice;
+use std::sync::Arc;
+
+use dohle_iceberg_format::Schema;
+use dohle_registry_formats::ValueError;
+use dohle_registry_formats::typed::{Budget, Decoded, Decoder, Kind, Member, Origin, Value};
+
+use crate::rows::cast::Placement;
+use crate::rows::debezium::{Envelope, Event};
+use crate::rows::declaration::{Declaration, SourceColumn};
+use crate::rows::evolution::{Columns, Demand, merge};
+use crate::rows::names::DECODED_KEY;
+use crate::rows::{Mode, Outcome};
+
+/// The reason why a key or value was not written to the row.
+pub(crate) enum Stop {
+    /// The data cannot become columns, but may still be stored as bytes.
+    Undecodable(String),
+    Return(Outcome<'static>),
+}
+
+impl From<ValueError> for Stop {
+    fn from(error: ValueError) -> Self {
+        Self::Undecodable(error.0)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Key,
+    Value(Mode),
+}
+
+pub(crate) struct Plan {
+    pub decoder: Decoder,
+    /// The name of the schema.
+    pub name: String,
+    pub is_debezium_key: bool,
+    pub columns: Arc<[SourceColumn]>,
+    /// Present if values are flattened to the envelope's `after`.
+    envelope: Option<Envelope>,
+    destination: Destination,
+}
+
+impl Plan {
+    pub(crate) fn new(decoder: Decoder, declaration: Declaration, part: Part) -> Self {
+        let (envelope, after) = Envelope::of(decoder.kind())
+            .filter(|_| part == Part::Value(Mode::Upsert))
+            .unzip();
+        let row = after.unwrap_or(decoder.kind());
+        let columns = declaration.columns(row, envelope.is_some()).into();
+        let mut destination = match (part, row.clone()) {
+            (Part::Key, kind) => {
+                Destination::column(Member::new(DECODED_KEY, Origin::Synthetic, kind))
+            }
+            (_, Kind::Struct(members)) => Destination {
+                members,
+                is_spread: true,
+                is_embedded: false,
+                placements: [None, None],
+            },
+            (_, kind) => Destination::column(Member::new("value", Origin::Named, kind)),
+        };
+        // All releases decode the embedded schema of an envelope that they flatten.
+        destination.is_embedded = declaration.is_embedded && envelope.is_none();
+        Self {
+            decoder,
+            name: declaration.name,
+            is_debezium_key: declaration.is_debezium_key,
+            columns,
+            envelope,
+            destination,
+        }
+    }
+
+    /// An error leaves `row` unchanged.
+    pub(crate) fn fill<'a>(
+        &mut self,
+        table: &Schema,
+        payload: &'a [u8],
+        row: &mut [Value<'a>],
+        event: &mut Event,
+    ) -> Result<(), Stop> {
+        let mut decoded = self.decoder.decode(payload)?;
+        event.columns = Some(Arc::clone(&self.columns));
+        event.is_named_like_row = self.name.ends_with(".Value");
+        if let Some(envelope) = self.envelope {
+            event.read_envelope(self.decoder.kind(), &decoded.value);
+            decoded.value = envelope.flatten(decoded.value).map_err(Stop::Return)?;
+        }
+        self.destination.fill(table, decoded, row)
+    }
+}
+
+/// The top-level columns for a key or value.
+pub(crate) struct Destination {
+    members: Vec<Member>,
+    /// Whether the members are the fields of the value, instead of the whole value.
+    is_spread: bool,
+    is_embedded: bool,
+    /// For values without and with undeclared fields. Computed on first use.
+    placements: [Option<Result<Placement, String>>; 2],
+}
+
+impl Destination {
+    pub(crate) fn column(member: Member) -> Self {
+        Self {
+            members: vec![member],
+            is_spread: false,
+            is_embedded: false,
+            placements: [None, None],
+        }
+    }
+
+    pub(crate) fn fill<'a>(
+        &mut self,
+        table: &Schema,
+        decoded: Decoded<'a>,
+        row: &mut [Value<'a>],
+    ) -> Result<(), Stop> {
+        let Decoded {
+            mut value,
+            has_undeclared,
+        } = decoded;
+        let [without, with] = &mut self.placements;
+        let placement = match if has_undeclared { with } else { without } {
+            Some(known) => known,
+            missing => {
+                let demand = Demand {
+                    members: self.members.clone(),
+                    is_embedded: self.is_embedded,
+                    has_undeclared,
+                };
+                match merge(table, 0, &demand) {
+                    Ok((fields, _)) if fields != table.fields => {
+                        return Err(Stop::Return(Outcome::NeedsColumns(Columns(vec![demand]))));
+                    }
+                    merged => missing.insert(merged.map(|(_, placement)| placement)),
+                }
+            }
+        };
+        let placement = placement
+            .as_ref()
+            .map_err(|cause| Stop::Undecodable(cause.clone()))?;
+        let mut budget = Budget::default();
+        let result = match &mut value {
+            Value::Struct(fields) if self.is_spread => placement.fill(fields, row, &mut budget),
+            whole => placement.fill(slice::from_mut(whole), row, &mut budget),
+        };
+        Ok(result.map_err(ValueError::from)?)
+    }
+}

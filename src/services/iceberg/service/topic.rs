@@ -1,0 +1,116 @@
+//! Derives a table's settings and its committer from the metadata.
+
+use std::sync::Arc;
+
+use dohle_base::config::table_options::{
+    self, PartitionBy, TableKeyScope, TableMode, TableOptions, TableValueFormat,
+};
+use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
+use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::records::ConfigResourceType;
+use dohle_controller::{MetadataImage, TopicImage};
+use dohle_iceberg_format::{PartitionTerm, Transform};
+use dohle_iceberg_logic::rows::{Mode, ValueFormat};
+use dohle_iceberg_logic::{Identity, KeyScope, Settings};
+
+/// A topic with `iceberg.enable=true`.
+pub(crate) struct TopicTable {
+    pub topic: Arc<TopicImage>,
+    /// The table's name.
+    pub name: String,
+    pub options: TableOptions,
+    overrides: ConfigOverrides,
+}
+
+fn leaders(topic: &TopicImage) -> impl Iterator<Item = Option<NodeId>> {
+    topic
+        .partitions()
+        .map(|(_, state)| (state.leader != NodeId::NONE).then_some(state.leader))
+}
+
+/// The leader of the topic's first partition that has one.
+pub(crate) fn committer_of(image: &MetadataImage, topic: TopicId) -> Option<NodeId> {
+    leaders(image.topic_by_id(topic)?).flatten().next()
+}
+
+impl TopicTable {
+    pub(crate) fn of(image: &MetadataImage, id: TopicId) -> Option<Self> {
+        let topic = image.topic_by_id(id)?;
+        let overrides = image.configs(ConfigResourceType::Topic, &topic.name);
+        TableOptions::is_enabled(overrides).then(|| {
+            let options = TableOptions::of(overrides);
+            Self {
+                topic: Arc::clone(topic),
+                name: options.table_name(&topic.name),
+                options,
+                overrides: overrides.clone(),
+            }
+        })
+    }
+
+    pub(crate) fn settings(
+        &self,
+        config: &BrokerConfig,
+        owner: String,
+        cleanup_interval_ms: i64,
+        threads: usize,
+    ) -> Settings {
+        let options = &self.options;
+        let log = topic::resolve(config, &self.overrides);
+        let is_compacted = log.cleanup_policy.compact;
+        Settings {
+            topic: self.topic.name.to_string(),
+            identity: Identity {
+                topic_id: self.topic.id.to_string(),
+                owner,
+            },
+            leaders: leaders(&self.topic).map(|leader| Some(leader?.0)).collect(),
+            mode: match options.mode {
+                TableMode::Auto => is_compacted.then_some(Mode::Upsert),
+                TableMode::Append => Some(Mode::Append),
+                TableMode::Upsert => Some(Mode::Upsert),
+            },
+            key_scope: match options.key_scope {
+                TableKeyScope::Auto => None,
+                TableKeyScope::Topic => Some(KeyScope::Topic),
+                TableKeyScope::Partition => Some(KeyScope::Partition),
+            },
+            value_format: match options.value_format {
+                TableValueFormat::Auto => ValueFormat::Auto,
+                TableValueFormat::Schema => ValueFormat::Schema,
+                TableValueFormat::Bytes => ValueFormat::Bytes,
+                TableValueFormat::Latest => ValueFormat::Latest,
+            },
+            partition_by: match &options.partition_by {
+                PartitionBy::Auto => None,
+                PartitionBy::Terms(terms) => Some(terms.iter().map(partition_term).collect()),
+            },
+            commit_interval_ms: options.commit_interval_ms,
+            cleanup_interval_ms,
+            target_file_bytes: options.target_file_bytes as usize,
+            snapshot_retention_ms: options.snapshot_retention_ms,
+            max_snapshots: options.max_snapshots as usize,
+            is_max_snapshots_set: self.overrides.contains_key("iceberg.max.snapshots"),
+            max_compaction_lag_ms: Some(log.max_compaction_lag_ms).filter(|ms| *ms < i64::MAX),
+            is_maintained: options.maintenance_enable,
+            jobs_per_broker: threads,
+        }
+    }
+}
+
+fn partition_term(term: &table_options::PartitionTerm) -> PartitionTerm {
+    use table_options::Transform as Configured;
+    let transform = match term.transform {
+        Configured::Identity => Transform::Identity,
+        Configured::Year => Transform::Year,
+        Configured::Month => Transform::Month,
+        Configured::Day => Transform::Day,
+        Configured::Hour => Transform::Hour,
+        Configured::Bucket(count) => Transform::Bucket(count),
+        Configured::Truncate(width) => Transform::Truncate(width),
+    };
+    PartitionTerm {
+        column: term.column.clone(),
+        transform,
+    }
+}

@@ -1,0 +1,285 @@
+//! `/links`: the cluster link routes that `dohle link` uses.
+//!
+//! * `GET /links?defaults=true`
+//! * `PUT /links/<name>?from=&topics=&command_config=&access=false`
+//! * `DELETE /links/<name>`
+//! * `PUT /links/<name>/promotion?topics=a,b&group=g&as_it_is=true&cancel=true`. Where `GET /links` hides names from anonymous
+//!   callers, a promotion requires the header `Dohle-Authenticated-Reads: true`. Release 0.1's `dohle link promote` polls without
+//!   credentials, and would report success when it does not find its topic.
+//! * `PUT /links/<name>/reverse?on=true` (or `false`, or `finish`)
+//! * `PUT /links/<name>/access?apply=true`
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, put};
+use axum::{Extension, Json, Router};
+
+use super::ClusterLinks;
+use super::defaults::StatusWithDefaults;
+use dohle_base::error::ErrorCode;
+use dohle_controller::command::{ApiError, Command, Reply};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote, Returns, Reverse};
+use dohle_net::http::{HttpState, changed};
+use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, Denied, DescribesAll};
+use dohle_net::http_routes::{Authorization, Routes};
+use dohle_node::clients::audit_trail::Watch;
+
+/// The timeout for requests to the source cluster.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+const NEEDS_AUTHENTICATED_READS: &str = "cannot start the promotion: this node hides topic names from anonymous requests, \
+    so this client may be unable to follow the promotion. Use `dohle link promote` from version 0.2.0 or later. \
+    In a script, read /links with credentials, and add the header `Dohle-Authenticated-Reads: true` to this request\n";
+
+type QueryParams = BTreeMap<String, String>;
+
+pub(crate) fn routes(service: &ClusterLinks) -> Routes {
+    let router = Router::new()
+        .route("/links/{link}", put(create).delete(delete))
+        .route("/links/{link}/promotion", put(promote))
+        .route("/links/{link}/reverse", put(reverse))
+        .route("/links/{link}/access", put(access));
+    let status = Router::new().route("/links", get(shown));
+    Routes::new(router.route_layer(Extension(service.clone())))
+        .merge(Routes::filtered(
+            status.route_layer(Extension(service.clone())),
+        ))
+        .authorize("/links", Authorization::ClusterData)
+}
+
+async fn shown(
+    Extension(service): Extension<ClusterLinks>,
+    State(state): State<HttpState>,
+    caller: Caller,
+    Query(words): Query<QueryParams>,
+) -> Response {
+    let Some(node) = state.node.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let links = crate::visibility::filter(service.status(node).await, &caller);
+    if words.get("defaults").is_none_or(|wanted| wanted != "true") {
+        return Json(links).into_response();
+    }
+    let links = links
+        .into_iter()
+        .map(|link| StatusWithDefaults::new(node, link));
+    Json(links.collect::<Vec<_>>()).into_response()
+}
+
+async fn submit(state: &HttpState, command: LinkCommand) -> Response {
+    let Some(metadata) = state.ensemble.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let change = async {
+        let command = Command::Link(command);
+        let _watch = Watch::command(metadata, &command);
+        match metadata.submit(command).await? {
+            Reply::Done(done) => done,
+            _ => Err(ApiError::from(ErrorCode::UnknownServerError)),
+        }
+    };
+    changed(change).await
+}
+
+async fn create(
+    Extension(service): Extension<ClusterLinks>,
+    State(state): State<HttpState>,
+    Path(name): Path<String>,
+    Query(mut words): Query<QueryParams>,
+) -> Response {
+    let Some(bootstrap) = words.remove("from") else {
+        return (StatusCode::BAD_REQUEST, "expected ?from=host:port\n").into_response();
+    };
+    let link = Link {
+        name,
+        bootstrap,
+        command_config: words.remove("command_config"),
+        topics: words.remove("topics").unwrap_or_else(|| ".*".to_owned()),
+        returns: None,
+        copies_access: Some(words.get("access").is_none_or(|access| access != "false")),
+    };
+    if let Err(reason) = dohle_client::servers(&link.bootstrap) {
+        return (StatusCode::BAD_REQUEST, format!("from: {reason}\n")).into_response();
+    }
+    if let Some(node) = state.node.get() {
+        let image = node.metadata();
+        let checked = tokio::time::timeout(RESPONSE_TIMEOUT, service.check_source(&image, &link));
+        if let Ok(Err(reason)) = checked.await {
+            return (StatusCode::CONFLICT, format!("{reason}\n")).into_response();
+        }
+    }
+    submit(&state, LinkCommand::Create(link)).await
+}
+
+async fn delete(State(state): State<HttpState>, Path(name): Path<String>) -> Response {
+    submit(&state, LinkCommand::Delete(name)).await
+}
+
+async fn promote(
+    Extension(service): Extension<ClusterLinks>,
+    caller: Caller,
+    headers: HeaderMap,
+    State(state): State<HttpState>,
+    Path(link): Path<String>,
+    Query(words): Query<Vec<(String, String)>>,
+) -> Response {
+    let Some(node) = state.node.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let mut promote = Promote {
+        link,
+        ..Promote::default()
+    };
+    for (key, value) in words {
+        match key.as_str() {
+            "topics" => {
+                let names = value.split(',').filter(|name| !name.is_empty());
+                promote.topics.extend(names.map(str::to_owned));
+            }
+            // A group name may contain commas.
+            "group" => promote.groups.push(value),
+            "as_it_is" => promote.as_it_is = value == "true",
+            "cancel" => promote.cancels = value == "true",
+            // A mistyped parameter must not cause everything to be promoted.
+            _ => {
+                return (
+                    StatusCode::BAD_REQUEST,
+                    format!("unknown parameter {key}\n"),
+                )
+                    .into_response();
+            }
+        }
+    }
+    let preconditions = async {
+        if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names().await {
+            let message = NEEDS_AUTHENTICATED_READS.to_owned();
+            return Err((StatusCode::BAD_REQUEST, message));
+        }
+        let checked =
+            tokio::time::timeout(RESPONSE_TIMEOUT, service.check_promotion(node, &promote)).await;
+        let silent = "the source cluster is not responding. If it is permanently unavailable, use --as-it-is";
+        let checked = checked.unwrap_or_else(|_| Err(silent.to_owned()));
+        checked.map_err(|reason| (StatusCode::CONFLICT, format!("{reason}\n")))
+    };
+    let check_access = || authorize(&caller, &node.metadata(), &promote);
+    let outcome = while_authorized(check_access, preconditions).await;
+    match outcome {
+        Ok(Ok(())) => submit(&state, LinkCommand::Promote(promote)).await,
+        Ok(Err(unmet)) => unmet.into_response(),
+        Err(denied) => denied.into_response(),
+    }
+}
+
+/// Authorizes before and after `wait`. The link may create mirror topics meanwhile, which the promotion would affect and which an error
+/// could name.
+async fn while_authorized<T>(
+    check_access: impl Fn() -> Result<(), Denied>,
+    wait: impl Future<Output = T>,
+) -> Result<T, Denied> {
+    check_access()?;
+    let outcome = wait.await;
+    check_access()?;
+    Ok(outcome)
+}
+
+/// Requires `Describe` on the topics and groups that a promotion or cancellation affects, whether or not the request names them.
+pub fn authorize(caller: &Caller, image: &MetadataImage, promote: &Promote) -> Result<(), Denied> {
+    if !promote.is_of_everything() {
+        return caller.require_describe(&promote.topics, &promote.groups);
+    }
+    let topics = image.links().topics_of(&promote.link);
+    let mut topics = topics.filter(|topic| topic.state != MirrorState::Own);
+    let groups = image.links().groups_of(&promote.link);
+    let mut groups = groups.filter(|group| group.state == MirrorState::Promoting);
+    let is_allowed = topics.all(|topic| caller.may_describe_topic(&topic.name))
+        && groups.all(|group| caller.may_describe_group(&group.name));
+    let denied = Denied::Unauthorized("describe all topics and groups that the promotion affects");
+    is_allowed.then_some(()).ok_or(denied)
+}
+
+/// Whether the client might poll `GET /links` without credentials after this request. No client polls after a cancellation.
+fn may_poll_anonymously(promote: &Promote, headers: &HeaderMap) -> bool {
+    let marker = headers.get(AUTHENTICATED_READS_HEADER);
+    !promote.cancels && marker.is_none_or(|value| value.as_bytes() != b"true")
+}
+
+async fn reverse(
+    State(state): State<HttpState>,
+    Path(link): Path<String>,
+    Query(words): Query<QueryParams>,
+) -> Response {
+    let returns = match words.get("on").map(String::as_str) {
+        Some("true") => Returns::Running,
+        Some("finish") => Returns::Finishing,
+        Some("false") => Returns::Stopped,
+        _ => {
+            let expected = "expected ?on=true, ?on=finish or ?on=false\n";
+            return (StatusCode::BAD_REQUEST, expected).into_response();
+        }
+    };
+    submit(&state, LinkCommand::Reverse(Reverse { link, returns })).await
+}
+
+/// Requires permission even when it changes nothing, because its output is sensitive.
+async fn access(
+    Extension(service): Extension<ClusterLinks>,
+    _: DescribesAll,
+    State(state): State<HttpState>,
+    Path(link): Path<String>,
+    Query(words): Query<QueryParams>,
+) -> Response {
+    let Some(node) = state.node.get() else {
+        return StatusCode::SERVICE_UNAVAILABLE.into_response();
+    };
+    let applies = words.get("apply").is_some_and(|apply| apply == "true");
+    match service.access(node, &link, applies).await {
+        Ok(shown) => Json(shown).into_response(),
+        Err(reason) => (StatusCode::CONFLICT, format!("{reason}\n")).into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderValue;
+
+    use super::*;
+
+    #[test]
+    fn a_promotion_needs_the_marker_and_a_cancellation_does_not() {
+        let table = [
+            (false, None, true),
+            (false, Some("false"), true),
+            (false, Some("true"), false),
+            (true, None, false),
+        ];
+        for (cancels, marker, expected) in table {
+            let promote = Promote {
+                cancels,
+                ..Promote::default()
+            };
+            let mut headers = HeaderMap::new();
+            if let Some(marker) = marker {
+                headers.insert(AUTHENTICATED_READS_HEADER, HeaderValue::from_static(marker));
+            }
+            let found = may_poll_anonymously(&promote, &headers);
+            assert_eq!(found, expected, "{cancels} {marker:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_topic_that_appears_during_the_wait_is_authorized_too() {
+        let has_hidden_topic = std::cell::Cell::new(false);
+        let check_access = || match has_hidden_topic.get() {
+            true => Err(Denied::Unauthorized("describe the topic")),
+            false => Ok(()),
+        };
+        assert!(while_authorized(check_access, async {}).await.is_ok());
+        let create_topic = async { has_hidden_topic.set(true) };
+        assert!(while_authorized(check_access, create_topic).await.is_err());
+    }
+}

@@ -1,0 +1,248 @@
+//! A client for Confluent's schema registry API.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use dohle_base::url_credentials;
+use dohle_http_client::{ClientTls, HttpClient, HttpResponse, split_urls};
+use dohle_registry_formats::wire::SchemaId;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::{IdSource, RegistryError, Source, StoredSchema};
+
+struct RegistryNode {
+    url: String,
+    /// Created on first use, because that reads the trust store.
+    client: OnceLock<HttpClient>,
+}
+
+pub struct RegistryClient {
+    nodes: Vec<RegistryNode>,
+    /// The node that responded last.
+    current: AtomicUsize,
+    tls: ClientTls,
+    authorization: Option<String>,
+    login_hint: Option<&'static str>,
+    timeout: Duration,
+}
+
+#[derive(Deserialize)]
+struct ErrorBody {
+    message: String,
+}
+
+/// Percent-encodes a path segment or a query value.
+pub fn encode(text: &str) -> String {
+    let is_only_dots = text.bytes().all(|byte| byte == b'.');
+    let mut encoded = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match !is_only_dots && (byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)) {
+            true => encoded.push(char::from(byte)),
+            false => encoded.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    encoded
+}
+
+impl RegistryClient {
+    /// `urls` is a comma-separated list of the nodes of one registry. `timeout` applies to each node.
+    pub fn new(
+        urls: &str,
+        tls: ClientTls,
+        authorization: Option<String>,
+        timeout: Duration,
+    ) -> Self {
+        let nodes = split_urls(urls).map(|url| RegistryNode {
+            url: url.to_owned(),
+            client: OnceLock::new(),
+        });
+        Self {
+            nodes: nodes.collect(),
+            current: AtomicUsize::new(0),
+            tls,
+            authorization,
+            login_hint: None,
+            timeout,
+        }
+    }
+
+    /// `hint` tells the user how to supply credentials. It is added to the error if the registry requires them and none were sent.
+    #[must_use]
+    pub fn with_login_hint(mut self, hint: &'static str) -> Self {
+        self.login_hint = self.authorization.is_none().then_some(hint);
+        self
+    }
+
+    /// The URLs, without credentials.
+    pub fn address(&self) -> String {
+        let urls = self
+            .nodes
+            .iter()
+            .map(|node| url_credentials::hide(&node.url));
+        urls.collect::<Vec<_>>().join(",")
+    }
+
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, RegistryError> {
+        self.request("GET", path, None)
+    }
+
+    /// `body` is JSON.
+    pub fn request<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&str>,
+    ) -> Result<T, RegistryError> {
+        let body = self.send(method, path, body)?;
+        let body = if body.is_empty() { "null" } else { &body };
+        serde_json::from_str(body).map_err(|error| {
+            RegistryError::Invalid(format!(
+                "unexpected response from the schema registry: {error}"
+            ))
+        })
+    }
+
+    /// Tries each node once, until one responds without a server error.
+    fn send(&self, method: &str, path: &str, body: Option<&str>) -> Result<String, RegistryError> {
+        let nodes = self.nodes.iter().enumerate().cycle();
+        let nodes = nodes.skip(self.current.load(Ordering::Relaxed));
+        let mut cause = "no URL is configured".to_owned();
+        for (index, node) in nodes.take(self.nodes.len()) {
+            match self.send_to(node, method, path, body) {
+                Ok(response) if response.status >= 500 => cause = error_message(&response),
+                Ok(response) => {
+                    self.current.store(index, Ordering::Relaxed);
+                    return match response.status {
+                        200..300 => Ok(response.body),
+                        404 => Err(RegistryError::NotFound(error_message(&response))),
+                        status => {
+                            let mut message = error_message(&response);
+                            if let (401, Some(hint)) = (status, self.login_hint) {
+                                message = format!("{message}; {hint}");
+                            }
+                            Err(RegistryError::Rejected { status, message })
+                        }
+                    };
+                }
+                Err(error) => cause = error,
+            }
+        }
+        Err(RegistryError::Unavailable(format!(
+            "schema registry request failed: {cause}"
+        )))
+    }
+
+    fn send_to(
+        &self,
+        RegistryNode { url, client }: &RegistryNode,
+        method: &str,
+        path: &str,
+        body: Option<&str>,
+    ) -> Result<HttpResponse, String> {
+        let client = match client.get() {
+            Some(client) => client,
+            None => {
+                let new = HttpClient::new(url, &self.tls, self.timeout);
+                let new = new.map_err(|error| error.to_string())?;
+                client.get_or_init(|| new)
+            }
+        };
+        let response = client.request_json(method, path, body, self.authorization.as_deref());
+        response.map_err(|error| error.to_string())
+    }
+}
+
+const WRONG_URL: &str = "HTTP status 404: check the schema registry's URL";
+
+impl RegistryError {
+    /// Whether a registry has reported a missing schema or subject, as opposed to status 404 from another kind of server.
+    pub fn is_missing_entry(&self) -> bool {
+        matches!(self, Self::NotFound(message) if message != WRONG_URL)
+    }
+}
+
+fn error_message(response: &HttpResponse) -> String {
+    let status = response.status;
+    match serde_json::from_str::<ErrorBody>(&response.body) {
+        Ok(body) => format!("{} (HTTP status {status})", body.message),
+        Err(_) if status == 404 => WRONG_URL.to_owned(),
+        Err(_) => format!("HTTP status {status}"),
+    }
+}
+
+impl IdSource for RegistryClient {
+    fn by_id(&self, id: SchemaId, subject: &str) -> Result<StoredSchema, RegistryError> {
+        match id {
+            SchemaId::Id(id) => {
+                match self.get(&format!("/schemas/ids/{id}?subject={}", encode(subject))) {
+                    // Retry without the subject, because the producer may have used another subject name strategy.
+                    Err(RegistryError::NotFound(_) | RegistryError::Rejected { .. }) => {
+                        self.get(&format!("/schemas/ids/{id}"))
+                    }
+                    found => found,
+                }
+            }
+            SchemaId::Guid(guid) => self.get(&format!("/schemas/guids/{}", guid_text(guid))),
+        }
+    }
+}
+
+impl Source for RegistryClient {
+    fn version(&self, subject: &str, version: i32) -> Result<StoredSchema, RegistryError> {
+        let path = format!("/subjects/{}/versions/{version}", encode(subject));
+        match self.get(&path) {
+            Err(RegistryError::NotFound(_)) => self.get(&format!("{path}?deleted=true")),
+            found => found,
+        }
+    }
+}
+
+pub(crate) fn guid_text(guid: [u8; 16]) -> String {
+    let mut text = format!("{:032x}", u128::from_be_bytes(guid));
+    for position in [20, 16, 12, 8] {
+        text.insert(position, '-');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::net::TcpListener;
+
+    use dohle_base::config::BrokerConfig;
+
+    use super::*;
+
+    fn error_for(status: u16, authorization: Option<&str>) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = std::thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            for line in BufReader::new(&stream).lines() {
+                if line.unwrap().is_empty() {
+                    break;
+                }
+            }
+            let response = format!("HTTP/1.1 {status} Error\r\nContent-Length: 0\r\n\r\n");
+            stream.write_all(response.as_bytes()).unwrap();
+        });
+        let tls = ClientTls::of_node(&BrokerConfig::default());
+        let authorization = authorization.map(str::to_owned);
+        let client = RegistryClient::new(&url, tls, authorization, Duration::from_secs(60));
+        let client = client.with_login_hint("log in");
+        let error = client.get::<Vec<String>>("/subjects").unwrap_err();
+        server.join().unwrap();
+        error.to_string()
+    }
+
+    #[test]
+    fn errors_name_the_next_step() {
+        assert_eq!(error_for(401, None), "HTTP status 401; log in");
+        assert_eq!(error_for(401, Some("Bearer a")), "HTTP status 401");
+        assert_eq!(error_for(403, None), "HTTP status 403");
+        assert!(error_for(404, None).contains("URL"));
+    }
+}

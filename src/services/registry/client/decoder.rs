@@ -1,0 +1,175 @@
+//! Decodes keys and values that carry a schema id, with a bounded cache of schemas.
+//!
+//! Any binary value may look like a schema id. The number of failed lookups is therefore limited, and an unavailable registry is not
+//! contacted again for a while.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dohle_registry_formats::wire::{self, Framed, SchemaId};
+use dohle_registry_formats::{Schema, Strictness, memory};
+use parking_lot::Mutex;
+
+use crate::client::guid_text;
+use crate::{IdSource, RegistryError};
+
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+const MAX_ENTRIES: usize = 2_000;
+/// The memory of the cached schemas.
+const MAX_BYTES: usize = 32 << 20;
+/// The maximum number of failed lookups for one subject within `RETRY_AFTER`.
+pub(crate) const MAX_FAILURES: usize = 50;
+
+/// The part of a record to decode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Field {
+    Key,
+    Value,
+}
+
+impl Field {
+    /// The subject under the default subject name strategy.
+    pub fn subject(self, topic: &str) -> String {
+        match self {
+            Self::Key => format!("{topic}-key"),
+            Self::Value => format!("{topic}-value"),
+        }
+    }
+
+    /// Returns `None` if the field is null or carries no schema id.
+    pub fn frame<'a>(
+        self,
+        data: Option<&'a [u8]>,
+        headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+    ) -> Option<Framed<'a>> {
+        let wanted = match self {
+            Self::Key => wire::KEY_HEADER,
+            Self::Value => wire::VALUE_HEADER,
+        };
+        let header = headers.filter(|(name, _)| *name == wanted.as_bytes());
+        wire::parse(data?, header.last().and_then(|(_, value)| value))
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DecodeError {
+    /// The bytes may not be a schema id at all.
+    #[error("schema {0}: not found in the schema registry")]
+    UnknownSchema(String),
+    #[error("{0}")]
+    Failed(String),
+}
+
+type Lookup = Result<Arc<Schema>, RegistryError>;
+
+/// The cached schemas belong to one registry, so all calls must pass the same source.
+#[derive(Debug, Default)]
+pub struct Decoder(Mutex<Cache>);
+
+#[derive(Debug, Default)]
+struct Cache {
+    entries: BTreeMap<(SchemaId, String), (Lookup, Instant)>,
+    bytes: usize,
+    /// By subject: the number of failed lookups, and the time of the first.
+    failures: BTreeMap<String, (usize, Instant)>,
+    outage: Option<(RegistryError, Instant)>,
+}
+
+impl Cache {
+    /// Returns `None` if the registry must be queried.
+    fn get(&self, key: &(SchemaId, String), now: Instant) -> Option<Lookup> {
+        let is_recent = |since: &Instant| now.duration_since(*since) < RETRY_AFTER;
+        if let Some((lookup, since)) = self.entries.get(key)
+            && (lookup.is_ok() || is_recent(since))
+        {
+            return Some(lookup.clone());
+        }
+        if let Some((error, since)) = &self.outage
+            && is_recent(since)
+        {
+            return Some(Err(error.clone()));
+        }
+        let (count, since) = self.failures.get(&key.1)?;
+        let error = || Err(RegistryError::NotFound("too many unknown ids".to_owned()));
+        (*count >= MAX_FAILURES && is_recent(since)).then(error)
+    }
+
+    fn insert(&mut self, key: (SchemaId, String), lookup: Lookup, bytes: usize, now: Instant) {
+        if let Err(error @ RegistryError::Unavailable(_)) = &lookup {
+            self.outage = Some((error.clone(), now));
+            return;
+        }
+        if self.entries.len() >= MAX_ENTRIES || self.bytes + bytes > MAX_BYTES {
+            *self = Self::default();
+        }
+        if lookup.is_err() {
+            self.failures
+                .retain(|_, (_, since)| now.duration_since(*since) < RETRY_AFTER);
+            self.failures.entry(key.1.clone()).or_insert((0, now)).0 += 1;
+        }
+        self.bytes += bytes;
+        self.entries.insert(key, (lookup, now));
+    }
+}
+
+/// Decodes with the result of looking up `framed.id`.
+pub fn decode(schema: Lookup, framed: Framed<'_>) -> Result<String, DecodeError> {
+    let id = || match framed.id {
+        SchemaId::Id(id) => id.to_string(),
+        SchemaId::Guid(guid) => guid_text(guid),
+    };
+    let schema = match schema {
+        Ok(schema) => schema,
+        Err(RegistryError::NotFound(_)) => return Err(DecodeError::UnknownSchema(id())),
+        Err(error) => return Err(DecodeError::Failed(format!("schema {}: {error}", id()))),
+    };
+    let decoded = schema.decode(framed.payload, framed.message_indexes);
+    decoded.map_err(|error| {
+        DecodeError::Failed(format!("cannot decode with schema {}: {error}", id()))
+    })
+}
+
+impl Decoder {
+    pub fn size_bytes(&self) -> usize {
+        self.0.lock().bytes
+    }
+
+    pub fn clear(&self) {
+        *self.0.lock() = Cache::default();
+    }
+
+    /// Returns the key or value as compact JSON.
+    pub fn decode(
+        &self,
+        source: &dyn IdSource,
+        subject: &str,
+        framed: Framed<'_>,
+    ) -> Result<String, DecodeError> {
+        decode(self.schema(source, subject, framed.id), framed)
+    }
+
+    /// Looks up a schema, in the cache first.
+    pub fn schema(&self, source: &dyn IdSource, subject: &str, id: SchemaId) -> Lookup {
+        let key = (id, subject.to_owned());
+        if let Some(lookup) = self.0.lock().get(&key, Instant::now()) {
+            return lookup;
+        }
+        let mut bytes = 0;
+        let lookup = source.by_id(id, subject).and_then(|stored| {
+            let dependencies = stored.dependencies(source)?;
+            let schema = stored.parse_with(&dependencies, Strictness::Stored)?;
+            let texts = dependencies
+                .iter()
+                .map(|dependency| &*dependency.text)
+                .chain([&*stored.schema]);
+            bytes = texts
+                .map(|text| memory::parsed_bytes(schema.format(), text))
+                .sum();
+            Ok(Arc::new(schema))
+        });
+        let mut cache = self.0.lock();
+        cache.insert(key, lookup.clone(), bytes, Instant::now());
+        lookup
+    }
+}

@@ -1,0 +1,123 @@
+use std::cell::Cell;
+
+use dohle_registry_formats::Strictness;
+use dohle_registry_formats::wire::{self, SchemaId};
+
+use super::*;
+
+const ADDRESS: &str =
+    r#"{"type":"record","name":"Address","fields":[{"name":"city","type":"string"}]}"#;
+const PERSON: &str =
+    r#"{"type":"record","name":"Person","fields":[{"name":"home","type":"Address"}]}"#;
+
+#[derive(Default)]
+struct Fixture {
+    is_down: bool,
+    lookups: Cell<usize>,
+}
+
+fn avro(text: &str) -> StoredSchema {
+    StoredSchema {
+        schema: text.to_owned(),
+        ..StoredSchema::default()
+    }
+}
+
+impl IdSource for Fixture {
+    fn by_id(&self, id: SchemaId, _: &str) -> Result<StoredSchema, RegistryError> {
+        self.lookups.set(self.lookups.get() + 1);
+        match id {
+            _ if self.is_down => Err(RegistryError::Unavailable("down".to_owned())),
+            SchemaId::Id(1) => Ok(StoredSchema {
+                subject: Some(":.shop:people-value".to_owned()),
+                references: Some(vec![Reference {
+                    name: "Address".to_owned(),
+                    subject: "address".to_owned(),
+                    version: 1,
+                }]),
+                ..avro(PERSON)
+            }),
+            _ => Err(RegistryError::NotFound(String::new())),
+        }
+    }
+}
+
+impl Source for Fixture {
+    fn version(&self, subject: &str, version: i32) -> Result<StoredSchema, RegistryError> {
+        match (subject, version) {
+            (":.shop:address", 1) => Ok(avro(ADDRESS)),
+            ("number", 1) => Ok(avro(r#""string""#)),
+            ("number", 2) => Ok(avro(r#""int""#)),
+            _ => Err(RegistryError::NotFound(String::new())),
+        }
+    }
+}
+
+fn decode(decoder: &Decoder, source: &Fixture, field: Field, id: i32) -> Option<String> {
+    let data = wire::frame(id, b"\x02X");
+    let framed = field.frame(Some(&data), std::iter::empty()).unwrap();
+    let subject = field.subject("people");
+    decoder.decode(source, &subject, framed).ok()
+}
+
+#[test]
+fn references_are_resolved_in_the_context_and_cached() {
+    let (decoder, source) = (Decoder::default(), Fixture::default());
+    for _ in 0..3 {
+        let decoded = decode(&decoder, &source, Field::Value, 1);
+        assert_eq!(decoded.as_deref(), Some(r#"{"home":{"city":"X"}}"#));
+    }
+    assert_eq!(source.lookups.get(), 1);
+}
+
+#[test]
+fn binary_keys_cause_few_lookups_and_do_not_affect_values() {
+    let (decoder, source) = (Decoder::default(), Fixture::default());
+    for id in 2..1000 {
+        assert_eq!(decode(&decoder, &source, Field::Key, id), None);
+    }
+    assert_eq!(source.lookups.get(), decoder::MAX_FAILURES);
+    assert!(decode(&decoder, &source, Field::Value, 1).is_some());
+}
+
+#[test]
+fn an_unavailable_registry_is_contacted_once() {
+    let source = Fixture {
+        is_down: true,
+        ..Fixture::default()
+    };
+    let decoder = Decoder::default();
+    for id in 1..10 {
+        assert_eq!(decode(&decoder, &source, Field::Value, id), None);
+    }
+    assert_eq!(source.lookups.get(), 1);
+}
+
+#[test]
+fn the_level_selects_versions_and_directions() {
+    let source = Fixture::default();
+    let new = avro(r#""long""#).parse(&source, Strictness::New).unwrap();
+    let table: [(&str, &[i32]); 5] = [
+        ("NONE", &[]),
+        ("BACKWARD", &[]),
+        ("FORWARD", &[2]),
+        ("BACKWARD_TRANSITIVE", &[1]),
+        ("FULL_TRANSITIVE", &[2, 1, 1]),
+    ];
+    for (level, expected) in table {
+        let found = problems(&source, "number", &[1, 2][..], level, &new).unwrap();
+        let versions: Vec<i32> = found.iter().map(|problem| problem.version).collect();
+        assert_eq!(versions, expected, "{level}");
+    }
+}
+
+#[test]
+fn a_diff_ignores_the_layout_of_json() {
+    let old = avro(ADDRESS);
+    assert_eq!(diff(&old, &avro(&ADDRESS.replace(',', ",\r\n "))), "");
+    let changed = diff(&old, &avro(&ADDRESS.replace("city", "town")));
+    assert!(
+        changed.contains("\n+      \"name\": \"town\",\n"),
+        "{changed}"
+    );
+}

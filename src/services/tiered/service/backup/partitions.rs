@@ -1,0 +1,295 @@
+//! Runs the rounds that back up the partitions which this broker leads. `dohle_tiered_logic::backup::writer` makes the decisions.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+
+use super::status::{PartitionStatus, describe_loss};
+use super::{Backup, covered_topics};
+use crate::memory;
+use crate::store::{Store, blocking};
+use crate::uploader::Uploader;
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_controller::MetadataImage;
+use dohle_controller::tiers::cluster_directory;
+use dohle_node::replicas::partition::backup::BackupPin;
+use dohle_tiered_logic::backup::health::Health;
+use dohle_tiered_logic::backup::writer::{Leadership, Outcome, Round, Source, Writer};
+use dohle_tiered_logic::backup::{self, BackupStore};
+use dohle_tiered_logic::objects::Objects;
+use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
+
+/// A round may take one backup interval, or this long if the interval is shorter.
+const MIN_ROUND_TIME: Duration = Duration::from_secs(10);
+/// Long enough for a restart and the next election of preferred leaders, with the default options.
+const HANDOVER_INTERVALS: i64 = 3;
+
+/// The store and the local logs during one round.
+pub(super) struct RoundSource {
+    store: Arc<Store>,
+    logs: HashMap<TierKey, Uploader>,
+    pins: HashMap<TierKey, BackupPin>,
+    started: Instant,
+    limit: Duration,
+}
+
+impl RoundSource {
+    /// Takes the round's views. Their records stay readable until this source is dropped.
+    fn pin_logs(&mut self, round: &mut Round) {
+        for (key, log) in &self.logs {
+            let (view, pin) = log.partition.pin_for_backup(round.now).unzip();
+            self.pins.extend(pin.map(|pin| (*key, pin)));
+            let reign = log.leader_epoch;
+            round.led.insert(*key, Leadership { reign, view });
+        }
+    }
+}
+
+impl Objects for RoundSource {
+    async fn put(&self, key: &str, data: Bytes) -> Result<(), TierError> {
+        self.store.wait_for_copy_quota(data.len()).await;
+        let _lease = memory::charge(data.len());
+        self.store.put(key, data).await
+    }
+
+    async fn get(&self, key: &str) -> Result<Bytes, TierError> {
+        self.store.get(key).await
+    }
+
+    async fn list(
+        &self,
+        directory: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, TierError> {
+        self.store.list(directory, after, limit).await
+    }
+
+    async fn delete(&self, keys: Vec<String>) -> Result<(), TierError> {
+        self.store.delete(keys).await
+    }
+}
+
+impl BackupStore for RoundSource {
+    async fn directories(&self, directory: &str) -> Result<Vec<String>, TierError> {
+        self.store.directories(directory).await
+    }
+
+    async fn get_part(&self, key: &str, range: Range<u64>) -> Result<Bytes, TierError> {
+        self.store.get_part(key, range).await
+    }
+}
+
+impl Source for RoundSource {
+    async fn read(&self, key: TierKey, offset: Offset) -> Result<Vec<u8>, TierError> {
+        let replaced = || TierError::new(ErrorKind::NotCommitted, "the leader has changed");
+        let uploader = self.logs.get(&key).cloned().ok_or_else(replaced)?;
+        let data = blocking(move || {
+            let Some(slice) = uploader.read_local(offset)? else {
+                return Ok(Vec::new());
+            };
+            let mut data = vec![0; slice.len as usize];
+            match read_exact_at(&*slice.file, &mut data, slice.position) {
+                Ok(()) => Ok(data),
+                Err(error) => Err(TierError::new(
+                    ErrorKind::Local,
+                    format!("cannot read the local log: {error}"),
+                )),
+            }
+        })
+        .await?;
+        let is_valid = self.pins.get(&key).is_some_and(BackupPin::is_valid);
+        is_valid.then_some(data).ok_or_else(replaced)
+    }
+
+    fn max_buffered_bytes(&self) -> usize {
+        memory::backup_bytes()
+    }
+
+    fn is_round_expired(&self) -> bool {
+        self.started.elapsed() >= self.limit
+    }
+}
+
+/// A partition that the backup covers and that this broker leads.
+struct Term {
+    reign: LeaderEpoch,
+    /// The last round has saved the partition.
+    is_saved: bool,
+    status: PartitionStatus,
+}
+
+/// Whether the broker writes its own part of the backup. Otherwise, the broker that saves the metadata cleans that part up.
+pub(super) fn is_writing(image: &MetadataImage, broker: NodeId) -> bool {
+    image.broker(broker).is_some_and(|broker| !broker.fenced)
+}
+
+impl Backup {
+    /// A round without any partition.
+    pub(super) fn empty_round(&self, image: &MetadataImage) -> (Round, RoundSource) {
+        let interval_ms = self.node.config().remote_log_backup_interval_ms;
+        let round = Round {
+            applied: image.backup_term(),
+            first_term: image.ownership().first_backup_term,
+            now: self.node.now(),
+            handover_ms: interval_ms.saturating_mul(HANDOVER_INTERVALS),
+            covered: self
+                .kept_topics(image)
+                .iter()
+                .map(|topic| topic.id)
+                .collect(),
+            led: BTreeMap::new(),
+        };
+        let source = RoundSource {
+            store: Arc::clone(&self.store),
+            logs: HashMap::new(),
+            pins: HashMap::new(),
+            started: Instant::now(),
+            limit: self.period.max(MIN_ROUND_TIME),
+        };
+        (round, source)
+    }
+
+    pub(super) async fn run_partitions(&self) {
+        let (mut writer, mut saved_at) = (None, None);
+        let mut terms: HashMap<TierKey, Term> = HashMap::new();
+        let mut surveyed: Option<Arc<MetadataImage>> = None;
+        loop {
+            let image = self.next_image().await;
+            let is_unchanged = surveyed.take().is_some_and(|before| {
+                before.shows_the_same_as(&image) && before.configs.ptr_eq(&image.configs)
+            });
+            if is_unchanged && !self.is_due(saved_at) {
+                surveyed = Some(image);
+                continue;
+            }
+            let (mut round, mut source) = self.empty_round(&image);
+            source.logs = self.led_partitions(&image);
+            terms.retain(|key, term| {
+                source
+                    .logs
+                    .get(key)
+                    .is_some_and(|log| log.leader_epoch == term.reign)
+            });
+            for (key, log) in &source.logs {
+                terms.entry(*key).or_insert(Term {
+                    reign: log.leader_epoch,
+                    is_saved: false,
+                    status: PartitionStatus {
+                        health: Health::new(round.now),
+                        losses: Vec::new(),
+                    },
+                });
+            }
+            self.publish(&terms);
+            if !is_writing(&image, self.node.id) {
+                (writer, saved_at) = (None, None);
+                continue;
+            }
+            let is_ready = |key: &TierKey| {
+                source
+                    .logs
+                    .get(key)
+                    .is_some_and(|log| log.partition.can_back_up(round.now))
+            };
+            if !self.is_due(saved_at)
+                && !terms
+                    .iter()
+                    .any(|(key, term)| !term.is_saved && is_ready(key))
+            {
+                surveyed = terms.values().all(|term| term.is_saved).then_some(image);
+                continue;
+            }
+            source.pin_logs(&mut round);
+            let cluster = cluster_directory(&image);
+            let current = writer.get_or_insert_with(|| Writer::new(&cluster, self.node.id));
+            saved_at = match current.run(&source, &round).await {
+                Ok(outcome) => {
+                    self.on_outcome(&image, &round, &outcome, &mut terms);
+                    Some(source.started)
+                }
+                Err(error) => {
+                    self.status
+                        .log_failure(&backup::directory(&cluster), &error);
+                    terms
+                        .values_mut()
+                        .for_each(|term| term.status.health.on_failure(&error));
+                    None
+                }
+            };
+            self.publish(&terms);
+        }
+    }
+
+    fn led_partitions(&self, image: &MetadataImage) -> HashMap<TierKey, Uploader> {
+        let covered: HashSet<_> = covered_topics(&self.node, image)
+            .iter()
+            .map(|topic| topic.id)
+            .collect();
+        let mut led = HashMap::new();
+        for partition in self.node.partitions.all() {
+            let key = partition.tier_key();
+            let topic = image
+                .topic_by_id(key.0)
+                .filter(|_| covered.contains(&key.0));
+            let state = topic.and_then(|topic| topic.partition(key.1));
+            if let Some(state) = state.filter(|state| state.leader == self.node.id) {
+                let uploader = Uploader {
+                    node: Arc::clone(&self.node),
+                    store: Arc::clone(&self.store),
+                    partition,
+                    leader_epoch: state.reign(),
+                };
+                led.insert(key, uploader);
+            }
+        }
+        led
+    }
+
+    fn on_outcome(
+        &self,
+        image: &MetadataImage,
+        round: &Round,
+        outcome: &Outcome,
+        terms: &mut HashMap<TierKey, Term>,
+    ) {
+        for (key, term) in terms {
+            let has_view = round.led.get(key).is_some_and(|led| led.view.is_some());
+            term.is_saved = has_view && !outcome.failures.contains_key(key);
+            if term.is_saved {
+                term.status.health = Health::new(round.now);
+            } else if let Some(error) = outcome.failures.get(key) {
+                term.status.health.on_failure(error);
+            }
+            let mut losses = outcome.losses.get(key).cloned().unwrap_or_default();
+            losses.retain(|loss| round.now < loss.truncation.expiry());
+            for loss in losses
+                .iter()
+                .filter(|loss| !term.status.losses.contains(loss))
+            {
+                let topic = image.topic_by_id(key.0).map_or("", |topic| &*topic.name);
+                let advice = describe_loss(topic, loss, round.now);
+                dohle_base::warn!(partition = %format!("{topic}-{}", key.1), %advice, "the log has lost records that are in the backup");
+            }
+            term.status.losses = losses;
+        }
+        let directory = backup::directory(&cluster_directory(image));
+        for ((topic, index), error) in &outcome.failures {
+            let topic = image.topic_by_id(*topic).map_or("", |topic| &*topic.name);
+            let error = TierError::new(error.kind, format!("partition {topic}-{index}: {error}"));
+            self.status.log_failure(&directory, &error);
+        }
+        if let Some(error) = &outcome.cleanup {
+            self.status.log_failure(&directory, error);
+        }
+    }
+
+    fn publish(&self, terms: &HashMap<TierKey, Term>) {
+        let statuses = terms.iter().map(|(key, term)| (*key, term.status.clone()));
+        *self.status.partitions.lock() = statuses.collect();
+    }
+}

@@ -1,0 +1,181 @@
+//! The tiered storage service: moves segments to an object store, and serves them from there. `README.md` has the design.
+//!
+//! Transfers run on a separate runtime with a lower priority, so they never occupy the threads that serve clients. A broker without an object store
+//! starts no thread for it.
+
+mod adopted;
+mod agenda;
+mod backup;
+mod catalog;
+mod chunks;
+mod limiter;
+mod location;
+mod memory;
+mod monitor;
+pub mod options;
+pub mod ownership;
+mod reader;
+pub mod restore;
+pub mod status;
+mod store;
+mod supervisor;
+mod uploader;
+
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+
+use self::agenda::Wakeup;
+use self::backup::{Backup, BackupStatus};
+use self::monitor::Monitor;
+use self::options::TieredOptions;
+pub use self::ownership::shared::{BucketOwnership, NotPermitted};
+use self::reader::Reader;
+use self::status::Statuses;
+use self::supervisor::Supervisor;
+use dohle_base::config::BrokerConfig;
+use dohle_base::metrics::{Samples, table};
+use dohle_bucket::Bucket;
+use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_net::http::HttpState;
+use dohle_net::http_routes::Routes;
+use dohle_node::Node;
+use dohle_node::hooks::Hooks;
+use dohle_service::{Context, Service, Stop};
+
+/// The URL of an import's temporary node. That node has empty logs and lacks the real options, so the service does not start on it.
+pub const IMPORT_URL: &str = "file:///dev/null/import";
+/// Every request to the store occupies a thread.
+const MAX_THREADS: usize = 256;
+const NICENESS: i32 = 5;
+/// A request to an unresponsive store is abandoned after this time.
+const STOP_TIMEOUT: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub struct TieredStorage {
+    wakeup: Arc<Wakeup>,
+    statuses: Arc<Statuses>,
+    backup: Arc<BackupStatus>,
+    /// Empty until the service has started, and on a broker without an object store.
+    reader: Arc<OnceLock<Arc<Reader>>>,
+    ownership: BucketOwnership,
+}
+
+fn build_runtime() -> io::Result<Runtime> {
+    Builder::new_multi_thread()
+        .worker_threads(1)
+        .max_blocking_threads(MAX_THREADS)
+        .thread_name("dohle-tiered")
+        .on_thread_start(|| {
+            // On Linux, this affects only the calling thread. The service also works at normal priority.
+            let _ = rustix::process::setpriority_process(None, NICENESS);
+        })
+        .enable_all()
+        .build()
+}
+
+impl TieredStorage {
+    pub fn ownership(&self) -> BucketOwnership {
+        self.ownership.clone()
+    }
+}
+
+fn stop_runtime(runtime: Runtime) {
+    // A runtime cannot be stopped from within another one.
+    let _ = std::thread::spawn(move || runtime.shutdown_timeout(STOP_TIMEOUT)).join();
+}
+
+fn is_import(config: &BrokerConfig) -> bool {
+    config.remote_log_storage_url.as_deref() == Some(IMPORT_URL)
+}
+
+impl Service for TieredStorage {
+    fn hooks(&self, config: &BrokerConfig, hooks: &mut Hooks) {
+        if !is_import(config) {
+            hooks.on_tier_query(Box::new(Monitor {
+                statuses: Arc::clone(&self.statuses),
+                backup: Arc::clone(&self.backup),
+                reader: Arc::clone(&self.reader),
+            }));
+        }
+    }
+
+    fn routes(&self, _: &HttpState) -> Routes {
+        ownership::http::routes(&self.ownership.http)
+    }
+
+    fn on_metadata(&self, _: &Node, image: &Arc<MetadataImage>, delta: &MetadataDelta) {
+        self.wakeup.on_metadata(image, delta);
+        self.ownership.on_metadata(image);
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        let ownership = self.ownership();
+        if is_import(&context.node.config()) {
+            ownership.stop();
+            return Ok(Stop::default());
+        }
+        let bucket = Bucket::open(&context.node.config()).map_err(io::Error::other)?;
+        let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
+        let Some(bucket) = bucket else {
+            tokio::spawn(supervisor.run());
+            ownership.start_without_tiers(context);
+            return Ok(Stop::threads(move || ownership.stop()));
+        };
+        let cache_dir = TieredOptions::of(&context.node.config()).remote_log_cache_dir;
+        cache_dir
+            .iter()
+            .try_for_each(|dir| chunks::prepare_directory(dir))?;
+        dohle_base::info!(url = bucket.url(), "tiered storage is enabled");
+        let runtime = build_runtime()?;
+        let store = ownership.start(context, bucket, &runtime);
+        runtime.spawn(adopted::delete_expired(
+            Arc::clone(&context.node),
+            Arc::clone(&store),
+        ));
+        runtime.spawn(location::watch(
+            Arc::clone(&context.node),
+            Arc::clone(&store),
+        ));
+        let logs = context.node.partitions.logs().stores().iter();
+        let log_dirs = logs.map(|store| Arc::clone(store.dir())).collect();
+        let reader = self
+            .reader
+            .get_or_init(|| Reader::new(store, log_dirs, runtime.handle().clone()));
+        dohle_base::memory::budget().register_cache(reader);
+        context.serve_remote_reads(Arc::<Reader>::clone(reader));
+        supervisor.reader = Some(Arc::clone(reader));
+        runtime.spawn(supervisor.run());
+        if let Some(backup) = Backup::new(&context.node, &reader.store, &self.backup) {
+            runtime.spawn(backup.run());
+        }
+        Ok(Stop::threads(move || {
+            ownership.stop();
+            stop_runtime(runtime);
+        }))
+    }
+
+    fn collect(&self, node: &Node, samples: &mut Samples) {
+        let Some(reader) = self.reader.get() else {
+            // Report the statuses even without an object store, because a leader of a tiered partition then counts as failing.
+            if !self.statuses.is_empty() {
+                self.statuses.collect(samples);
+            }
+            return;
+        };
+        self.statuses.collect(samples);
+        self.backup.collect(node.now(), samples);
+        let interval_ms = node.config().remote_log_backup_interval_ms;
+        if interval_ms >= 0 {
+            samples.push(
+                table::REMOTE_BACKUP_INTERVAL,
+                &[],
+                interval_ms as f64 / 1000.0,
+            );
+        }
+        reader.store.collect(samples);
+        samples.push(table::REMOTE_CACHE_BYTES, &[], reader.chunks.bytes() as f64);
+    }
+}

@@ -1,0 +1,148 @@
+//! Plans the restore of individual partitions from a bucket that a running cluster may be changing.
+//!
+//! An object that vanishes between a listing and its download looks like damage. Damage therefore counts only if a second scan finds the same.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use tokio::sync::Mutex;
+
+use super::Scope;
+use crate::store::Store;
+use dohle_base::types::TimestampMs;
+use dohle_tiered_logic::backup::catalog::Catalog;
+use dohle_tiered_logic::backup::recovery::{PartitionPlan, PlanOptions};
+use dohle_tiered_logic::backup::saved;
+use dohle_tiered_logic::{ErrorKind, TierError, TierKey, layout};
+
+/// The maximum number of scans. The result of the last scan is used even if it differs from the previous one.
+pub(super) const MAX_SCANS: usize = 20;
+
+/// The backup of one cluster.
+#[derive(Debug)]
+pub(super) struct Planner {
+    cluster: String,
+    options: PlanOptions,
+    before_truncation: Option<TimestampMs>,
+    /// The era in which a cluster in another directory took the tiers over.
+    superseded_in: Option<u32>,
+    /// The newest catalog, and when its loading began.
+    catalog: Mutex<Option<(Instant, Arc<Catalog>)>>,
+}
+
+impl Planner {
+    pub(super) fn new(cluster: &str, scope: Scope<'_>, superseded_in: Option<u32>) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            options: PlanOptions {
+                before_era: saved::era_of(cluster),
+                skips_missing: scope.skips_missing,
+            },
+            before_truncation: scope.before_truncation,
+            superseded_in,
+            catalog: Mutex::new(None),
+        }
+    }
+
+    /// A catalog that is not older than `since`. Concurrent callers share one.
+    pub(super) async fn catalog(
+        &self,
+        store: &Store,
+        since: Option<Instant>,
+    ) -> Result<Arc<Catalog>, TierError> {
+        let mut newest = self.catalog.lock().await;
+        if let Some((_, catalog)) = newest.as_ref().filter(|(at, _)| Some(*at) >= since) {
+            return Ok(Arc::clone(catalog));
+        }
+        let started = Instant::now();
+        let mut catalog = Catalog::load(store, &self.cluster).await?;
+        for _ in 1..MAX_SCANS {
+            if catalog.warnings.is_empty() {
+                break;
+            }
+            let earlier =
+                std::mem::replace(&mut catalog, Catalog::load(store, &self.cluster).await?);
+            if earlier.warnings == catalog.warnings {
+                break;
+            }
+        }
+        let catalog = Arc::new(catalog);
+        *newest = Some((started, Arc::clone(&catalog)));
+        Ok(catalog)
+    }
+
+    /// `tier` is the directory of the partition's remote tier. The plan is not older than `since`.
+    pub(super) async fn plan(
+        &self,
+        store: &Store,
+        key: TierKey,
+        tier: Option<&String>,
+        since: Option<Instant>,
+    ) -> Result<PartitionPlan, TierError> {
+        let damage = |plan: &Result<PartitionPlan, TierError>| match plan {
+            Ok(plan) => plan.warnings.clone(),
+            Err(error) => Vec::from_iter(error.is_loss().then(|| error.to_string())),
+        };
+        let (mut plan, mut earlier) = (
+            self.inspect_partition(store, key, tier, since).await,
+            Vec::new(),
+        );
+        for _ in 1..MAX_SCANS {
+            let found = damage(&plan);
+            if found.is_empty() || found == earlier {
+                break;
+            }
+            (plan, earlier) = (
+                self.inspect_partition(store, key, tier, Some(Instant::now()))
+                    .await,
+                found,
+            );
+        }
+        plan
+    }
+
+    /// Also verifies that each segment without a `.log` object is an adopted one.
+    async fn inspect_partition(
+        &self,
+        store: &Store,
+        key: TierKey,
+        tier: Option<&String>,
+        since: Option<Instant>,
+    ) -> Result<PartitionPlan, TierError> {
+        let (catalog, options) = (self.catalog(store, since).await?, self.options);
+        let mut found = catalog.find(store, key).await?;
+        if options.skips_missing && found.manifest.is_none() {
+            found = catalog.find_incomplete(key).unwrap_or(found);
+        }
+        if let Some(truncated) = self
+            .before_truncation
+            .and_then(|time| catalog.find_truncated(key, time))
+        {
+            if let Some(missing) = truncated
+                .warnings
+                .first()
+                .filter(|_| !options.skips_missing)
+            {
+                return Err(TierError::new(ErrorKind::Missing, missing.clone()));
+            }
+            found = truncated;
+        }
+        let tier = tier.cloned();
+        let mut plan = match self.superseded_in {
+            Some(era) => PartitionPlan::load_superseded(store, found, tier, options, era).await?,
+            None => PartitionPlan::load(store, found, tier, options).await?,
+        };
+        let tier = plan.tier.clone().unwrap_or_default();
+        for segment in plan.without_log.clone() {
+            if store.get_table(&tier, &segment).await?.source.is_none() {
+                let key = layout::segment_key(&tier, segment.start, segment.id, layout::LOG);
+                if !options.skips_missing {
+                    let message = format!("the object {key} is missing");
+                    return Err(TierError::new(ErrorKind::Missing, message));
+                }
+                plan.skip_segment(segment, &key);
+            }
+        }
+        Ok(plan)
+    }
+}

@@ -1,0 +1,377 @@
+//! Downloads a partition's local log, and copies its remote tier.
+//!
+//! If an object is gone, the original cluster may have replaced or expired it. The transfer then continues from a new plan, but its end offset stays
+//! fixed, so it finishes however fast the original cluster advances. Only compaction beyond that offset moves it.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt as _, stream};
+
+use super::planning::MAX_SCANS;
+use super::{Archive, RestorePlan};
+use crate::store::Operation;
+use dohle_base::types::{NodeId, Offset, PartitionId, TopicPartition};
+use dohle_bucket::{PART_BYTES, Upload};
+use dohle_protocol::record_batch::Batches;
+use dohle_tiered_logic::backup::manifest::Piece;
+use dohle_tiered_logic::backup::metadata::SavedTopic;
+use dohle_tiered_logic::backup::recovery::PartitionPlan;
+use dohle_tiered_logic::builder::{SegmentBuilder, SegmentFacts};
+use dohle_tiered_logic::list::Segment;
+use dohle_tiered_logic::objects::Objects;
+use dohle_tiered_logic::producers::load_segment_snapshot;
+use dohle_tiered_logic::table::SegmentTable;
+use dohle_tiered_logic::{ErrorKind, TierError, TierHead, TierKey, layout};
+
+/// The concurrent downloads or copies of one partition.
+const MAX_REQUESTS: usize = 16;
+/// The memory of one partition's downloads, or of one copy.
+const BUFFER_BYTES: u64 = 32 << 20;
+/// The memory of all copies.
+const COPY_BYTES: u64 = 512 << 20;
+
+/// How often compaction in the original cluster may move the end of one download.
+const MAX_EXTENSIONS: usize = 100;
+
+/// A partition of the original cluster.
+#[derive(Debug, Clone, Copy)]
+pub struct Original<'a> {
+    pub backup: &'a RestorePlan,
+    pub topic: &'a SavedTopic,
+    pub index: PartitionId,
+}
+
+/// The source and the target of a copy in the bucket.
+#[derive(Clone, Copy)]
+struct Directories<'a> {
+    from: &'a str,
+    to: &'a str,
+}
+
+impl Original<'_> {
+    pub fn key(&self) -> TierKey {
+        (self.topic.id, self.index)
+    }
+}
+
+/// Remembers a partition's copied segments across interruptions.
+pub trait Copies {
+    fn find(&self, original: &Segment) -> Option<Segment>;
+
+    /// An error stops the copying.
+    fn add(&self, copy: Segment) -> Result<(), TierError>;
+}
+
+/// The number of concurrent downloads that fit into the buffer.
+fn window(sizes: impl Iterator<Item = u64>) -> usize {
+    let count = BUFFER_BYTES / sizes.max().unwrap_or(1).max(1);
+    (count as usize).clamp(1, MAX_REQUESTS)
+}
+
+impl Archive {
+    async fn plan_again(
+        &self,
+        original: Original<'_>,
+        plan: &PartitionPlan,
+    ) -> Result<PartitionPlan, TierError> {
+        let (planner, now) = (&original.backup.planner, Some(Instant::now()));
+        planner
+            .plan(&self.store, original.key(), plan.tier.as_ref(), now)
+            .await
+    }
+
+    /// Passes the verified batches of the local log to `append`, in order. They may overlap.
+    ///
+    /// Returns a new plan if the download has to start again with it. `delete_retention_ms` is how long the topic keeps tombstones.
+    pub async fn download(
+        &self,
+        original: Original<'_>,
+        plan: &PartitionPlan,
+        delete_retention_ms: i64,
+        append: &mut dyn FnMut(&[u8]) -> Result<(), TierError>,
+    ) -> Result<Option<PartitionPlan>, TierError> {
+        let (mut offset, mut newer, mut looks) = (plan.local_start(), None, 0);
+        let (mut extended, mut extensions) = (None, 0);
+        loop {
+            let (current, start) = (newer.as_ref().unwrap_or(plan), offset);
+            let target: &PartitionPlan = extended.as_ref().unwrap_or(plan);
+            let error = match self
+                .download_from(current, &mut offset, target.end(), append)
+                .await
+            {
+                Err(error) if error.kind == ErrorKind::Missing => error,
+                result => return result.map(|()| None),
+            };
+            looks = if offset > start { 0 } else { looks + 1 };
+            let next = self.plan_again(original, plan).await?;
+            if next == *current || looks >= MAX_SCANS {
+                return Err(error);
+            }
+            if !plan.can_continue(&next, offset, delete_retention_ms) {
+                return Ok(Some(next));
+            }
+            if target.needs_end_of(&next) {
+                (extended, extensions) = (Some(next.clone()), extensions + 1);
+            }
+            if extensions > MAX_EXTENSIONS {
+                let message = "the original cluster compacts its records faster than they can be downloaded; raise its remote.log.backup.interval.ms";
+                return Err(TierError::new(ErrorKind::NewerObjects, message));
+            }
+            newer = Some(next);
+        }
+    }
+
+    /// Advances `offset` to at least `end`, or to the end of the records.
+    async fn download_from(
+        &self,
+        plan: &PartitionPlan,
+        offset: &mut Offset,
+        end: Offset,
+        append: &mut dyn FnMut(&[u8]) -> Result<(), TierError>,
+    ) -> Result<(), TierError> {
+        let tier = plan.tier.as_deref().unwrap_or_default();
+        let mut deliver = |data: &[u8]| {
+            self.status.bytes.fetch_add(data.len() as u64, Relaxed);
+            append(data)
+        };
+        for segment in plan.remote.iter().chain(&plan.downloaded) {
+            if segment.end <= *offset || *offset >= end {
+                continue;
+            }
+            let table = &self.store.get_table(tier, segment).await?;
+            let window = window(table.chunks.iter().map(|chunk| u64::from(chunk.bytes)));
+            let loads = table
+                .chunks
+                .iter()
+                .map(|chunk| self.store.get_chunk(tier, segment, table, *chunk));
+            let mut chunks = pin!(
+                stream::iter(loads)
+                    .buffered(window)
+                    .zip(stream::iter(&table.chunks))
+            );
+            while let Some((data, chunk)) = chunks.next().await {
+                deliver(&data?)?;
+                *offset = chunk.end.min(segment.end).max(*offset);
+            }
+            *offset = segment.end;
+        }
+        let pieces = plan.manifest.iter().flat_map(|manifest| manifest.pieces());
+        let pieces: Vec<&Piece> = pieces.filter(|piece| piece.end > *offset).collect();
+        let window = window(pieces.iter().map(|piece| piece.bytes));
+        let loads = pieces
+            .iter()
+            .map(|piece| piece.load(&self.store, &plan.prefix));
+        let mut loaded = pin!(
+            stream::iter(loads)
+                .buffered(window)
+                .zip(stream::iter(&pieces))
+        );
+        while *offset < end
+            && let Some((data, piece)) = loaded.next().await
+        {
+            deliver(&data.map_err(|error| match error.kind {
+                ErrorKind::Damaged => {
+                    let advice =
+                        "move that object out of the bucket to use the previous generation";
+                    TierError::new(error.kind, format!("{error}; {advice}"))
+                }
+                _ => error,
+            })?)?;
+            *offset = piece.end;
+        }
+        Ok(())
+    }
+
+    /// Creates the restored tier in `directory`. Unless that is the original directory, it copies the segments there.
+    /// The head starts after the plan's log start offset if segments have expired meanwhile.
+    pub async fn restore_tier(
+        &self,
+        original: Original<'_>,
+        plan: &PartitionPlan,
+        directory: String,
+        copies: &impl Copies,
+    ) -> Result<TierHead, TierError> {
+        let segments = match plan.tier.as_deref().filter(|from| *from != directory) {
+            Some(from) => {
+                let directories = Directories {
+                    from,
+                    to: &directory,
+                };
+                self.copy_tier(original, plan, directories, copies).await?
+            }
+            None => plan.remote.clone(),
+        };
+        plan.store_list(&self.store, directory, &segments, rand::random())
+            .await
+    }
+
+    /// Copies the newest segment first. Retention deletes the oldest first, so the copies have no gap when the copying reaches the segments that
+    /// retention has deleted.
+    async fn copy_tier(
+        &self,
+        original: Original<'_>,
+        plan: &PartitionPlan,
+        directories: Directories<'_>,
+        copies: &impl Copies,
+    ) -> Result<Vec<Segment>, TierError> {
+        let (mut remaining, mut copied) = (plan.remote.clone(), Vec::new());
+        let mut looks = 0;
+        while !remaining.is_empty() {
+            let (before, mut failure) = (copied.len(), None);
+            {
+                let started = remaining
+                    .iter()
+                    .rev()
+                    .map(|piece| self.copy_once(original, directories, piece, copies));
+                let mut results = pin!(stream::iter(started).buffered(MAX_REQUESTS));
+                while failure.is_none()
+                    && let Some(result) = results.next().await
+                {
+                    match result {
+                        Ok(copy) => copied.push(copy),
+                        Err(error) if error.kind == ErrorKind::Missing => failure = Some(error),
+                        Err(error) => return Err(error),
+                    }
+                }
+            }
+            remaining.truncate(remaining.len() - (copied.len() - before));
+            let Some((error, lost)) = failure.zip(remaining.last().copied()) else {
+                break;
+            };
+            looks = if copied.len() > before { 0 } else { looks + 1 };
+            let listed = self
+                .plan_again(original, plan)
+                .await?
+                .segments_until(lost.end);
+            let listed = listed.filter(|listed| listed.last() != Some(&lost) && looks < MAX_SCANS);
+            remaining = listed.ok_or(error)?;
+        }
+        copied.reverse();
+        Ok(copied)
+    }
+
+    async fn copy_once(
+        &self,
+        original: Original<'_>,
+        directories: Directories<'_>,
+        segment: &Segment,
+        copies: &impl Copies,
+    ) -> Result<Segment, TierError> {
+        if let Some(copy) = copies.find(segment) {
+            self.status.bytes.fetch_add(copy.bytes, Relaxed);
+            return Ok(copy);
+        }
+        let _memory = self
+            .copy_memory
+            .acquire(
+                segment.bytes.min(BUFFER_BYTES),
+                COPY_BYTES.min(dohle_base::memory::budget().limit_bytes() as u64 / 2),
+            )
+            .await;
+        let copy = self
+            .copy_segment(original.topic, original.index, directories, segment)
+            .await?;
+        copies.add(copy).map(|()| copy)
+    }
+
+    /// The producer state at the start of the local log. It is empty if the tier has none, as for an adopted segment.
+    pub async fn producers(&self, plan: &PartitionPlan) -> Result<Bytes, TierError> {
+        let Some((directory, last)) = plan.tier.as_ref().zip(plan.remote.last()) else {
+            return Ok(Bytes::new());
+        };
+        match load_segment_snapshot(&self.store, directory, last).await {
+            Err(error) if matches!(error.kind, ErrorKind::Missing | ErrorKind::Damaged) => {
+                Ok(Bytes::new())
+            }
+            loaded => loaded,
+        }
+    }
+
+    /// Builds the table anew, so that the copy of an adopted segment does not depend on Kafka's objects.
+    async fn copy_segment(
+        &self,
+        topic: &SavedTopic,
+        index: PartitionId,
+        Directories { from, to }: Directories<'_>,
+        segment: &Segment,
+    ) -> Result<Segment, TierError> {
+        let table = self.store.get_table(from, segment).await?;
+        let [log, indexes, manifest] = layout::segment_keys(to, segment.start, segment.id);
+        let mut unfinished = None;
+        let copied = self
+            .copy_log(from, log.as_str(), segment, &table, &mut unfinished)
+            .await;
+        if let Some(upload) = unfinished {
+            upload.abort().await;
+        }
+        let built = copied?.finish(&SegmentFacts {
+            id: segment.id,
+            partition: TopicPartition {
+                topic: topic.name.as_str().into(),
+                partition: index,
+            },
+            topic_id: topic.id,
+            broker: NodeId::NONE,
+            now: dohle_node::wall_clock(),
+            written: segment.retention_timestamp,
+            last_epoch: segment.last_epoch,
+            aborted: table.aborted,
+            producer_snapshot: Vec::new(),
+            earlier_batches: Vec::new(),
+        });
+        self.store.put(&indexes, built.indexes).await?;
+        self.store.put(&manifest, built.manifest).await?;
+        Ok(built.segment)
+    }
+
+    /// Copies the batches from the directory `from` to the object `key`. `upload` is set while an upload in parts is unfinished.
+    async fn copy_log(
+        &self,
+        from: &str,
+        key: &str,
+        segment: &Segment,
+        table: &SegmentTable,
+        upload: &mut Option<Upload>,
+    ) -> Result<SegmentBuilder, TierError> {
+        let (store, mut buffer) = (&self.store, BytesMut::new());
+        let mut builder = SegmentBuilder::new(segment.start..segment.end);
+        for chunk in &table.chunks {
+            let data = store.get_chunk(from, segment, table, *chunk).await?;
+            store.wait_for_copy_quota(data.len()).await;
+            self.status.bytes.fetch_add(data.len() as u64, Relaxed);
+            for (header, batch) in Batches::new(&data).map_while(Result::ok) {
+                // An adopted object can begin before its segment.
+                if builder
+                    .next_offset()
+                    .is_some_and(|next| header.next_offset() > next)
+                    && builder.add(batch)? > 0
+                {
+                    buffer.extend_from_slice(batch);
+                }
+            }
+            while buffer.len() > PART_BYTES {
+                if upload.is_none() {
+                    *upload =
+                        Some(store.count(Operation::Put, store.bucket.start_upload(key).await)?);
+                }
+                if let Some(parts) = upload.as_mut() {
+                    store.count(
+                        Operation::Put,
+                        parts.write(buffer.split_to(PART_BYTES).freeze()).await,
+                    )?;
+                }
+            }
+        }
+        if let Some(parts) = upload.as_mut() {
+            store.count(Operation::Put, parts.write(buffer.split().freeze()).await)?;
+        }
+        match upload.take() {
+            Some(parts) => store.count(Operation::Put, parts.complete().await)?,
+            None => store.put(key, buffer.freeze()).await?,
+        }
+        Ok(builder)
+    }
+}

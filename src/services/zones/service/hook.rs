@@ -1,0 +1,358 @@
+//! The service's side of the calls from request handlers and replica fetchers. No call waits for the store.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use crate::leased::leased;
+use crate::peers::Exemption;
+use crate::session::{Session, Waiter, lifetime_ms};
+use crate::shared::Shared;
+use dohle_base::error::ErrorCode;
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{NodeId, TopicId};
+use dohle_controller::partitions::proxies;
+use dohle_controller::{MetadataImage, PartitionState};
+use dohle_explain::zones::Report;
+use dohle_log::FetchedSlice;
+use dohle_node::replicas::partition::Partition;
+use dohle_node::replicas::stub_resolver::StubResolver;
+use dohle_node::zones::{
+    Client, ConnectionState, Flow, ForwardedBatch, ForwardedRequest, ZoneHook,
+};
+use dohle_node::{Node, monotonic_clock, peer_requests};
+use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
+use dohle_protocol::record_batch::BatchHeader;
+use dohle_zones_logic::forwarder::{Batch, Path};
+use dohle_zones_logic::pointer;
+use dohle_zones_logic::proxy;
+use dohle_zones_logic::routing::View;
+use dohle_zones_logic::uploader::Fallback;
+
+/// The memory of a queued batch, in addition to its bytes.
+const BATCH_OVERHEAD_BYTES: usize = 768;
+
+impl Shared {
+    /// Copies a batch out of its request frame, whose lease other topics' producers need. Returns false if there is no memory. The batch then takes the direct path.
+    fn detach(&self, batch: &mut ForwardedBatch) -> bool {
+        let Some(lease) = self.lease(batch.records.len() + BATCH_OVERHEAD_BYTES) else {
+            if !std::mem::take(&mut batch.receivers).is_empty() {
+                self.traffic
+                    .on_fallback(Fallback::Memory, batch.records.len());
+            }
+            return false;
+        };
+        batch.records = leased(batch.records.to_vec(), lease);
+        true
+    }
+}
+
+impl ZoneHook for Shared {
+    fn count(&self, node: &Node, flow: Flow<'_>, partition: &Partition, bytes: usize) {
+        if self.has_rack {
+            self.traffic
+                .record(node, &self.options.load(), flow, (partition, bytes));
+        }
+    }
+
+    fn report(&self, node: &Node) -> Report {
+        self.traffic
+            .report(node, &self.options.load(), self.transport.get().is_some())
+    }
+
+    fn uses_bucket(&self, topic: TopicId) -> bool {
+        self.topics.load().contains(&topic)
+    }
+
+    fn has_used_bucket(&self, topic: TopicId) -> bool {
+        self.proxied_topics.load().contains(&topic)
+    }
+
+    fn has_zone(&self, node: &Node, client: Client<'_>) -> bool {
+        self.client_zones(&node.metadata()).has_zone(client)
+    }
+
+    fn has_proxies(&self, node: &Node, client: Client<'_>) -> bool {
+        !self.proxied_topics.load().is_empty() && self.has_zone(node, client)
+    }
+
+    fn proxy(
+        &self,
+        image: &MetadataImage,
+        client: Client<'_>,
+        (topic, state): (TopicId, &PartitionState),
+    ) -> Option<NodeId> {
+        // dohle's own tools report on the real leaders.
+        if !proxies::uses_bucket(image, image.topic_by_id(topic)?) || client.activity.is_dohle() {
+            return None;
+        }
+        let zones = self.client_zones(image);
+        proxy::choose(state.leader, &state.replicas, &state.isr, |id| {
+            proxies::candidate(image, id).is_some_and(|(broker, zone)| {
+                zones.zone(id, client) == Some(zone) && broker.endpoint(client.listener).is_some()
+            })
+        })
+    }
+
+    fn is_exempt(&self, client: Client<'_>) -> bool {
+        self.exempt
+            .read()
+            .contains(monotonic_clock(), client.address, client.id)
+    }
+
+    fn exempt(&self, node: &Arc<Node>, client: Client<'_>, repeat_after_ms: u64) {
+        if self.exempt.read().was_added_within(
+            monotonic_clock(),
+            client.address,
+            client.id,
+            repeat_after_ms,
+        ) {
+            return;
+        }
+        self.add_exemption(client.address, client.id);
+        let request = Exemption {
+            address: client.address,
+            client_id: client.id.to_owned(),
+        };
+        let image = node.metadata();
+        for broker in image
+            .brokers()
+            .filter(|broker| broker.id != node.id && broker.is_active())
+        {
+            let (node, to, request) = (Arc::clone(node), broker.id, request.clone());
+            // If this request is lost, the client reaches a proxy again, which repeats it.
+            tokio::spawn(async move { peer_requests::send(&node, to, &request).await });
+        }
+    }
+
+    fn route(
+        &self,
+        node: &Node,
+        client: Client<'_>,
+        partition: &Partition,
+        (bytes, timeout_ms): (usize, u64),
+    ) -> Option<Vec<NodeId>> {
+        let (topic, index) = (partition.topic_id, partition.index);
+        let is_ordering = Session::is_ordering(&client.activity.zones, (topic, index));
+        if !is_ordering && !self.uses_bucket(topic) {
+            return None;
+        }
+        let image = node.metadata();
+        let state = image.topic_by_id(topic)?.partition(index)?;
+        let proxy = self
+            .proxy(&image, client, (topic, state))
+            .filter(|_| client.may_be_proxied_by(node));
+        let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
+        let view = View {
+            me: node.id,
+            leader: state.leader,
+            is_leading: partition.leader_epoch().is_ok(),
+            isr: &state.isr,
+            spans_zones: state.isr.iter().any(|id| rack(*id) != rack(state.leader)),
+            uses_bucket: self.uses_bucket(topic),
+            proxy,
+            is_exempt: self.is_exempt(client),
+            is_ordering,
+        };
+        let route = view.route(bytes, || {
+            let mut uploads = self.transport.get().ok_or(Fallback::Store)?.uploads.lock();
+            uploads
+                .uploader
+                .choose_path(monotonic_clock(), bytes, &state.isr, timeout_ms)
+        });
+        match route.fallback {
+            Some((Fallback::Store, bytes)) => self.traffic.on_backoff(&state.isr, bytes),
+            Some((reason, bytes)) => self.traffic.on_fallback(reason, bytes),
+            None => {}
+        }
+        route.receivers
+    }
+
+    fn on_awaited_append(&self, node: &Arc<Node>, connection: &ConnectionState, topic: TopicId) {
+        if self.options.load().zone_bucket_mixed_producers_enable || self.uses_bucket(topic) {
+            return;
+        }
+        let session = Session::of(connection);
+        let bytes = session.forwarder.lock().on_direct_topic(monotonic_clock());
+        if bytes > 0 {
+            self.traffic.on_fallback(Fallback::Mixed, bytes);
+            session.update(node, |_| ());
+        }
+    }
+
+    fn forward(
+        self: Arc<Self>,
+        node: &Arc<Node>,
+        connection: &ConnectionState,
+        request: ForwardedRequest,
+        mut batches: Vec<ForwardedBatch>,
+    ) -> BoxFuture<'static, Vec<ProducePartitionResponse>> {
+        let (session, now) = (Session::of(connection), monotonic_clock());
+        let is_mixed = session.forwarder.lock().is_mixed(now);
+        let mut holds_frame = false;
+        for batch in &mut batches {
+            if is_mixed && !std::mem::take(&mut batch.receivers).is_empty() {
+                self.traffic
+                    .on_fallback(Fallback::Mixed, batch.records.len());
+            }
+            // See `on_closed`.
+            if request.is_closed.load(Ordering::Relaxed) {
+                batch.receivers.clear();
+            }
+            holds_frame |= !self.detach(batch);
+        }
+        connection.must_drain.store(holds_frame, Ordering::Relaxed);
+        let has_direct = batches.iter().any(|batch| batch.receivers.is_empty());
+        let request = Arc::new(request);
+        let (expires, mut waiting) = (Tick(now.0 + lifetime_ms(&request)), Vec::new());
+        session.start_expiry(node);
+        let image = node.metadata();
+        // This lock keeps an object from settling before the forwarder has its batches.
+        let mut uploads = self
+            .transport
+            .get()
+            .map(|transport| transport.uploads.lock());
+        for ForwardedBatch {
+            partition,
+            records,
+            receivers,
+        } in batches
+        {
+            let (key, mut path) = ((partition.topic_id, partition.index), Path::Direct);
+            if let Some(uploads) = uploads.as_mut().filter(|_| !receivers.is_empty()) {
+                let pointer = uploads
+                    .uploader
+                    .stage(now, key, receivers.clone(), records.clone());
+                let state = image.partition(&partition.topic, partition.index);
+                if state.is_some_and(|state| state.quorum_set().is_some()) {
+                    uploads.uploader.settle_at_quorum(pointer.object);
+                }
+                let sessions = uploads.sessions.entry(pointer.object).or_default();
+                sessions.insert(Arc::as_ptr(&session).addr(), Arc::clone(&session));
+                path = Path::Staged(pointer, receivers);
+            }
+            let (sender, response) = oneshot::channel();
+            waiting.push((partition.index, response));
+            let request = Waiter {
+                request: Arc::clone(&request),
+                partition,
+                sender,
+                response: None,
+            };
+            session.forwarder.lock().push(Batch {
+                partition: key,
+                records,
+                path,
+                expires,
+                request,
+            });
+        }
+        drop(uploads);
+        if let Some(transport) = self.transport.get() {
+            transport.changed.notify_one();
+        }
+        // Otherwise nothing can be sent before an object settles, and the queue can be long.
+        if has_direct {
+            session.update(node, |_| ());
+        }
+        Box::pin(async move {
+            let mut responses = Vec::with_capacity(waiting.len());
+            for (index, response) in waiting {
+                responses.push(response.await.unwrap_or_else(|_| {
+                    ProducePartitionResponse::failed(index, ErrorCode::RequestTimedOut)
+                }));
+            }
+            responses
+        })
+    }
+
+    fn on_closed(&self, node: &Arc<Node>, connection: &ConnectionState) {
+        connection.is_closed.store(true, Ordering::Relaxed);
+        if connection.is_forwarding() {
+            // The client's next connection could overtake the remaining batches, which have `acks=0`.
+            Session::of(connection).update(node, |forwarder| forwarder.expedite(|_| true));
+        }
+    }
+
+    fn resolve(
+        &self,
+        connection: &ConnectionState,
+        request: &mut ProduceRequest,
+    ) -> Result<(), ErrorCode> {
+        let payloads = request
+            .topics
+            .iter_mut()
+            .flat_map(|topic| &mut topic.partitions)
+            .filter_map(|partition| partition.records.as_mut());
+        let session = Session::of(connection);
+        session.resolver.lock().resolve(payloads, |pointer| {
+            let batch = self.cache.lock().get(pointer);
+            if batch.is_none() {
+                self.traffic.on_unresolved_pointer();
+            }
+            batch
+        })
+    }
+
+    fn admit(&self, partition: &Partition, records: &[u8]) -> Result<(), ErrorCode> {
+        let key = (partition.topic_id, partition.index);
+        if self.proxied_topics.load().contains(&key.0)
+            && let Ok(batch) = BatchHeader::parse(records)
+            && batch.has_producer_id()
+            && partition.stored_producer(batch.producer_id).is_none()
+        {
+            partition.leader_epoch()?;
+            return self
+                .unknown_producers
+                .lock()
+                .admit(monotonic_clock(), key, &batch);
+        }
+        Ok(())
+    }
+
+    fn replace_batches(
+        &self,
+        partition: &Partition,
+        follower: NodeId,
+        slice: &FetchedSlice,
+    ) -> Option<Bytes> {
+        let key = (partition.topic_id, partition.index);
+        if !self.uses_bucket(key.0) {
+            return None;
+        }
+        partition.serve_from_followers();
+        if !self.cache.lock().has_pointers(key, follower) {
+            return None;
+        }
+        let (mut records, mut read) = (vec![0; slice.len as usize], 0);
+        while let Some(rest) = records.get_mut(read..).filter(|rest| !rest.is_empty()) {
+            read += slice
+                .file
+                .read_cached_at(rest, slice.position + read as u64)
+                .ok()
+                .filter(|bytes| *bytes > 0)?;
+        }
+        Some(
+            self.cache
+                .lock()
+                .replace_batches(key, follower, &records)
+                .into(),
+        )
+    }
+}
+
+impl StubResolver for Shared {
+    fn restore_batches(&self, records: Bytes) -> Bytes {
+        if !pointer::has_stubs(&records) {
+            return records;
+        }
+        let (pieces, is_complete) = self.cache.lock().restore_batches(&records);
+        if !is_complete {
+            self.traffic.on_unresolved_pointer();
+        }
+        pieces.concat().into()
+    }
+}

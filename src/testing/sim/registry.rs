@@ -1,0 +1,215 @@
+//! Simulates schema registrations with leader changes, paused leaders, compaction and restores.
+//!
+//! The production state machine runs on a model of the log. The simulation checks that an acknowledged id never identifies two schemas, and that ids
+//! have no gaps until a restore.
+
+use std::collections::BTreeMap;
+
+use crate::chance::Chance;
+use dohle_registry_logic::{
+    Environment, Origin, Record, Request, SchemaCache, State, decide, route,
+};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Mutation {
+    NoFence,
+    RespondBeforeCommit,
+    NoHighestIdRecord,
+    IgnoreRestores,
+}
+
+#[derive(Clone)]
+struct Batch {
+    epoch: i32,
+    records: Vec<Record>,
+    /// The id and schema to report once the batch is committed.
+    response: Option<(i64, u64)>,
+}
+
+struct World {
+    chance: Chance,
+    mutation: Option<Mutation>,
+    log: Vec<Batch>,
+    committed: usize,
+    epoch: i32,
+    backup: (Vec<Batch>, i32),
+    /// Batches that a paused leader has prepared but not yet appended, each with the log length on which it was based.
+    paused: Vec<(usize, Batch)>,
+    issued: BTreeMap<i64, u64>,
+    is_restored: bool,
+}
+
+impl World {
+    fn decide(&mut self) -> Option<Batch> {
+        let mut state = State::default();
+        self.log
+            .iter()
+            .for_each(|batch| state.replay_batch(batch.epoch, &batch.records));
+        let (subject, schema) = (self.chance.below(3), self.chance.below(50));
+        // Pairs of schemas differ only in their rules.
+        let body = format!(
+            r#"{{"schema":"{{\"type\":\"fixed\",\"name\":\"F\",\"size\":{}}}","ruleSet":{{"domainRules":[{{"name":"r{}","type":"CEL"}}]}}}}"#,
+            schema / 2 + 1,
+            schema % 2
+        );
+        let request = match self.chance.below(3) {
+            0 => route(
+                "POST",
+                &format!("/subjects/s{subject}/versions"),
+                "",
+                body.as_bytes(),
+            ),
+            kind => route(
+                "DELETE",
+                &format!("/subjects/s{subject}"),
+                &format!("permanent={}", kind == 1),
+                b"",
+            ),
+        };
+        let Request::Write(change) = request.unwrap() else {
+            unreachable!()
+        };
+        let origin = Origin {
+            leader_epoch: self.epoch,
+            random: self.chance.next(),
+            ..Origin::default()
+        };
+        let mut decision = decide(
+            &state,
+            &SchemaCache::default(),
+            &change,
+            &Environment {
+                origin,
+                max_bytes: usize::MAX,
+            },
+        )
+        .ok()?;
+        if self.mutation == Some(Mutation::NoHighestIdRecord) {
+            decision
+                .records
+                .retain(|record| !record.key.contains("__dohle_ids"));
+        }
+        let id = decision
+            .response
+            .split(r#""id":"#)
+            .nth(1)
+            .and_then(|rest| rest.split(',').next()?.parse().ok());
+        let response = id.map(|id| (id, schema));
+        (!decision.records.is_empty()).then_some(Batch {
+            epoch: self.epoch,
+            records: decision.records,
+            response,
+        })
+    }
+
+    fn acknowledge(&mut self, response: Option<(i64, u64)>) -> Result<(), String> {
+        let Some((id, schema)) = response else {
+            return Ok(());
+        };
+        let highest = self.issued.keys().next_back().copied().unwrap_or(0);
+        if *self.issued.entry(id).or_insert(schema) != schema {
+            return Err(format!("id {id} was given to two schemas"));
+        }
+        match id > highest + 1 && !self.is_restored {
+            true => Err(format!("id {id} leaves a gap")),
+            false => Ok(()),
+        }
+    }
+
+    fn compact(&mut self) {
+        let mut seen = std::collections::BTreeSet::new();
+        for batch in self.log[..self.committed].iter_mut().rev() {
+            batch
+                .records
+                .retain(|record| seen.insert(record.key.clone()) && record.value.is_some());
+        }
+    }
+
+    fn step(&mut self) -> Result<(), String> {
+        match self.chance.below(100) {
+            0..45 => {
+                let decision = self.decide().map(|batch| (self.log.len(), batch));
+                self.paused.extend(decision);
+            }
+            45..75 => {
+                let Some((end, batch)) = self.paused.pop() else {
+                    return Ok(());
+                };
+                if (end, batch.epoch) == (self.log.len(), self.epoch)
+                    || self.mutation == Some(Mutation::NoFence)
+                {
+                    if self.mutation == Some(Mutation::RespondBeforeCommit) {
+                        self.acknowledge(batch.response)?;
+                    }
+                    self.log.push(batch);
+                }
+            }
+            75..88 => {
+                for at in std::mem::replace(&mut self.committed, self.log.len())..self.log.len() {
+                    self.acknowledge(self.log[at].response)?;
+                }
+            }
+            88..92 => {
+                self.log.truncate(
+                    self.chance
+                        .between(self.committed as u64, self.log.len() as u64)
+                        as usize,
+                );
+                self.epoch += 1;
+            }
+            92..97 => self.compact(),
+            97..99 => self.backup = (self.log[..self.committed].to_vec(), self.epoch),
+            _ => {
+                let jump = if self.mutation == Some(Mutation::IgnoreRestores) {
+                    1
+                } else {
+                    Origin::RESTORE_EPOCH_JUMP
+                };
+                (self.log, self.epoch) = (self.backup.0.clone(), self.backup.1 + jump);
+                (self.committed, self.is_restored) = (self.log.len(), true);
+                self.paused.clear();
+            }
+        }
+        Ok(())
+    }
+}
+
+fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
+    let mut world = World {
+        chance: Chance::new(seed),
+        mutation,
+        log: Vec::new(),
+        committed: 0,
+        epoch: 0,
+        backup: (Vec::new(), 0),
+        paused: Vec::new(),
+        issued: BTreeMap::new(),
+        is_restored: false,
+    };
+    (0..250).try_for_each(|_| world.step())?;
+    Ok(world.issued.len())
+}
+
+#[test]
+fn an_id_is_never_given_to_two_schemas() {
+    let issued: usize = (0..40)
+        .map(|seed| run(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}")))
+        .sum();
+    assert!(issued > 100, "{issued}");
+}
+
+#[test]
+fn every_mutation_is_detected() {
+    use Mutation::*;
+    for mutation in [
+        NoFence,
+        RespondBeforeCommit,
+        NoHighestIdRecord,
+        IgnoreRestores,
+    ] {
+        assert!(
+            (0..200).any(|seed| run(seed, Some(mutation)).is_err()),
+            "{mutation:?}"
+        );
+    }
+}

@@ -1,0 +1,251 @@
+//! Simulates the fetch sessions between many brokers, and counts their connections, messages and work.
+//!
+//! It runs the real controller, partitions, ISR timers, session cache, session watch and `Fetcher`. Nothing polls a partition, so a missed
+//! notification or timer leaves the cluster stuck. Metadata arrives at once, and no broker crashes; `world` covers those faults.
+
+mod connection;
+mod runs;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use self::connection::{Connection, Leader};
+use super::broker::format;
+use crate::disk::SimDisk;
+use dohle_base::config::{BrokerConfig, Origin};
+use dohle_base::state_machine::Tick;
+use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId, TimestampMs};
+use dohle_controller::command::{AlterPartition, ChangeBroker, Command, CreateTopics};
+use dohle_controller::delta::TopicDelta;
+use dohle_controller::testing::{CLUSTER_ID, cluster_of, commit, decided, topic};
+use dohle_controller::{MetadataDelta, MetadataImage, PartitionState};
+use dohle_log::LogManager;
+use dohle_node::clock::testing::SIMULATED;
+use dohle_node::replicas::isr_sender::in_command;
+use dohle_node::replicas::partition::Partition;
+use dohle_node::replicas::partitions::Partitions;
+use dohle_node::storage::cold_reads::ColdReads;
+use dohle_partition_logic::fetcher::FollowedPartition;
+use dohle_protocol::compression::Compression;
+use dohle_protocol::record_batch::BatchBuilder;
+
+/// The time that a request or a response is in flight.
+const STEP_MS: u64 = 25;
+const FETCH_WAIT_MS: u64 = 500;
+const LAG_MS: u64 = 2_000;
+const TIME: TimestampMs = TimestampMs(1);
+
+/// Totals over all brokers.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+struct Counts {
+    /// Connections between brokers that already had one.
+    reconnects: usize,
+    fetches: usize,
+    interrupts: usize,
+    /// The partitions that requests have named.
+    named: usize,
+    reads: usize,
+    reviews: usize,
+}
+
+struct World {
+    now: Tick,
+    config: BrokerConfig,
+    image: MetadataImage,
+    brokers: BTreeMap<NodeId, Rc<Leader>>,
+    /// By follower and leader.
+    connections: BTreeMap<(NodeId, NodeId), Connection>,
+    /// The followers whose fetchers are suspended. Their connections stay open.
+    paused: BTreeSet<NodeId>,
+    counts: Counts,
+    /// Provides the timers of waiting fetches. It never runs: the simulation ends their waits.
+    runtime: Rc<tokio::runtime::Runtime>,
+}
+
+impl World {
+    fn new(brokers: i32) -> Self {
+        SIMULATED.set(Some(Tick(0)));
+        let image = cluster_of(&(1..=brokers).map(|id| (id, None)).collect::<Vec<_>>());
+        let mut config = BrokerConfig::default();
+        config
+            .set_static("log.durable.acks", "false", Origin::File)
+            .unwrap();
+        let cold = ColdReads::for_tests(1);
+        let brokers = image.brokers().map(|broker| {
+            let (disk, dir) = (SimDisk::default(), PathBuf::from("/data"));
+            format(&disk, &dir, broker.id, CLUSTER_ID, broker.directories[0]);
+            let logs = LogManager::open(Arc::new(disk), vec![dir]).unwrap();
+            logs.claim(broker.id, Some(CLUSTER_ID)).unwrap();
+            let partitions = Partitions::new(broker.id, Arc::new(logs), Vec::new(), 0)
+                .with_replica_lag(LAG_MS as i64, false, &Arc::default());
+            partitions.apply(&image, &MetadataDelta::whole(&image), &config, TIME);
+            partitions.put_strays_aside(TIME);
+            (broker.id, Rc::new(Leader::new(partitions, cold.clone())))
+        });
+        Self {
+            now: Tick(0),
+            brokers: brokers.collect(),
+            config,
+            image,
+            connections: BTreeMap::new(),
+            paused: BTreeSet::new(),
+            counts: Counts::default(),
+            runtime: Rc::new(
+                tokio::runtime::Builder::new_current_thread()
+                    .enable_time()
+                    .build()
+                    .unwrap(),
+            ),
+        }
+    }
+
+    fn submit(&mut self, command: &Command) {
+        let before = self.image.clone();
+        let delta = commit(&mut self.image, &decided(&before, command).records);
+        for broker in self.brokers.values() {
+            broker
+                .partitions
+                .apply(&self.image, &delta, &self.config, TIME);
+        }
+        for (id, change) in &delta.topics {
+            let topic = self.image.topic_by_id(*id).unwrap();
+            let indexes: BTreeSet<PartitionId> = match change {
+                TopicDelta::Changed(indexes) => indexes.clone(),
+                _ => topic.partitions().map(|(index, _)| index).collect(),
+            };
+            for index in indexes {
+                let old = before
+                    .topic_by_id(*id)
+                    .and_then(|topic| topic.partition(index));
+                self.assign((*id, index), old);
+            }
+        }
+    }
+
+    fn assign(&mut self, key: FollowedPartition, old: Option<&PartitionState>) {
+        let state = self.state(key);
+        if old.is_some_and(|old| old.leader_epoch == state.leader_epoch) {
+            return;
+        }
+        for &node in state.replicas.iter() {
+            if let Some(connection) =
+                old.and_then(|old| self.connections.get_mut(&(node, old.leader)))
+            {
+                connection.fetcher.unfollow(key);
+            }
+            if let Some(leader) = self
+                .brokers
+                .get(&state.leader)
+                .filter(|_| state.leader != node)
+            {
+                let position = self.replica(node, key).position().unwrap();
+                let connection = self.connections.entry((node, state.leader));
+                connection
+                    .or_insert_with(|| Connection::new(node, leader))
+                    .follow(key, position, self.now);
+            }
+        }
+    }
+
+    /// Returns the work that was done in this time.
+    fn run(&mut self, ms: u64) -> Counts {
+        let runtime = Rc::clone(&self.runtime);
+        let _context = runtime.enter();
+        for _ in 0..ms / STEP_MS {
+            self.now.0 += STEP_MS;
+            SIMULATED.set(Some(self.now));
+            for ((follower, _), connection) in &mut self.connections {
+                connection.step_leader(self.now, &mut self.counts);
+                if !self.paused.contains(follower) {
+                    connection.step_follower(
+                        &self.brokers[follower].partitions,
+                        self.now,
+                        &mut self.counts,
+                    );
+                }
+            }
+            for (id, broker) in self.brokers.clone() {
+                self.counts.reads += broker.reads.take();
+                self.change_isrs(id, &broker.partitions);
+            }
+        }
+        std::mem::take(&mut self.counts)
+    }
+
+    fn change_isrs(&mut self, broker: NodeId, partitions: &Partitions) {
+        for partition in partitions.isr_changes().take_due(self.now) {
+            self.counts.reviews += 1;
+            partition.review();
+            if let Some(wanted) = partition.propose_isr(|node| self.image.is_active(node)) {
+                self.submit(&Command::AlterPartition(AlterPartition {
+                    broker,
+                    broker_epoch: self.image.broker(broker).unwrap().epoch,
+                    partitions: vec![in_command(&partition, wanted)],
+                }));
+                partition.isr_answered();
+            }
+        }
+    }
+
+    fn create(&mut self, name: &str, partitions: i32) -> Vec<FollowedPartition> {
+        self.submit(&Command::CreateTopics(CreateTopics {
+            topics: vec![topic(name, partitions, 3)],
+            validate_only: false,
+        }));
+        let id = self.image.topic_id(name).unwrap();
+        (0..partitions)
+            .map(|index| (id, PartitionId(index)))
+            .collect()
+    }
+
+    fn set_fenced(&mut self, id: NodeId, fenced: bool) {
+        self.submit(&Command::ChangeBroker(ChangeBroker {
+            id,
+            epoch: self.image.broker(id).unwrap().epoch,
+            fenced: Some(fenced),
+            in_controlled_shutdown: None,
+            offline_directories: None,
+            cordoned_directories: None,
+            gone_with: None,
+        }));
+    }
+
+    fn state(&self, (topic, index): FollowedPartition) -> PartitionState {
+        self.image
+            .topic_by_id(topic)
+            .unwrap()
+            .partition(index)
+            .unwrap()
+            .clone()
+    }
+
+    fn replica(&self, node: NodeId, (topic, index): FollowedPartition) -> Arc<Partition> {
+        self.brokers[&node].partitions.by_id(topic, index).unwrap()
+    }
+
+    fn leader(&self, key: FollowedPartition) -> Option<Arc<Partition>> {
+        let leader = self.state(key).leader;
+        (leader != NodeId::NONE).then(|| self.replica(leader, key))
+    }
+
+    /// Does nothing if no broker accepts the record.
+    fn produce(&self, key: FollowedPartition) {
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+        batch.append(TIME, None, Some(b"value"), &[]);
+        if let Some(leader) = self.leader(key) {
+            let _ = leader.append(&batch.build(), AppendOrigin::Client, true, TIME);
+        }
+    }
+
+    fn committed(&self, key: FollowedPartition) -> i64 {
+        self.leader(key).unwrap().offsets().high_watermark.0
+    }
+}
+
+impl Drop for World {
+    fn drop(&mut self) {
+        SIMULATED.set(None);
+    }
+}

@@ -1,0 +1,316 @@
+//! The tests of the table simulation: a few seeds for every test run, fixed scenarios, the mutations, a soak and a replay.
+
+use std::collections::BTreeMap;
+
+use super::mutation::Mutation;
+use super::phases::TINY_PERMIT_BYTES;
+use super::process::Process;
+use super::topic::Kind;
+use super::world::{Check, MAIN, MAX_DELAY_MS, Outage, World};
+use crate::soak::{self, from_environment};
+use dohle_iceberg_logic::KeyScope;
+
+const STEPS: u64 = 100;
+
+fn run(seed: u64, mutation: Mutation) -> (World, Check) {
+    let world = World::start(seed, mutation);
+    let result = world.inject_faults(STEPS).and_then(|()| world.settle());
+    world.stop();
+    (world, result)
+}
+
+/// A run without random faults. The table has one record when `scenario` starts.
+pub(super) fn run_scenario(
+    seed: u64,
+    mutation: Mutation,
+    scenario: &dyn Fn(&World) -> Check,
+) -> Check {
+    let world = World::start(seed, mutation);
+    world.state().append(0, Kind::Value(1));
+    let result = world
+        .run_for(3000)
+        .and_then(|()| scenario(&world))
+        .and_then(|()| world.settle());
+    world.stop();
+    result
+}
+
+#[test]
+fn the_table_equals_the_topic_and_no_orphan_remains() {
+    let mut counts = BTreeMap::<_, u64>::new();
+    for seed in 1..=10 {
+        let (world, result) = run(seed, Mutation::None);
+        assert_eq!(result, Ok(()), "seed {seed}");
+        let state = world.state();
+        *counts.entry("dead letter").or_default() += state.model.delivered as u64;
+        for (name, count) in &state.counts {
+            *counts.entry(name).or_default() += count;
+        }
+    }
+    println!("{counts:?}");
+    let expected = [
+        "clock jump",
+        "conflict",
+        "crash",
+        "dead letter",
+        "foreign delete",
+        "foreign expiry",
+        "foreign rewrite",
+        "foreign tag",
+        "late request",
+        "lost response",
+        "merge",
+        "proxy retry",
+        "retention gap",
+        "takeover",
+        "truncation gap",
+    ];
+    for name in expected {
+        assert!(counts.get(name) >= Some(&3), "too few events: {name}");
+    }
+}
+
+#[test]
+fn a_seed_determines_the_run() {
+    let events = || run(2, Mutation::None).0.state().events.clone();
+    assert_eq!(events(), events());
+}
+
+fn run_outage(seed: u64, mutation: Mutation) -> Check {
+    let outage = Outage {
+        rejects_commits: seed % 3 != 2,
+        loses_job_outputs: seed % 3 != 1,
+    };
+    run_scenario(seed, mutation, &|world| world.fail_permanently(outage))
+}
+
+#[test]
+fn a_permanent_failure_leaves_bounded_garbage() {
+    for seed in 1..=3 {
+        assert_eq!(run_outage(seed, Mutation::None), Ok(()), "seed {seed}");
+    }
+    soak::find(
+        Mutation::ForgetFailedCommit,
+        1,
+        "the garbage grows",
+        run_outage,
+    );
+}
+
+#[test]
+fn keys_that_move_between_lagging_partitions_keep_one_row() {
+    for seed in [1, 3, 9] {
+        let world = World::start(seed, Mutation::None);
+        world.state().settings.key_scope = Some(KeyScope::Topic);
+        world.state().fault_permille = 4;
+        let result = (0..100).try_for_each(|_| {
+            let partition = world.below(2) as usize;
+            match world.below(20) {
+                0 => world.state().append(partition, Kind::Truncate),
+                1..=3 => world.crash(Process::start(&world)),
+                choice @ 4..=7 => {
+                    world.state().settings.leaders = vec![Some(0), (choice < 6).then_some(1)]
+                }
+                count => world.state().produce(partition, count as u64 - 7),
+            }
+            world.run_for(world.below(1500))
+        });
+        world.state().heal();
+        let result = result
+            .and_then(|()| world.run_for(MAX_DELAY_MS))
+            .and_then(|()| world.settle());
+        world.stop();
+        assert_eq!(result, Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn files_that_fill_a_permit_are_not_merged_forever() {
+    let result = run_scenario(2, Mutation::None, &|world| {
+        let mut state = world.state();
+        state.permit_bytes = TINY_PERMIT_BYTES;
+        state.settings.target_file_bytes = 1 << 20;
+        state.settings.partition_by = Some(Vec::new());
+        (0..245).for_each(|_| state.append(0, Kind::Value(2)));
+        Ok(())
+    });
+    assert_eq!(result, Ok(()));
+}
+
+#[test]
+fn a_busy_table_has_few_files_and_manifests() {
+    // The smaller target leaves no data files to merge, so the manifests must be merged by themselves.
+    for (seed, target_file_bytes, max_files) in [(1, 1 << 20, 20), (2, 1000, 31)] {
+        let result = run_scenario(seed, Mutation::None, &|world| {
+            world.state().settings.partition_by = Some(Vec::new());
+            world.state().settings.target_file_bytes = target_file_bytes;
+            for _ in 0..30 {
+                world.state().append(0, Kind::Value(1));
+                world.run_for(1000)?;
+                let mut state = world.state();
+                let table = state.tables[MAIN].metadata.clone();
+                assert!(state.scan(&table)?.len() <= max_files);
+                assert!(state.manifests(table.current_snapshot().unwrap())?.len() <= 18);
+            }
+            Ok(())
+        });
+        assert_eq!(result, Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_idle_committer_delivers_the_dead_letters_of_a_crashed_one() {
+    let result = run_scenario(2, Mutation::None, &|world| {
+        world.state().settings.commit_interval_ms = 7001;
+        world.run_for(1000)?;
+        world.state().append(0, Kind::Bad);
+        let first = Process::start(world);
+        while world.state().model.bad_records.is_empty() {
+            assert!(world.state().now_ms < 5000, "the record was not committed");
+            world.run_for(1)?;
+        }
+        let second = std::mem::replace(&mut world.state().committer, first);
+        world.crash(second);
+        Ok(())
+    });
+    assert_eq!(result, Ok(()));
+}
+
+#[test]
+fn another_engine_may_delete_orphans_during_a_long_outage() {
+    let result = run_scenario(2, Mutation::None, &|world| {
+        world.state().outage.rejects_commits = true;
+        world.state().append(0, Kind::Value(1));
+        world.run_for(5000)?;
+        let orphans = Vec::from_iter(world.state().orphans().into_iter().cloned());
+        world.state().clock_errors_ms.fill(86_400_000);
+        world.run_for(5000)?;
+        world
+            .state()
+            .files
+            .retain(|path, _| !orphans.contains(path));
+        world.state().outage = Outage::default();
+        Ok(())
+    });
+    assert_eq!(result, Ok(()));
+}
+
+#[test]
+fn upserts_replace_the_rows_that_a_rollback_restores() {
+    let world = World::start(1, Mutation::None);
+    world.state().settings.is_maintained = false;
+    let update_keys = || {
+        (0..30).for_each(|_| world.state().append(0, Kind::Value(1)));
+        world.run_for(5000)
+    };
+    let result = update_keys()
+        .and_then(|()| update_keys())
+        .and_then(|()| world.state().roll_back())
+        .and_then(|()| update_keys());
+    world.stop();
+    assert_eq!(result, Ok(()));
+    assert_eq!(world.state().progress(MAIN).positions[&0].offset, 90);
+}
+
+fn find(mutation: Mutation, first_seed: u64, problem: &str) {
+    soak::find(mutation, first_seed, problem, |seed, mutation| {
+        run(seed, mutation).1
+    });
+}
+
+#[test]
+fn an_unconditional_commit_is_detected() {
+    find(
+        Mutation::UnconditionalCommit,
+        1,
+        "a round was committed twice",
+    );
+}
+
+#[test]
+fn a_deletion_after_a_conflict_is_detected() {
+    find(
+        Mutation::DeleteAfterConflict,
+        1,
+        "a referenced file was deleted",
+    );
+}
+
+#[test]
+fn an_ignored_upload_failure_is_detected() {
+    find(
+        Mutation::IgnoreFailedUpload,
+        2,
+        "a referenced file is missing",
+    );
+}
+
+#[test]
+fn a_stale_key_index_is_detected() {
+    find(Mutation::StaleKeyIndex, 1, "an unexpected row");
+}
+
+#[test]
+fn an_aborted_record_is_detected() {
+    find(Mutation::ReadAborted, 1, "an unexpected row");
+}
+
+#[test]
+fn an_ignored_leader_epoch_is_detected() {
+    find(
+        Mutation::IgnoreLeaderEpoch,
+        1,
+        "a truncation was not reported",
+    );
+}
+
+#[test]
+fn a_sweep_of_retained_snapshots_is_detected() {
+    find(
+        Mutation::SweepOldSnapshots,
+        1,
+        "a referenced file was deleted",
+    );
+}
+
+#[test]
+fn a_missing_sweep_is_detected() {
+    find(Mutation::NoSweep, 1, "orphaned files remain");
+}
+
+#[test]
+fn a_repeated_dead_letter_is_detected() {
+    find(Mutation::ForgetDelivery, 1, "events_dlq has a duplicate");
+}
+
+#[test]
+fn a_commit_without_a_takeover_is_detected() {
+    find(Mutation::IgnoreOwner, 2, "another cluster changed");
+}
+
+#[test]
+fn a_wrong_summary_is_detected() {
+    find(Mutation::WrongTotals, 1, "the summary has total-records");
+}
+
+#[test]
+fn polling_an_idle_table_is_detected() {
+    find(Mutation::PollCatalog, 1, "not quiet");
+}
+
+#[test]
+#[ignore = "runs for DOHLE_SIM_SECONDS"]
+fn soak() {
+    soak::count(|seed| run(seed, Mutation::None).1);
+}
+
+#[test]
+#[ignore = "repeats DOHLE_SIM_SEED"]
+fn replay() {
+    let (world, result) = run(
+        from_environment("DOHLE_SIM_SEED").unwrap_or(1),
+        Mutation::None,
+    );
+    println!("{}", world.state().events.join("\n"));
+    assert_eq!(result, Ok(()));
+}

@@ -1,0 +1,665 @@
+//! Parses the command line and runs the selected command, or the broker if there is none.
+
+mod admin;
+mod client_command;
+mod command_line;
+mod completion;
+mod connection;
+mod kafka;
+mod launch;
+mod monitoring;
+mod records;
+mod recovery;
+mod selection;
+mod storage;
+mod terminal;
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use clap::{Args, Parser, Subcommand};
+
+use admin::{balance, link, tables};
+use client_command::ClientCommand;
+use command_line::Process;
+use completion::{name_completion, shell};
+use connection::admin_http;
+use dohle_base::config::transport_options::BUCKET_URL;
+use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
+use dohle_base::logging::STARTED;
+use dohle_broker::{self as broker, Broker, BrokerError};
+use dohle_node::monitoring::readiness::Phase;
+use launch::signals::StopSignals;
+use launch::{as_owner, cluster, kubernetes_secret, signals};
+use monitoring::status;
+use recovery::{import, restore, standalone, standalone_bucket};
+use selection::{Inputs as _, Invocation, Target, confirmation};
+use storage::{bucket, log};
+use terminal::{print_error, print_text, println_line};
+
+/// A drop-in Apache Kafka broker: one native binary, its own log, an internal ZAB ensemble
+#[derive(Debug, Parser)]
+#[command(name = "dohle", version, max_term_width = 100)]
+pub struct Cli {
+    /// Same as --config FILE, for compatibility with kafka-server-start.sh
+    #[arg(value_name = "FILE", conflicts_with = "config")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    options: OptionArgs,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+/// Configuration flags, accepted both before and after the command.
+#[derive(Debug, Default, Args)]
+struct OptionArgs {
+    /// The configuration file: TOML, or an Apache Kafka server.properties file
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Set an option, overriding the configuration file. May be repeated
+    #[arg(long, value_name = "KEY=VALUE", visible_alias = "override")]
+    set: Vec<String>,
+}
+
+/// Configuration arguments of a command that works on one node.
+#[derive(Debug, Default, Args)]
+struct NodeArgs {
+    /// Same as --config FILE
+    #[arg(value_name = "FILE", conflicts_with = "config")]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    options: OptionArgs,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Run the broker (the default command)
+    Run(NodeArgs),
+    /// Print every option with its value, default, unit and origin
+    Config(NodeArgs),
+    /// Validate a configuration file, and test access to its object store
+    Check {
+        /// The configuration file to validate
+        #[arg(required_unless_present = "config")]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        options: OptionArgs,
+    },
+    /// Check whether the configured node is ready
+    Health {
+        /// Also fail while one of the broker's replicas is lagging or awaiting repair
+        #[arg(long)]
+        in_sync: bool,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Show the state of the ensemble, as reported by the configured node and the ensemble leader
+    Status(NodeArgs),
+    /// Show the load of each broker, and the rebalance plan with its progress
+    Balance {
+        /// Pause automatic rebalancing until --resume
+        #[arg(long, conflicts_with = "resume")]
+        pause: bool,
+        /// Resume automatic rebalancing
+        #[arg(long)]
+        resume: bool,
+        /// Start a full rebalance, which also moves manually placed replicas. While paused, only plan it
+        #[arg(long)]
+        now: bool,
+        /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Move all replicas off a broker, and wait until it is empty
+    Drain {
+        /// The id of the broker to drain
+        node: i32,
+        /// Cancel the drain, so that the broker accepts replicas again
+        #[arg(long)]
+        cancel: bool,
+        /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Make a stopped node the only voter, after a restore or after the other voters are permanently lost
+    ///
+    /// The command also recovers damaged or missing metadata. Without --yes, it only reports what may be lost. If log.dirs is empty, it creates a new, empty cluster without contacting the other voters.
+    Standalone {
+        /// Apply the change. Without this flag, only the report is printed
+        #[arg(long)]
+        yes: bool,
+        #[command(flatten)]
+        bucket: standalone_bucket::TakeOverArgs,
+        #[command(flatten)]
+        options: NodeArgs,
+    },
+    /// Show or change which cluster may write to the bucket of tiered storage
+    Bucket(bucket::BucketArgs),
+    /// List, describe, take over and drop the Iceberg tables of topics
+    #[command(visible_alias = "table")]
+    Tables(tables::TablesArgs),
+    /// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
+    Link(link::LinkArgs),
+    /// Create a cluster from the log directories of a stopped Kafka cluster, without modifying them
+    Import(import::ImportArgs),
+    /// Create a cluster from the backup in an object store, with all topics or some of them
+    Restore(restore::RestoreArgs),
+    /// Run a multi-node cluster on this machine, to try out replication and failover
+    Cluster(cluster::ClusterArgs),
+    /// Generate the missing keys of a Kubernetes Secret
+    #[command(hide = true)]
+    KubernetesSecret(kubernetes_secret::SecretArgs),
+    /// Re-execute dohle as the owner of a directory
+    #[command(hide = true)]
+    AsOwnerOf {
+        dir: PathBuf,
+        #[arg(last = true)]
+        args: Vec<OsString>,
+    },
+    #[command(flatten)]
+    Client(ClientCommand),
+    /// Create symbolic links to dohle in a directory, named after Kafka's tools: kafka-topics, kafka-console-consumer, …
+    InstallTools { dir: PathBuf },
+    /// Print a shell completion script, for example: dohle completions bash > /etc/bash_completion.d/dohle
+    Completions { shell: clap_complete::Shell },
+    /// Write man pages for all commands to a directory
+    ManPages { dir: PathBuf },
+}
+
+/// Runs the command. Each error is one line on standard error.
+pub fn run() -> ExitCode {
+    if let Some(status) = kafka::run(std::env::args_os()) {
+        return status;
+    }
+    if let Some(status) = name_completion::run(std::env::args_os()) {
+        return status;
+    }
+    let (cli, invocation) = command_line::parse(std::env::args_os())
+        .unwrap_or_else(|error| terminal::exit_with_usage(&error));
+    if matches!(cli.command, None | Some(Command::Run(_))) {
+        launch::allocator::limit_arenas();
+    }
+    match dispatch(cli, &invocation) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            print_error(&error);
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
+    if let Some(word) = cli.file.as_deref().filter(|file| !file.exists()) {
+        let word = word.display();
+        return Err(format!(
+            "{word}: no such file or command; see `dohle --help`"
+        ));
+    }
+    let target = selection::decide(invocation, &Process)?;
+    if let (Some(command), Target::RunningNode(config)) = (&cli.command, &target)
+        && confirmation::is_needed(invocation, config)
+    {
+        confirm_node(command, config)?;
+    }
+    if let Some(announcement) = target.announcement(invocation) {
+        print_error(&announcement);
+    }
+    match (cli.command, target) {
+        (Some(Command::Client(command)), Target::Cluster(cluster)) => {
+            client_command::run(command, &cluster).and_then(|()| terminal::check_output())
+        }
+        (Some(command), Target::RunningNode(config)) => run_on_node(command, &config),
+        (Some(Command::Check { .. }), Target::LocalNode { file, set }) => {
+            check(&file.unwrap_or_default(), &set)
+        }
+        (command, Target::LocalNode { file, set }) => {
+            run_locally(command, Process.node_config(file.as_deref(), &set)?)
+        }
+        (Some(Command::Cluster(args)), Target::LocalCluster { set }) => cluster::run(args, &set),
+        (Some(Command::InstallTools { dir }), _) => kafka::install(&dir),
+        (Some(Command::Completions { shell }), _) => shell::completions(shell),
+        (Some(Command::ManPages { dir }), _) => shell::man_pages(&dir),
+        (Some(Command::KubernetesSecret(args)), _) => kubernetes_secret::run(&args),
+        (Some(Command::AsOwnerOf { dir, args }), _) => as_owner::run(&dir, &args),
+        _ => Err(wrong_target()),
+    }
+}
+
+/// Fails if the node that responds is not the one that the configuration file describes.
+fn confirm_node(command: &Command, config: &BrokerConfig) -> Result<(), String> {
+    if matches!(command, Command::Client(ClientCommand::Log(log)) if log.reads_files(config)) {
+        return Ok(());
+    }
+    let response = admin_http::page(config, dohle_net::node_identity::PATH)?;
+    // If the response is not JSON, the command itself reports that later.
+    let node = serde_json::from_str(&response.body).unwrap_or_default();
+    match (confirmation::check(config, &node, &Process), command) {
+        // A health probe must not fail just because the configuration file was edited and the node has not been restarted yet.
+        (Err(mismatch), Command::Health { .. }) => {
+            print_error(&format!("warning: {mismatch}"));
+            Ok(())
+        }
+        (outcome, _) => outcome,
+    }
+}
+
+fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
+    match command {
+        Command::Health { in_sync, .. } => health(config, in_sync),
+        Command::Status(_) => status::show(config),
+        Command::Balance {
+            pause,
+            resume,
+            now,
+            user,
+            ..
+        } => {
+            let paused = (pause || resume).then_some(pause);
+            balance::balance(config, paused, now, user.as_deref())
+        }
+        Command::Drain {
+            node, cancel, user, ..
+        } => balance::drain(config, node, cancel, user.as_deref()),
+        Command::Link(link) => link::run(config, link),
+        Command::Bucket(args) => bucket::run(config, args),
+        Command::Tables(args) => tables::run(config, args),
+        Command::Client(ClientCommand::Log(log)) => {
+            log::run_on_node(log, config).and_then(|()| terminal::check_output())
+        }
+        _ => Err(wrong_target()),
+    }
+}
+
+fn run_locally(command: Option<Command>, config: BrokerConfig) -> Result<(), String> {
+    match command {
+        None | Some(Command::Run(_)) => serve(config),
+        Some(Command::Config(_)) => {
+            print_text(&config::reference::listing(&config));
+            Ok(())
+        }
+        Some(Command::Standalone { yes, bucket, .. }) => standalone::run(&config, yes, bucket),
+        Some(Command::Client(ClientCommand::Log(log))) => log::run_on_node(log, &config),
+        Some(Command::Import(args)) => import::run(config, &args),
+        Some(Command::Restore(args)) => restore::run(&config, &args),
+        _ => Err(wrong_target()),
+    }
+}
+
+/// The error for a command whose kind in `command_line` does not match the function that runs it.
+fn wrong_target() -> String {
+    "internal error (this is a bug): the command received the wrong kind of target".to_owned()
+}
+
+fn lines(faults: &[impl std::fmt::Display]) -> String {
+    let lines: Vec<String> = faults.iter().map(ToString::to_string).collect();
+    lines.join("\n")
+}
+
+/// Reports all errors and warnings of a configuration file.
+fn check(file: &Path, set: &[String]) -> Result<(), String> {
+    let (config, refused) = config::examine(Some(file), set, &variables());
+    let mut found = broker::examine(&config);
+    for lines in [&mut found.faults, &mut found.warnings] {
+        lines.retain(|line| !config::follows(line, &refused));
+    }
+    let mut faults: Vec<String> = refused.iter().map(ToString::to_string).collect();
+    faults.extend(found.faults);
+    // Test the object store only if all options are valid. Otherwise the test could reach the wrong store.
+    if refused.is_empty() {
+        faults.extend(check_bucket(&config).err());
+        faults.extend(check_zone_bucket(&config).err());
+        faults.extend(run_store_test(broker::check_table_connections(&config)).err());
+    }
+    if faults.is_empty() {
+        println_line(&format!("{}: ok", file.display()));
+        if config.remote_log_storage_system_enable || config.get(BUCKET_URL).is_some() {
+            println_line("object store: a test object was written, read, listed and deleted");
+        }
+    }
+    for warning in &found.warnings {
+        // Scripts expect only the warnings of earlier releases on standard output.
+        match warning.contains("a line break does not separate") {
+            true => terminal::print_warning(warning),
+            false => println_line(&format!("warning: {warning}")),
+        }
+    }
+    if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {
+        terminal::print_warning(warning);
+    }
+    for line in kafka_only::explain(config.without_effect()) {
+        println_line(&format!("option has no effect: {line}"));
+    }
+    if refused.is_empty() {
+        // Scripts read standard output, so the preview goes to standard error.
+        for line in broker::preview_declared_access(&config) {
+            terminal::eprint_text(&format!("{line}\n"));
+        }
+    }
+    match faults.is_empty() {
+        true => Ok(()),
+        false => Err(lines(&faults)),
+    }
+}
+
+/// Tests the object store, if tiered storage is enabled.
+fn check_bucket(config: &BrokerConfig) -> Result<(), String> {
+    let opened = dohle_bucket::Bucket::open(config);
+    let Some(bucket) = opened.map_err(|error| error.to_string())? else {
+        return Ok(());
+    };
+    let outcome = run_store_test(async {
+        broker::check_bucket_location(config).await?;
+        bucket.check().await.map_err(|error| error.to_string())
+    });
+    outcome.map_err(|error| format!("remote.log.storage.url: {error}"))
+}
+
+/// Tests the object store of the bucket transport, if it has its own.
+fn check_zone_bucket(config: &BrokerConfig) -> Result<(), String> {
+    let Some(url) = config.get(BUCKET_URL) else {
+        return Ok(());
+    };
+    let bucket = dohle_bucket::Bucket::open_option(BUCKET_URL, &url, config)
+        .map_err(|error| error.to_string())?;
+    let outcome = run_store_test(async { bucket.check().await.map_err(|error| error.to_string()) });
+    outcome.map_err(|error| format!("{BUCKET_URL}: {error}"))
+}
+
+fn run_store_test(test: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build();
+    let runtime = runtime.map_err(|error| error.to_string())?;
+    let outcome = runtime.block_on(test);
+    // Do not wait for the runtime's threads, because one may still be blocked on an unresponsive store.
+    runtime.shutdown_background();
+    outcome
+}
+
+/// The environment variables that are valid UTF-8.
+fn variables() -> Vec<(String, String)> {
+    let text = |(name, value): (OsString, OsString)| {
+        Some((name.into_string().ok()?, value.into_string().ok()?))
+    };
+    std::env::vars_os().filter_map(text).collect()
+}
+
+fn serve(config: BrokerConfig) -> Result<(), String> {
+    broker::temporary_dirs::check(&config)?;
+    let log_levels = dohle_base::logging::init(&config.log_level, config.log_format)
+        .map_err(|error| format!("log.level: {error}"))?;
+    let is_json = config.log_format == LogFormat::Json;
+    let surroundings = config.set_by(Origin::Environment).join(", ");
+    if !surroundings.is_empty() {
+        dohle_base::info!("options set by KAFKA_* environment variables: {surroundings}");
+    }
+    for warning in broker::startup_warnings(&config) {
+        dohle_base::warn!("{warning}");
+    }
+    if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {
+        dohle_base::warn!("{warning}");
+    }
+    for line in kafka_only::explain(config.without_effect()) {
+        dohle_base::info!("option has no effect: {line}");
+    }
+    let threads = usize::try_from(config.worker_threads).unwrap_or(0);
+    let runtime = dohle_node::build(threads).map_err(|error| error.to_string())?;
+    let outcome = runtime.block_on(async {
+        tokio::spawn(outlive_hangups());
+        let (broker, mut signals) = signals::ending(broker::start(config, log_levels)).await?;
+        let broker = broker.map_err(|error: BrokerError| error.to_string())?;
+        let banner = banner(&broker);
+        match is_json {
+            true => dohle_base::info!("{}", banner.trim_end()),
+            false => print_text(&banner),
+        }
+        // Testcontainers and similar programs wait for these exact words.
+        let id = broker.node.id;
+        tracing::info!(target: STARTED, "[BrokerServer id={id}] Transitioning from RECOVERY to RUNNING");
+        tracing::info!(target: STARTED, "[KafkaServer id={id}] started: Kafka Server started");
+        broker::supervisor::started("serving");
+        let failed = wait_for_stop(&broker, &mut signals).await;
+        broker.readiness.enter(Phase::ShuttingDown);
+        broker::supervisor::stopping();
+        dohle_base::info!("stopping; press Ctrl-C again to exit immediately");
+        on_next_ctrl_c(|| end_unfinished("shutdown interrupted"));
+        let limit_ms = u64::try_from(broker.node.config().shutdown_timeout_ms).unwrap_or(0);
+        let stopped = unless_stopped_within(Duration::from_millis(limit_ms), || {
+            end_unfinished("shutdown exceeded shutdown.timeout.ms");
+        });
+        let started = Instant::now();
+        broker.stop().await;
+        drop(stopped);
+        let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        dohle_base::info!(ms, "stopped");
+        failed.map_or(Ok(()), Err)
+    });
+    // Do not wait for blocking tasks that are still running.
+    runtime.shutdown_background();
+    match outcome {
+        // Keep standard error parseable as JSON.
+        Err(error) if is_json => {
+            dohle_base::error!("{error}");
+            Err(String::new())
+        }
+        outcome => outcome,
+    }
+}
+
+/// SIGHUP, from a closed terminal or a reload attempt, must not stop a broker.
+async fn outlive_hangups() {
+    use tokio::signal::unix::{SignalKind, signal};
+    let Ok(mut hangups) = signal(SignalKind::hangup()) else {
+        return;
+    };
+    while hangups.recv().await.is_some() {
+        dohle_base::info!(
+            "ignoring SIGHUP: certificate, key and user files are reloaded automatically; use `dohle configs` to change options"
+        );
+    }
+}
+
+/// Exits without a clean shutdown. The next start recovers the logs.
+fn end_unfinished(reason: &str) {
+    dohle_base::error!(
+        "{reason}: logs that were not closed cleanly will be recovered at the next start"
+    );
+    std::process::exit(1);
+}
+
+/// Calls `act` on the next Ctrl-C. Uses a dedicated thread, because the shutdown may block all other threads.
+fn on_next_ctrl_c(act: impl FnOnce() + Send + 'static) {
+    std::thread::spawn(move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        let Ok(runtime) = runtime.enable_all().build() else {
+            return;
+        };
+        let pressed = runtime.block_on(async {
+            use tokio::signal::unix::{SignalKind, signal};
+            signal(SignalKind::interrupt()).ok()?.recv().await
+        });
+        if pressed.is_some() {
+            act();
+        }
+    });
+}
+
+/// Calls `end` unless the returned sender is dropped within `limit`. Uses its own thread, because a shutdown can block on a disk.
+fn unless_stopped_within(limit: Duration, end: impl FnOnce() + Send + 'static) -> mpsc::Sender<()> {
+    let (stopped, stopping) = mpsc::channel();
+    std::thread::spawn(move || {
+        if stopping.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+            end();
+        }
+    });
+    stopped
+}
+
+fn http_lines(
+    has_tls: bool,
+    http: Option<std::net::SocketAddr>,
+    registry: Option<std::net::SocketAddr>,
+) -> String {
+    let scheme = if has_tls { "https" } else { "http" };
+    let http =
+        http.map(|at| format!("  http   {scheme}://{at}/metrics  /health/ready  /console\n"));
+    let registry =
+        registry.map(|at| format!("  schema {scheme}://{at}  (schema.registry.listen)\n"));
+    http.into_iter().chain(registry).collect()
+}
+
+fn banner(broker: &Broker) -> String {
+    use std::fmt::Write as _;
+    let mut text = String::new();
+    let image = broker.node.metadata();
+    // Writing to a string cannot fail.
+    let _ = writeln!(
+        text,
+        "dohle {} (Apache Kafka {}) node {} of cluster {}",
+        env!("CARGO_PKG_VERSION"),
+        dohle_base::KAFKA_VERSION,
+        broker.node.id,
+        image.cluster_id()
+    );
+    let config = broker.node.config();
+    for listener in &broker.listeners {
+        let mut advertised = listener.advertised.clone();
+        // Prefer the published host, because the user usually connects from outside the container.
+        let published = config.advertised_published_host.clone();
+        advertised.host = published.unwrap_or(advertised.host);
+        let _ = writeln!(
+            text,
+            "  kafka  {advertised}  (listening on {})",
+            listener.address
+        );
+    }
+    text += &http_lines(config.http_tls, broker.http, broker.schema_registry);
+    for dir in broker.node.partitions.logs().dirs() {
+        let state = if dir.is_online() { "" } else { "  (offline)" };
+        let _ = writeln!(text, "  data   {}{state}", dir.path().display());
+    }
+    text
+}
+
+/// Waits until the node must stop. Returns `None` after a stop signal, or else the error that stopped the node.
+async fn wait_for_stop(broker: &Broker, signals: &mut StopSignals) -> Option<String> {
+    tokio::select! {
+        () = signals.next() => None,
+        reason = broker.failed() => Some(reason),
+    }
+}
+
+/// Requests `/health/ready` or `/health/in-sync` from the configured node.
+fn health(config: &BrokerConfig, in_sync: bool) -> Result<(), String> {
+    let (path, failure) = match in_sync {
+        true => ("/health/in-sync", "not in sync"),
+        false => ("/health/ready", "not ready"),
+    };
+    let response = admin_http::page(config, path)?;
+    println_line(response.body.trim());
+    if response.status == 200 {
+        Ok(())
+    } else {
+        Err(failure.to_owned())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+
+    use super::*;
+
+    #[test]
+    fn the_banner_shows_the_registry_port() {
+        let lines = http_lines(true, None, "127.0.0.1:8081".parse().ok());
+        assert_eq!(
+            lines,
+            "  schema https://127.0.0.1:8081  (schema.registry.listen)\n"
+        );
+        assert_eq!(http_lines(false, None, None), "");
+    }
+
+    #[test]
+    fn the_command_line_is_sound() {
+        command_line::definition().debug_assert();
+        for line in [
+            "dohle status x --config y",
+            "dohle check",
+            "dohle a --config b",
+        ] {
+            assert!(command_line::parse(line.split(' ')).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_stop_that_takes_too_long_is_ended() {
+        let (ended, is_ended) = mpsc::channel();
+        let end = |ended: mpsc::Sender<()>| move || ended.send(()).unwrap();
+        let stopping = unless_stopped_within(Duration::from_millis(1), end(ended.clone()));
+        assert_eq!(is_ended.recv(), Ok(()), "nobody has stopped");
+        drop(stopping);
+        drop(unless_stopped_within(Duration::from_secs(60), end(ended)));
+        assert!(is_ended.recv().is_err(), "who has stopped is left alone");
+    }
+
+    #[test]
+    fn health_is_what_the_node_answers() {
+        for (page, status, expected) in [
+            ("ready", "200 OK", Ok(())),
+            ("ready", "503 Service Unavailable", Err(())),
+            ("in-sync", "503 Service Unavailable", Err(())),
+        ] {
+            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = socket.local_addr().unwrap();
+            let node = std::thread::spawn(move || {
+                let (mut stream, _) = socket.accept().unwrap();
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    let mut byte = [0];
+                    stream.read_exact(&mut byte).unwrap();
+                    request.push(byte[0]);
+                }
+                let response = format!("HTTP/1.1 {status}\r\n\r\n{{}}");
+                stream.write_all(response.as_bytes()).unwrap();
+                String::from_utf8(request).unwrap()
+            });
+            let set = [format!("http.listen={address}")];
+            let config = config::load(None, &set).unwrap();
+            assert_eq!(health(&config, page == "in-sync").map_err(drop), expected);
+            assert!(
+                node.join()
+                    .unwrap()
+                    .starts_with(&format!("GET /health/{page} HTTP/1.1\r\n"))
+            );
+        }
+        let config = config::load(None, &["http.listen=127.0.0.1:1".to_owned()]).unwrap();
+        assert!(
+            health(&config, false)
+                .unwrap_err()
+                .starts_with("http.listen: 127.0.0.1:1: ")
+        );
+    }
+
+    #[test]
+    fn the_program_is_named_after_the_binary() {
+        let mut command = <Cli as clap::CommandFactory>::command();
+        assert_eq!(
+            command.render_version(),
+            format!("dohle {}\n", env!("CARGO_PKG_VERSION"))
+        );
+        assert!(
+            command
+                .render_help()
+                .to_string()
+                .starts_with("A drop-in Apache Kafka broker")
+        );
+    }
+}

@@ -1,0 +1,222 @@
+//! `dohle restore`: creates a new cluster from the backup in an object store.
+
+use clap::Args;
+use dohle_base::config::BrokerConfig;
+use dohle_base::types::TimestampMs;
+use dohle_broker::import::check_target;
+use dohle_broker::import::restore::{
+    Archive, Request, Restore, RestorePlan, Restored, Scope, complete_staged,
+};
+use serde_json::{Value, json};
+
+use crate::recovery::restore_progress::{showing, size};
+use crate::terminal::output::{OutputArgs, Rows};
+use crate::terminal::{check_output, plain};
+use crate::{NodeArgs, println_line};
+
+const COMPLETE: &str = "restore complete; start this node with the same options, and any other nodes with empty log directories";
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// The cluster to restore, if the bucket has several: its id, or the name of its directory. A takeover prints the name of the backup that it saves
+    #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
+    cluster: Option<String>,
+    /// Restore only this topic and its group offsets. May be repeated
+    #[arg(long, value_name = "NAME")]
+    topic: Vec<String>,
+    /// Use the original tiered segments instead of copying them. The original cluster must never run again
+    #[arg(long)]
+    take_over: bool,
+    /// With --take-over, skip the check that the original cluster has stopped
+    #[arg(long, requires = "take_over")]
+    force: bool,
+    /// Omit the records of objects that are permanently missing, and report their offsets
+    #[arg(long)]
+    skip_missing: bool,
+    /// Restore the partitions that have lost records since this time, as in an unclean election, to their state before the loss. `dohle explain` and --dry-run print the value
+    #[arg(long, value_name = "UNIX_MS", conflicts_with = "take_over")]
+    before_truncation: Option<i64>,
+    /// Only report what would be restored, and how recent it is
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    output: OutputArgs,
+    #[command(flatten)]
+    pub options: NodeArgs,
+}
+
+fn time(time: TimestampMs) -> Value {
+    let time = jiff::Timestamp::from_millisecond(time.0);
+    time.map_or(Value::Null, |time| time.to_string().into())
+}
+
+fn print_notes(notes: &[String], output: OutputArgs) {
+    let mut rows = Rows::new(&["note"]);
+    for note in notes {
+        match output.json {
+            true => rows.push(vec![json!(note)]),
+            false => println_line(&plain(note)),
+        }
+    }
+    if !rows.is_empty() {
+        rows.print(output);
+    }
+}
+
+fn print_plan(plan: &RestorePlan, output: OutputArgs) {
+    let mut rows = Rows::new(&[
+        "data",
+        "partitions",
+        "newest_backup",
+        "oldest_backup",
+        "oldest_partition",
+    ]);
+    for recency in plan.recency() {
+        let partitions = (recency.partitions > 0).then_some(recency.partitions);
+        rows.push(vec![
+            json!(recency.data),
+            json!(partitions),
+            time(recency.newest),
+            time(recency.oldest.0),
+            json!(recency.oldest.1),
+        ]);
+    }
+    rows.print(output);
+    let cluster = plan.cluster.trim_end_matches('/');
+    let heartbeat = plan.last_heartbeat.map(time);
+    let mut notes = vec![match heartbeat.as_ref().and_then(Value::as_str) {
+        Some(time) => format!("backup of cluster {cluster}, whose last heartbeat was at {time}"),
+        None => format!("backup of cluster {cluster}, whose heartbeat is missing or damaged"),
+    }];
+    notes.extend(plan.notes());
+    for truncation in &plan.truncations {
+        match output.json {
+            true => notes.push(truncation.clone()),
+            false => crate::terminal::print_warning(truncation),
+        }
+    }
+    print_notes(&notes, output);
+}
+
+/// Warns if the restored cluster has no SCRAM users. The restore creates the first users, so setting `scram.first.users` afterwards has no effect.
+fn warn_of_missing_users(config: &BrokerConfig, plan: &RestorePlan, output: OutputArgs) {
+    if config.scram_first_users.is_none()
+        && !dohle_broker::declares_users(config)
+        && plan.metadata.saved.omits_scram_users()
+    {
+        let note = "the new cluster has no SCRAM users. If you need one to log in, run the restore with scram.first.users; setting that option afterward has no effect";
+        print_notes(&[note.to_owned()], output);
+    }
+}
+
+fn print_needs(restore: &Restore<'_>, output: OutputArgs) -> Result<(), String> {
+    let mut notes = Vec::new();
+    if let Some(logs) = restore.resumed_logs() {
+        notes.push(format!(
+            "resuming the interrupted restore; the logs of {logs} partitions are complete"
+        ));
+    }
+    if let Some(directory) = &restore.abandoned {
+        notes.push(format!("an interrupted restore in log.dirs cannot be resumed with these arguments and options, so it is discarded; delete {directory} in the bucket if it exists"));
+    }
+    let space = restore.disk_space()?;
+    notes.push(format!(
+        "disk space: the restore needs {} in log.dirs, and {} are free",
+        size(space.needed),
+        size(space.available)
+    ));
+    if let bytes @ 1.. = restore.copied_bytes() {
+        notes.push(format!(
+            "the restore copies {} of tiered segments within the bucket",
+            size(bytes)
+        ));
+    }
+    print_notes(&notes, output);
+    Ok(())
+}
+
+pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), String> {
+    if !args.dry_run {
+        if complete_staged(config)? {
+            print_notes(
+                &[COMPLETE, crate::storage::retention::NEXT_STEP].map(str::to_owned),
+                args.output,
+            );
+            return check_output();
+        }
+        check_target(config)?;
+    }
+    let archive = Archive::open(config)?;
+    // The archive's connections may depend on this runtime, so keep the runtime until the restore has finished.
+    let runtime = dohle_node::build(1).map_err(|error| error.to_string())?;
+    let request = Request {
+        cluster: args.cluster.as_deref(),
+        scope: Scope {
+            topics: &args.topic,
+            skips_missing: args.skip_missing,
+            before_truncation: args.before_truncation.map(TimestampMs),
+        },
+        take_over: args.take_over,
+        is_dry_run: args.dry_run,
+    };
+    let planned = || runtime.block_on(Restore::plan(config, &archive, request));
+    let mut restore = showing(&archive.status, planned)?;
+    print_plan(&restore.plan, args.output);
+    print_notes(
+        &restore.plan.metadata.saved.keep_retention(config),
+        args.output,
+    );
+    warn_of_missing_users(config, &restore.plan, args.output);
+    print_needs(&restore, args.output)?;
+    if args.take_over && !args.force {
+        let stopped = runtime.block_on(archive.check_stopped(&restore.plan));
+        stopped.map_err(|error| format!("{error}\n--take-over would destroy records of a running cluster. Restore without --take-over, or add --force if that cluster will never run again"))?;
+    }
+    if args.dry_run {
+        restore.check_memory()?;
+        let note =
+            "dry run: nothing was written, and the checksums of the records were not verified";
+        print_notes(&[note.to_owned()], args.output);
+        return check_output();
+    }
+    let log_levels = dohle_base::logging::init("error", config.log_format);
+    let log_levels = log_levels.map_err(|error| format!("log.level: {error}"))?;
+    let restored = showing(&archive.status, || {
+        restore.run(runtime.handle(), log_levels)
+    })?;
+    print_result(&restore.plan, &restored, args);
+    check_output()
+}
+
+fn print_result(plan: &RestorePlan, restored: &Restored, args: &RestoreArgs) {
+    print_notes(&restored.notes, args.output);
+    let mut rows = Rows::new(&[
+        "cluster_id",
+        "directory",
+        "aborted_transactions",
+        "lowered_group_offsets",
+    ]);
+    rows.push(vec![
+        json!(restored.cluster_id),
+        json!(restored.directory),
+        json!(restored.aborted_transactions),
+        json!(restored.clamped_offsets),
+    ]);
+    rows.print(args.output);
+    let ownership = match args.take_over {
+        true => format!(
+            "the new cluster owns the restored topics' segments in {0}, so do not delete that directory. You may delete {0}backup/, unless you need it to restore other topics",
+            plan.cluster
+        ),
+        false => format!(
+            "the original objects in {} were not changed, and the new cluster does not depend on them",
+            plan.cluster
+        ),
+    };
+    print_notes(&[ownership, COMPLETE.to_owned()], args.output);
+    let hold = crate::storage::retention::NEXT_STEP;
+    match dohle_node::legacy::is_enabled() {
+        true => crate::print_error(hold),
+        false => print_notes(&[hold.to_owned()], args.output),
+    }
+}
