@@ -84,7 +84,9 @@ impl Source {
     }
 
     fn is_generated(&self) -> bool {
-        self.path.starts_with("common/protocol/messages/generated")
+        self.path
+            .with_extension("")
+            .starts_with("common/protocol/messages/generated")
     }
 
     /// The crate's directory, or the name of a module of the root crate.
@@ -209,12 +211,12 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
-/// `tools/cli/terminal/mod.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+/// `tools/cli/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
     const WRITERS: [&str; 4] = [
         "services/audit/service/stream.rs",
-        "tools/cli/terminal/mod.rs",
+        "tools/cli/terminal.rs",
         "common/base/logging.rs",
         "tidy.rs",
     ];
@@ -239,7 +241,7 @@ fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
         }
     }
     report(
-        "print with the functions of `tools/cli/terminal/mod.rs`",
+        "print with the functions of `tools/cli/terminal.rs`",
         broken,
     );
 }
@@ -389,9 +391,9 @@ fn no_file_is_dead() {
             .to_string_lossy()
             .into_owned();
         let dir = source.path.parent().unwrap();
-        // Submodules of `mod.rs`, `lib.rs` and `main.rs` are in the same directory. Other files have a directory of the same name.
+        // Submodules of `lib.rs` and `main.rs` are in the same directory. Other files have a directory of the same name.
         let home = match stem.as_str() {
-            "mod" | "lib" | "main" => dir.to_owned(),
+            "lib" | "main" => dir.to_owned(),
             _ => dir.join(&stem),
         };
         let names = source
@@ -407,10 +409,6 @@ fn no_file_is_dead() {
             let dir = source.path.parent().unwrap();
             let (home, name) = match &*stem {
                 "lib" | "main" => return false,
-                "mod" => (
-                    dir.parent().unwrap().to_owned(),
-                    dir.file_name().unwrap().to_string_lossy().into_owned(),
-                ),
                 _ => (dir.to_owned(), stem.into_owned()),
             };
             !declared
@@ -492,9 +490,7 @@ fn imports(sources: &[Source], name: &str) -> BTreeMap<String, BTreeSet<String>>
             .iter()
             .skip(source.crate_dir.iter().count())
             .map(|component| component.to_str().unwrap());
-        let here: Vec<_> = here
-            .filter(|component| !["lib", "mod"].contains(component))
-            .collect();
+        let here: Vec<_> = here.filter(|component| *component != "lib").collect();
         let Some(module) = module_of(&here) else {
             continue;
         };

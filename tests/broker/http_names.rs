@@ -25,7 +25,7 @@ fn find_routes(dir: &Path, routes: &mut BTreeSet<String>) {
     for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         // The console's static files are routed from a table, and are the same for every caller.
-        let is_static = path.ends_with("console/assets/mod.rs");
+        let is_static = path.ends_with("console/assets.rs");
         if is_static || path.file_stem().is_some_and(|stem| stem == "tests") {
             continue;
         } else if path.is_dir() {

@@ -21,7 +21,7 @@ static APIS: LazyLock<Vec<Api>> = LazyLock::new(|| {
         clippy::expect_used,
         reason = "the table is part of the program and a test parses it"
     )]
-    parse(include_str!("messages.txt")).expect("the table of removed versions parses")
+    parse(include_str!("legacy/messages.txt")).expect("the table of removed versions parses")
 });
 
 /// The schema of a removed version. It also describes the oldest current version.

@@ -154,7 +154,7 @@ static APIS: LazyLock<Vec<Api>> = LazyLock::new(|| {
         clippy::expect_used,
         reason = "the table is part of the program and a test parses it"
     )]
-    parse::parse(include_str!("messages.txt")).expect("the schema table parses")
+    parse::parse(include_str!("schema/messages.txt")).expect("the schema table parses")
 });
 
 /// Every API, by key.

@@ -501,7 +501,7 @@ fn files() -> BTreeMap<String, String> {
             files.insert(format!("{module}.rs"), generate(api, message, is_request));
         }
     }
-    files.insert("mod.rs".into(), modules);
+    files.insert("../generated.rs".into(), modules);
     files
 }
 

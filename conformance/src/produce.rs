@@ -17,7 +17,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 
-static GOLDEN: &[u8] = include_bytes!("../../golden/produce-4.4.0.tsv.gz");
+static GOLDEN: &[u8] = include_bytes!("../golden/produce-4.4.0.tsv.gz");
 
 /// A Produce request for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]

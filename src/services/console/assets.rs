@@ -13,16 +13,32 @@ const SVG: &str = "image/svg+xml; charset=utf-8";
 
 /// Path, content type and content.
 const ASSETS: &[(&str, &str, &str)] = &[
-    ("/console/icon.svg", SVG, include_str!("icon.svg")),
-    ("/console/style.css", CSS, include_str!("style.css")),
-    ("/console/live.js", SCRIPT, include_str!("live.js")),
-    ("/console/times.js", SCRIPT, include_str!("times.js")),
-    ("/console/records.css", CSS, include_str!("records.css")),
-    ("/console/records.js", SCRIPT, include_str!("records.js")),
-    ("/console/plots.css", CSS, include_str!("plots.css")),
-    ("/console/plots.js", SCRIPT, include_str!("plots.js")),
-    ("/console/actions.css", CSS, include_str!("actions.css")),
-    ("/console/actions.js", SCRIPT, include_str!("actions.js")),
+    ("/console/icon.svg", SVG, include_str!("assets/icon.svg")),
+    ("/console/style.css", CSS, include_str!("assets/style.css")),
+    ("/console/live.js", SCRIPT, include_str!("assets/live.js")),
+    ("/console/times.js", SCRIPT, include_str!("assets/times.js")),
+    (
+        "/console/records.css",
+        CSS,
+        include_str!("assets/records.css"),
+    ),
+    (
+        "/console/records.js",
+        SCRIPT,
+        include_str!("assets/records.js"),
+    ),
+    ("/console/plots.css", CSS, include_str!("assets/plots.css")),
+    ("/console/plots.js", SCRIPT, include_str!("assets/plots.js")),
+    (
+        "/console/actions.css",
+        CSS,
+        include_str!("assets/actions.css"),
+    ),
+    (
+        "/console/actions.js",
+        SCRIPT,
+        include_str!("assets/actions.js"),
+    ),
 ];
 
 pub(crate) fn routes() -> Router<ConsoleState> {
