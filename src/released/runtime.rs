@@ -1,22 +1,22 @@
 //! `dohle::runtime` of release 0.1.
 
-pub use dohle_node::{
-    CheckListeners, Node, NodeParts, authorizer, build, monotonic_clock, wall_clock,
-};
+pub use dohle_host::{monotonic_clock, wall_clock};
+pub use dohle_node::{CheckListeners, Node, NodeParts, build};
+pub use dohle_security::authorizer::configured as authorizer;
 
 pub mod balancer {
     pub use dohle_node::ensemble::balancer::{look, run};
 }
 
 pub mod broker_connection {
-    pub use dohle_node::peers::broker_connection::{
+    pub use dohle_metadata_driver::peers::broker_connection::{
         BrokerConnection, Caller, ConnectionError, InterBrokerRequest as Asks, OwnKeys,
         client_of_cluster, client_tls,
     };
 }
 
 pub mod checkpoints {
-    pub use dohle_node::storage::checkpoints::Beginning;
+    pub use dohle_partition_driver::storage::checkpoints::Beginning;
 }
 
 pub mod client_activity {
@@ -32,7 +32,7 @@ pub mod client_quotas {
 }
 
 pub mod cold_reads {
-    pub use dohle_node::storage::cold_reads::ColdReads;
+    pub use dohle_partition_driver::storage::cold_reads::ColdReads;
 }
 
 pub mod collectors {
@@ -40,30 +40,32 @@ pub mod collectors {
 }
 
 pub mod coordinator {
-    pub use dohle_node::coordinators::coordinator::{
+    pub use dohle_coordinator_driver::coordinator::{
         Decoded, LedShards, RecordUnreadable, RunningShard, ShardMachine, ShardOptions,
     };
 
     pub mod loader {
-        pub use dohle_node::coordinators::coordinator::loader::{LoadError, Loader};
+        pub use dohle_coordinator_driver::coordinator::loader::{LoadError, Loader};
     }
 
     pub mod shard {
-        pub use dohle_node::coordinators::coordinator::shard::{
+        pub use dohle_coordinator_driver::coordinator::shard::{
             CoordinatorLog, LogAppend, RunningShard, ShardOptions,
         };
     }
 
     pub mod shards {
-        pub use dohle_node::coordinators::coordinator::shards::{LedPartition, LedShards, Shard};
+        pub use dohle_coordinator_driver::coordinator::shards::{LedPartition, LedShards, Shard};
     }
 }
 
 pub mod directory_assignments {
-    pub use dohle_node::storage::directory_assignments::{DirectoryAssignments, NotAssigned};
+    pub use dohle_partition_driver::storage::directory_assignments::{
+        DirectoryAssignments, NotAssigned,
+    };
 
     use dohle_controller::command::DirectoryAssignment;
-    use dohle_node::storage::directory_reports;
+    use dohle_partition_driver::storage::directory_reports;
 
     pub async fn assign(
         node: &super::Node,
@@ -81,7 +83,9 @@ pub mod directory_assignments {
 }
 
 pub mod fetch {
-    pub use dohle_node::replicas::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica};
+    pub use dohle_partition_driver::fetch::{
+        FetchParams, FetchResult, FetchTarget, FetchingReplica,
+    };
 
     use super::cold_reads::ColdReads;
 
@@ -90,20 +94,20 @@ pub mod fetch {
         targets: &[FetchTarget],
         params: FetchParams<'_>,
     ) -> Vec<FetchResult> {
-        dohle_node::replicas::fetch::fetch(cold, targets, params, None).await
+        dohle_partition_driver::fetch::fetch(cold, targets, params, None).await
     }
 }
 
 pub mod file_shares {
-    pub use dohle_node::storage::descriptor_budget::FileShares;
+    pub use dohle_partition_driver::storage::descriptor_budget::FileShares;
 }
 
 pub mod flusher {
-    pub use dohle_node::storage::flusher::Flusher;
+    pub use dohle_partition_driver::storage::flusher::Flusher;
 }
 
 pub mod group_coordinator {
-    pub use dohle_node::coordinators::group_coordinator::GroupCoordinators;
+    pub use dohle_coordinator_driver::group_coordinator::GroupCoordinators;
 
     use dohle_base::internal_topics::OFFSETS_TOPIC;
 
@@ -116,38 +120,38 @@ pub mod group_coordinator {
 }
 
 pub mod group_lag {
-    pub use dohle_node::coordinators::group_lag::GroupLag;
+    pub use dohle_coordinator_driver::group_lag::GroupLag;
 
     pub async fn run(
         node: std::sync::Arc<super::Node>,
         shutdown: tokio::sync::watch::Receiver<bool>,
     ) {
-        dohle_node::coordinators::group_lag::run(&node.group_lag, &node.share_context, shutdown)
+        dohle_coordinator_driver::group_lag::run(&node.group_lag, &node.share_context, shutdown)
             .await;
     }
 }
 
 pub mod heirs {
-    pub use dohle_node::replicas::leadership_check::Certain;
+    pub use dohle_partition_driver::leadership_check::Certain;
 }
 
 pub mod internal_topics {
-    pub use dohle_node::coordinators::internal_topics::unavailable;
+    pub use dohle_coordinator_driver::internal_topics::unavailable;
 }
 
 pub mod isr_changes {
-    pub use dohle_node::replicas::isr_changes::IsrChanges;
+    pub use dohle_partition_driver::isr_changes::IsrChanges;
 
     pub async fn run(
         node: std::sync::Arc<super::Node>,
         shutdown: tokio::sync::watch::Receiver<bool>,
     ) {
-        dohle_node::replicas::isr_sender::run(node.replicas.clone(), shutdown).await;
+        dohle_partition_driver::isr_sender::run(node.replicas.clone(), shutdown).await;
     }
 }
 
 pub mod lease {
-    pub use dohle_node::replicas::lease::HeldLease;
+    pub use dohle_metadata_driver::lease::HeldLease;
 }
 
 /// These functions receive only the node, so each call has a service of its own, with new connections to the source clusters.
@@ -197,24 +201,24 @@ pub mod links {
 }
 
 pub mod log_cleaner {
-    pub use dohle_node::storage::log_cleaner::LogCleaner;
+    pub use dohle_partition_driver::storage::log_cleaner::LogCleaner;
 }
 
 pub mod log_dirs {
-    pub use dohle_node::storage::log_dirs::{LogDirs, Place};
+    pub use dohle_partition_driver::storage::log_dirs::{LogDirs, Place};
 
-    pub use dohle_node::storage::directory_failures::handle_failures;
+    pub use dohle_partition_driver::storage::directory_failures::handle_failures;
 }
 
 pub mod log_maker {
-    pub use dohle_node::storage::log_creator::LogMaker;
+    pub use dohle_partition_driver::storage::log_creator::LogMaker;
 }
 
 pub mod maintenance {
-    pub use dohle_node::storage::maintenance::MaintenanceStop;
+    pub use dohle_partition_driver::storage::maintenance::MaintenanceStop;
 
     pub fn run(node: &std::sync::Arc<super::Node>, stop: &MaintenanceStop) {
-        dohle_node::storage::maintenance::run(&node.replicas, &node.metrics, stop);
+        dohle_partition_driver::storage::maintenance::run(&node.replicas, &node.metrics, stop);
     }
 }
 
@@ -223,34 +227,34 @@ pub mod networks {
 }
 
 pub mod partition {
-    pub use dohle_node::replicas::partition::{
+    pub use dohle_partition_driver::partition::{
         Appended, CommitOutcome, Isolation, LogView, NotRead, Partition, PartitionOffsets,
         ProduceError, ReadOutcome, ReadRequest, TopicCounters,
     };
 
     pub mod following {
-        pub use dohle_node::replicas::partition::following::{FollowError, FromLeader, OnDisk};
+        pub use dohle_partition_driver::partition::following::{FollowError, FromLeader, OnDisk};
     }
 
     pub mod leading {
-        pub use dohle_node::replicas::partition::leading::WantedIsr;
+        pub use dohle_partition_driver::partition::leading::WantedIsr;
     }
 
     pub mod mirroring {
-        pub use dohle_node::replicas::partition::mirroring::{FromSource, MirrorError};
+        pub use dohle_partition_driver::partition::mirroring::{FromSource, MirrorError};
     }
 
     pub mod moving {
-        pub use dohle_node::replicas::partition::moving::{FutureLog, MoveError, Swap};
+        pub use dohle_partition_driver::partition::moving::{FutureLog, MoveError, Swap};
     }
 }
 
 pub mod partitions {
-    pub use dohle_node::replicas::partitions::{Partitions, TopicConfigs};
+    pub use dohle_partition_driver::partitions::{Partitions, TopicConfigs};
 }
 
 pub mod producer_id_manager {
-    pub use dohle_node::coordinators::producer_id_manager::ProducerIdManager;
+    pub use dohle_coordinator_driver::producer_id_manager::ProducerIdManager;
 }
 
 pub mod rates {
@@ -262,27 +266,27 @@ pub mod readiness {
 }
 
 pub mod replica_fetcher {
-    pub use dohle_node::replicas::replica_fetcher::{FetcherParts, ReplicaFetchers};
+    pub use dohle_partition_driver::replica_fetcher::{FetcherParts, ReplicaFetchers};
 }
 
 pub mod replica_mover {
-    pub use dohle_node::storage::replica_mover::{MoveContext, ReplicaMover};
+    pub use dohle_partition_driver::storage::replica_mover::{MoveContext, ReplicaMover};
 }
 
 pub mod replication_quotas {
-    pub use dohle_node::replicas::replication_quotas::ReplicationQuotas;
+    pub use dohle_partition_driver::replication_quotas::ReplicationQuotas;
 }
 
 pub mod share_coordinator {
-    pub use dohle_node::coordinators::share_coordinator::ShareCoordinators;
+    pub use dohle_coordinator_driver::share_coordinator::ShareCoordinators;
 }
 
 pub mod share_groups {
-    pub use dohle_node::coordinators::share_groups::OfPlaces;
+    pub use dohle_coordinator_driver::share_groups::OfPlaces;
 }
 
 pub mod share_partitions {
-    pub use dohle_node::coordinators::share_partitions::{
+    pub use dohle_coordinator_driver::share_partitions::{
         Fetched, LedShare, ShareConnection, ShareFetch, ShareOptions, SharePartitions,
     };
 
@@ -293,24 +297,24 @@ pub mod share_partitions {
         node: &std::sync::Arc<super::Node>,
         fetch: ShareFetch,
     ) -> Vec<(Place, Result<Fetched, ErrorCode>)> {
-        dohle_node::coordinators::share_partitions::share_fetch(&node.share_context, fetch).await
+        dohle_coordinator_driver::share_partitions::share_fetch(&node.share_context, fetch).await
     }
 }
 
 pub mod share_progress {
-    pub use dohle_node::coordinators::share_progress::Progress;
+    pub use dohle_coordinator_driver::share_progress::Progress;
 }
 
 pub mod space_watch {
-    pub use dohle_node::storage::space_watch::{Looked, look, relieve};
+    pub use dohle_partition_driver::storage::space_watch::{Looked, look, relieve};
 
     pub fn run(node: &std::sync::Arc<super::Node>, stop: &super::maintenance::MaintenanceStop) {
-        dohle_node::storage::space_watch::run(&node.replicas, stop);
+        dohle_partition_driver::storage::space_watch::run(&node.replicas, stop);
     }
 }
 
 pub mod standalone {
-    pub use dohle_node::ensemble::standalone::{RecoveredNode as Survivor, StandaloneError};
+    pub use dohle_metadata_driver::standalone::{RecoveredNode as Survivor, StandaloneError};
 }
 
 pub mod story {
@@ -322,7 +326,7 @@ pub mod topic_lists {
 }
 
 pub mod txn_coordinator {
-    pub use dohle_node::coordinators::txn_coordinator::TxnCoordinators;
+    pub use dohle_coordinator_driver::txn_coordinator::TxnCoordinators;
 }
 
 pub mod txn_markers {
@@ -331,7 +335,7 @@ pub mod txn_markers {
     use crate::error::ErrorCode;
     use crate::state_machine::TransactionEnd;
     use crate::types::TopicPartition;
-    use dohle_node::coordinators::txn_markers;
+    use dohle_coordinator_driver::txn_markers;
 
     pub async fn run(
         node: std::sync::Arc<super::Node>,
@@ -351,66 +355,66 @@ pub mod txn_markers {
 }
 
 pub mod txn_partitions {
-    pub use dohle_node::coordinators::txn_partitions::{
+    pub use dohle_coordinator_driver::txn_partitions::{
         JOINING_VERSION, TransactionWriter, Unverified,
     };
 }
 
 pub mod zab_link {
-    pub use dohle_node::ensemble::zab_link::{
+    pub use dohle_metadata_driver::zab_link::{
         Address, Closed, Gate, Identity, LinkError, LinkEvent, LinkId, LinkOptions, Outbound,
         Refusal, Room, ZabLink, own_subject,
     };
 
     pub mod frame {
-        pub use dohle_node::ensemble::zab_link::frame::{
+        pub use dohle_metadata_driver::zab_link::frame::{
             FrameError, HANDSHAKE_LIMIT, LENGTH_LEN, check_len, put_bytes, put_message,
         };
     }
 
     pub mod handshake {
-        pub use dohle_node::ensemble::zab_link::handshake::{
+        pub use dohle_metadata_driver::zab_link::handshake::{
             Acceptor, Dialer, Introduced, LinkId, NONCE_LEN, Opening, Proven, Refusal, Secret,
             Terms, read_voters, read_welcome, voters_frame, welcome_frame,
         };
     }
 
     pub mod options {
-        pub use dohle_node::ensemble::zab_link::options::{LinkError, LinkOptions};
+        pub use dohle_metadata_driver::zab_link::options::{LinkError, LinkOptions};
     }
 
     pub mod pairs {
-        pub use dohle_node::ensemble::zab_link::pairs::{
+        pub use dohle_metadata_driver::zab_link::pairs::{
             ConnectingPeer as Newcomer, Standing, decides, replaces,
         };
     }
 
     pub mod tls {
-        pub use dohle_node::ensemble::zab_link::tls::{Tls, TlsError, TlsFiles};
+        pub use dohle_metadata_driver::zab_link::tls::{Tls, TlsError, TlsFiles};
     }
 
     pub mod voters {
-        pub use dohle_node::ensemble::zab_link::voters::fetch as ask;
+        pub use dohle_metadata_driver::zab_link::voters::fetch as ask;
     }
 }
 
 pub mod zab_peer {
-    pub use dohle_node::ensemble::zab_peer::{
+    pub use dohle_metadata_driver::zab_peer::{
         AddVoter, Contact, MetadataHandle, MetadataListener, OpenLimits, Quorum, QuorumMember,
         RemoveVoter, Shown, SubmitError, Waiting, ZabPeerError, ZabPeerOptions, start,
     };
 
     pub mod spread {
-        pub use dohle_node::ensemble::zab_peer::balance_status::{
+        pub use dohle_metadata_driver::zab_peer::balance_status::{
             BrokerShare, Named, Spread, drain, of, pause,
         };
     }
 
     pub mod view {
-        pub use dohle_node::ensemble::zab_peer::view::{cluster_id, of};
+        pub use dohle_metadata_driver::zab_peer::view::{cluster_id, of};
     }
 }
 
 pub mod zab_settings {
-    pub use dohle_node::ensemble::zab_settings::{LiveOptions, open_limits, settings, voters};
+    pub use dohle_metadata_driver::zab_settings::{LiveOptions, open_limits, settings, voters};
 }

@@ -14,7 +14,7 @@ use dohle_controller::features;
 use dohle_controller::records::{
     BrokerEndpoint, ConfigResourceType, DirectoryId, SecurityProtocol,
 };
-use dohle_node::peers::broker_connection::{BrokerConnection, Caller};
+use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller};
 use dohle_protocol::messages::ListOffsetsRequest;
 use rcgen::{CertificateParams, KeyPair};
 use ring::rand::SystemRandom;

@@ -89,7 +89,7 @@ fn batches(topic: &str, partitions: i32, producer: usize) -> ProduceRequest {
         ProducerEpoch(0),
         0,
     );
-    batch.append(dohle_node::wall_clock(), None, Some(b"v"), &[]);
+    batch.append(dohle_host::wall_clock(), None, Some(b"v"), &[]);
     let data =
         produce_request::PartitionProduceData::default().with_records(Some(batch.build().into()));
     let topic = produce_request::TopicProduceData::default()

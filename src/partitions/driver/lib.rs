@@ -26,7 +26,6 @@ pub mod storage;
 pub mod stub_resolver;
 mod table_wait;
 
-pub use dohle_metadata_driver::lease;
 pub use handle::Replicas;
 
 #[cfg(test)]

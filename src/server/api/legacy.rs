@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes};
 
 use crate::{Api, RequestContext, RequestError, Response, ResponsePart, ServedRequest};
 use dohle_base::config::LegacyVersions;
-use dohle_node::{long_work, monotonic_clock};
+use dohle_host::{long_work, monotonic_clock};
 use dohle_protocol::legacy::{self, translate};
 use dohle_protocol::{guard, schema};
 

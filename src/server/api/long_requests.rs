@@ -9,8 +9,8 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::{Api, Overlap, RequestContext, ServedRequest};
-use dohle_node::long_work;
-use dohle_node::sharing::Permits;
+use dohle_host::long_work;
+use dohle_host::sharing::Permits;
 use dohle_security::quota::QuotaKey;
 
 /// An application's overlapping requests in the queues of the controller and the coordinators. Above this, each connection gets one at a time.

@@ -16,9 +16,9 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Metrics;
 use dohle_controller::command::{CreatableTopic, CreateTopics};
 use dohle_controller::{Command, Reply};
+use dohle_coordinator_driver::share_partitions::ShareConnection;
 use dohle_node::Node;
 use dohle_node::clients::client_activity::Activity;
-use dohle_node::coordinators::share_partitions::ShareConnection;
 use dohle_security::Principal;
 use kafka_protocol::protocol::Encodable;
 

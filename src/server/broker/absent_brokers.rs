@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
-use dohle_node::ensemble::zab_peer::MetadataHandle;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_zab::standalone::is_leap;
 use dohle_zab::{Role, Status};
 

@@ -13,9 +13,9 @@ use dohle_base::config::{
     self, AuthorizerClass, BrokerConfig, ClientAuth, EnsembleVoter, Listener, PAGES,
     SecurityProtocol,
 };
+use dohle_metadata_driver::zab_link::LinkOptions;
 use dohle_net::http_access::Access;
 use dohle_net::listener_security::signers_of_clients;
-use dohle_node::ensemble::zab_link::LinkOptions;
 use dohle_security::acl::AclSet;
 use dohle_security::scram::ScramMechanism;
 use dohle_security::{first_users, principal_mapping, subject};

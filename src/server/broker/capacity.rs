@@ -18,9 +18,9 @@ use dohle_controller::MetadataImage;
 use dohle_controller::brokers::capacity::{self, Capacity, REPLICA_BYTES};
 use dohle_controller::command::{ChangeBroker, Command};
 use dohle_log::LogManager;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_node::Node;
 use dohle_node::ensemble::balancer;
-use dohle_node::ensemble::zab_peer::MetadataHandle;
 use dohle_node::monitoring::collectors::NodeCollector;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use dohle_audit_events::Actor;
 use dohle_base::config::declared_topics::{self, DeclaredTopic};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{Command, CreateTopics, Reply};
 use dohle_controller::declared_topics::{Step, creatable, next_step};
 use dohle_node::Node;
-use dohle_node::clients::audit_trail::{self, Actor};
+use dohle_node::clients::audit_trail;
 use dohle_node::monitoring::readiness::Readiness;
 
 const FIRST_RETRY: Duration = Duration::from_millis(100);

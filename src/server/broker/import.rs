@@ -124,7 +124,7 @@ impl Import {
             found.check_outside(dir)?;
         }
         self.check_memory(config)?;
-        let too_old = metadata::too_old(found, config, dohle_node::wall_clock());
+        let too_old = metadata::too_old(found, config, dohle_host::wall_clock());
         let too_old = too_old.iter().map(|topic| {
             format!("{topic} has records that dohle would delete as soon as retention resumes: set log.retention.ms first")
         });

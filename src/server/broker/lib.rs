@@ -18,15 +18,15 @@ use dohle_base::config::{BrokerConfig, Listener as ListenerConfig};
 use dohle_base::logging::LogLevels;
 use dohle_base::memory::{self, Purpose};
 use dohle_base::metrics::Metrics;
+use dohle_host::listen::{listen, resolve};
 use dohle_log::OpenError;
+use dohle_metadata_driver::zab_peer::ZabPeerError;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
 use dohle_node::Node;
-use dohle_node::clients::listen::{listen, resolve};
-use dohle_node::ensemble::zab_peer::ZabPeerError;
 use dohle_node::hooks::faults::FaultHook;
 use dohle_node::monitoring::readiness::{Phase, Readiness};
-use dohle_node::storage::descriptor_budget::FileShares;
+use dohle_partition_driver::storage::descriptor_budget::FileShares;
 use dohle_registry::SchemaRegistry;
 use dohle_registry::options::RegistryOptions;
 use dohle_service::Stop;
@@ -331,7 +331,7 @@ impl Broker {
             }
         };
         let logs = self.node.partitions.logs();
-        dohle_node::ensemble::metadata_repair::rescue(&self.node.cluster, logs);
+        dohle_metadata_driver::metadata_repair::rescue(&self.node.cluster, logs);
         reason
     }
 }

@@ -23,12 +23,12 @@ use dohle_api::advertised_listener;
 use dohle_api::cluster::controller_port;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
 use dohle_base::metrics::{Collect as _, Samples};
+use dohle_host::listen::{listen, resolve};
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
 use dohle_net::listener_security::{ListenerSecurity, Secured};
 use dohle_node::Node;
-use dohle_node::clients::listen::{listen, resolve};
-use dohle_node::ensemble::zab_peer::MetadataHandle;
-use dohle_node::storage::descriptor_budget::FileShares;
+use dohle_partition_driver::storage::descriptor_budget::FileShares;
 use dohle_service::{Context, Service, Stop};
 
 /// The initial and maximum backoff for retrying a listener that failed to open.

@@ -6,10 +6,12 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use dohle_audit_events::Actor;
 use dohle_base::disk::storage::{RealStorage, write_privately};
+use dohle_host::wall_clock;
 use dohle_log::ZAB_DIR;
-use dohle_node::clients::audit_trail::{self, Actor};
-use dohle_node::{Node, wall_clock};
+use dohle_node::Node;
+use dohle_node::clients::audit_trail;
 
 /// The number is the version of the format.
 const NOTE: &str = "offline-change.1";

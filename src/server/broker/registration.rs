@@ -14,9 +14,9 @@ use dohle_controller::features;
 use dohle_controller::image::BrokerRegistration;
 use dohle_controller::records::{BrokerEndpoint, DirectoryId};
 use dohle_controller::{lease, releases};
+use dohle_metadata_driver::peers::broker_connection::OwnKeys;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_node::Node;
-use dohle_node::ensemble::zab_peer::MetadataHandle;
-use dohle_node::peers::broker_connection::OwnKeys;
 
 /// The log directory state that is reported to the controller at startup.
 pub(crate) struct Directories {

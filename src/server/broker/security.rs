@@ -18,12 +18,12 @@ use dohle_controller::records::SecurityProtocol;
 use dohle_controller::security_changes::{BeginSecurity, SecurityCommand, SecurityReply};
 use dohle_controller::security_image::{ScramRecord, ServerKeyRecord};
 use dohle_log::ZAB_DIR;
+use dohle_metadata_driver::peers::broker_connection::OwnKeys;
+use dohle_metadata_driver::zab_peer::{MetadataHandle, SubmitError};
 use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
 use dohle_net::oauth_keys::Authority;
 use dohle_net::single_sign_on;
 use dohle_node::Node;
-use dohle_node::ensemble::zab_peer::{MetadataHandle, SubmitError};
-use dohle_node::peers::broker_connection::OwnKeys;
 use dohle_registry::options::RegistryOptions;
 use dohle_security::{certificate, first_users};
 

@@ -26,25 +26,27 @@ use dohle_controller::MetadataDelta;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::{ConfigResourceType, DirectoryId};
 use dohle_controller::schema::OptionsTables;
+use dohle_coordinator_driver::group_coordinator::GroupCoordinators;
+use dohle_coordinator_driver::share_coordinator::ShareCoordinators;
+use dohle_coordinator_driver::share_partitions::SharePartitions;
+use dohle_coordinator_driver::txn_coordinator::TxnCoordinators;
+use dohle_host::wall_clock;
 use dohle_log::{Admitted, LogConfig, LogManager, ZAB_DIR};
-use dohle_net::http::HttpState;
-use dohle_net::http_access::NodeUsers;
-use dohle_node::coordinators::group_coordinator::GroupCoordinators;
-use dohle_node::coordinators::share_coordinator::ShareCoordinators;
-use dohle_node::coordinators::share_partitions::SharePartitions;
-use dohle_node::coordinators::txn_coordinator::TxnCoordinators;
-use dohle_node::ensemble::zab_link::{LinkOptions, own_subject};
-use dohle_node::ensemble::zab_peer::{
+use dohle_metadata_driver::zab_link::{LinkOptions, own_subject};
+use dohle_metadata_driver::zab_peer::{
     self, MetadataHandle, SubmitError, ZabPeerError, ZabPeerOptions,
 };
-use dohle_node::ensemble::{metadata_repair, zab_settings};
+use dohle_metadata_driver::{metadata_repair, zab_settings};
+use dohle_net::http::HttpState;
+use dohle_net::http_access::NodeUsers;
 use dohle_node::links::Links;
 use dohle_node::monitoring::collectors::NodeCollector;
 use dohle_node::monitoring::readiness::Phase;
-use dohle_node::replicas::partitions::{Partitions, TopicConfigs};
-use dohle_node::replicas::replica_fetcher::{FetcherParts, ReplicaFetchers};
-use dohle_node::replicas::replication_quotas::ReplicationQuotas;
-use dohle_node::{CheckListeners, Node, NodeParts, authorizer, wall_clock};
+use dohle_node::{CheckListeners, Node, NodeParts};
+use dohle_partition_driver::partitions::{Partitions, TopicConfigs};
+use dohle_partition_driver::replica_fetcher::{FetcherParts, ReplicaFetchers};
+use dohle_partition_driver::replication_quotas::ReplicationQuotas;
+use dohle_security::authorizer::configured as authorizer;
 use dohle_service::{Context, Services};
 use dohle_zab::founding::Conflict;
 

@@ -11,7 +11,7 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::{ChangeBroker, Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_log::CheckpointKind;
-use dohle_node::replicas::partitions::Partitions;
+use dohle_partition_driver::partitions::Partitions;
 
 impl Broker {
     /// Shuts down cleanly. Blocks on the disk.

@@ -13,9 +13,9 @@ use crate::stop::join_threads;
 use dohle_base::metrics::{Collect as _, Samples};
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_node::Node;
-use dohle_node::storage::log_cleaner::LogCleaner;
-use dohle_node::storage::maintenance::{self, MaintenanceStop};
-use dohle_node::storage::{directory_failures, disk_monitor, repairs, space_watch};
+use dohle_partition_driver::storage::log_cleaner::LogCleaner;
+use dohle_partition_driver::storage::maintenance::{self, MaintenanceStop};
+use dohle_partition_driver::storage::{directory_failures, disk_monitor, repairs, space_watch};
 use dohle_service::{Context, Service, Stop};
 
 /// One service for all of these threads, because they can wait for each other: all must be signaled before any is joined.

@@ -10,7 +10,7 @@ use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::types::NodeId;
 use dohle_log::ZAB_DIR;
-use dohle_node::ensemble::zab_link::{Address, LinkOptions, voters};
+use dohle_metadata_driver::zab_link::{Address, LinkOptions, voters};
 use dohle_zab::{Hello, PROTOCOL_VERSION, Voters};
 use dohle_zab_log::newest_voters;
 

@@ -6,7 +6,7 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use dohle_base::memory::{Budget, Lease, Purpose};
-use dohle_node::sharing::{Application, Permit, Permits, lease_in_turn};
+use dohle_host::sharing::{Application, Permit, Permits, lease_in_turn};
 
 static RESERVE_TURNS: Permits = Permits::new(1);
 static RESERVE: Semaphore = Semaphore::const_new(8);

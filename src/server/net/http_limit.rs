@@ -14,7 +14,7 @@ use tokio::time::{Sleep, sleep};
 
 use dohle_base::disk::open_files::process_limit;
 use dohle_base::memory::budget;
-use dohle_node::sharing::{Application, Slot, Slots};
+use dohle_host::sharing::{Application, Slot, Slots};
 
 /// The HTTP server buffers up to 400 KB per connection.
 const BUDGET_PER_CONNECTION: usize = 1 << 20;

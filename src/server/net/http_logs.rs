@@ -23,9 +23,9 @@ use crate::http::HttpState;
 use crate::http_caller::Caller;
 use dohle_explain::damage::{OffsetRange, Scope};
 use dohle_node::Node;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
-use dohle_node::storage::repairs::status::{damaged_ranges, damaged_replicas};
+use dohle_partition_driver::partition::Partition;
+use dohle_partition_driver::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
+use dohle_partition_driver::storage::repairs::status::{damaged_ranges, damaged_replicas};
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) fn routes() -> Router<HttpState> {

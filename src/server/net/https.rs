@@ -16,8 +16,8 @@ pub use crate::https_client::{Dialled, dial, dial_to_read, dial_without_key};
 use crate::listener_security::ListenerSecurity;
 use crate::login_audit;
 use dohle_audit_events::{Actor, Via};
+use dohle_host::sharing::{Application, Slots};
 use dohle_node::hooks::Hooks;
-use dohle_node::sharing::{Application, Slots};
 
 /// The most established connections that wait for the HTTP server.
 const BACKLOG: usize = 64;

@@ -9,7 +9,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CipherSuite, ClientConnection, StreamOwned};
 
 use dohle_base::config::{BrokerConfig, PAGES};
-use dohle_node::peers::broker_connection::client_tls;
+use dohle_metadata_driver::peers::broker_connection::client_tls;
 use dohle_security::certificate;
 use dohle_tls::server_certificates::{Authorities, ServerTrust, TrustVerifier};
 use dohle_tls::server_key::ServerKeys;

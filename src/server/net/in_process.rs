@@ -15,8 +15,8 @@ use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
 use crate::transport::Transport;
 use dohle_api::BrokerHosts;
+use dohle_host::log_limit::Repeated;
 use dohle_node::Node;
-use dohle_node::monitoring::log_limit::Repeated;
 use dohle_security::Principal;
 
 /// The client address in logs and request contexts.

@@ -19,8 +19,8 @@ use crate::frame_queue::{self, FrameLease};
 use crate::request_memory;
 use crate::transport::Transport;
 use dohle_base::memory::{Budget, Lease, Purpose};
-use dohle_node::sharing::Application;
-use dohle_node::timer::Timer;
+use dohle_host::sharing::Application;
+use dohle_host::timer::Timer;
 use dohle_protocol::frame::{self, LENGTH_BYTES};
 use dohle_protocol::produce;
 

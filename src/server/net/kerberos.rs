@@ -13,7 +13,7 @@ use ring::rand::{SecureRandom as _, SystemRandom};
 use crate::listener_security::ListenerSecurityError;
 use dohle_base::config::{BrokerConfig, LoginModule};
 use dohle_client::kerberos::files::{Krb5Conf, SYSTEM_KRB5_CONF, read_file};
-use dohle_node::wall_clock;
+use dohle_host::wall_clock;
 use dohle_security::kerberos::{
     Acceptor, Failure, Inputs, MECHANISM, Random, ReplayCache, Service, ServiceSettings,
     ShortNameRules,

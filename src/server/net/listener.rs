@@ -26,12 +26,13 @@ use dohle_api::{BrokerHosts, ConnectionEndpoint};
 use dohle_base::config::BrokerConfig;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::metrics::events::Event;
+use dohle_host::log_limit::{LogLimit, Repeated};
+use dohle_host::monotonic_clock;
+use dohle_host::sharing::{Application, Slots};
+use dohle_metadata_driver::zab_peer::MetadataHandle;
+use dohle_node::Node;
 use dohle_node::clients::networks::Networks;
-use dohle_node::ensemble::zab_peer::MetadataHandle;
-use dohle_node::monitoring::log_limit::{LogLimit, Repeated};
-use dohle_node::sharing::{Application, Slots};
-use dohle_node::storage::descriptor_budget::FileShares;
-use dohle_node::{Node, monotonic_clock};
+use dohle_partition_driver::storage::descriptor_budget::FileShares;
 use dohle_security::quota::Meter;
 use dohle_security::{Principal, peer_login};
 

@@ -34,7 +34,7 @@ pub(crate) fn closed(hooks: &Hooks, actor: impl FnOnce() -> Actor, closed: &Clos
             let mechanism = mechanism.or(certificate.map(|_| CERTIFICATE));
             let user = failure.user.as_deref().or(certificate);
             let reason = match &failure.detail {
-                Some(detail) if !dohle_node::legacy::is_enabled() => {
+                Some(detail) if !dohle_host::legacy::is_enabled() => {
                     format!("{}: {detail}", failure.why)
                 }
                 _ => failure.why.to_owned(),

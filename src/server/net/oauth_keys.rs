@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 
 use dohle_base::config::{BrokerOptions, TokenJudge};
 use dohle_base::url_credentials;
+use dohle_host::{monotonic_clock, wall_clock};
 use dohle_http_client::{ClientTls, HttpClient, is_http_url};
-use dohle_node::{monotonic_clock, wall_clock};
 use dohle_security::jwt::{Bearer, KeySet, Refused, Rules, Token};
 use dohle_security::key_schedule::KeySchedule;
 use dohle_security::oauth::Bearers;

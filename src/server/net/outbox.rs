@@ -14,7 +14,7 @@ use dohle_base::disk::storage::{is_cached, read_exact_at, read_exact_cached_at};
 use dohle_base::memory::{Budget, Purpose};
 use dohle_client::tls_io::{BATCH_BYTES, RECORD_BYTES};
 use dohle_log::NotCached;
-use dohle_node::storage::cold_reads::ColdReads;
+use dohle_partition_driver::storage::cold_reads::ColdReads;
 
 /// A file range up to this size is copied and sent with the surrounding bytes: one `pread` and one `send` cost less than a `send`, a `sendfile`
 /// and another `send`.

@@ -20,8 +20,8 @@ use crate::listener_security::ListenerSecurityError;
 use crate::oauth_keys::Authority;
 use dohle_base::config::{BrokerConfig, Password, TokenJudge};
 use dohle_base::url_credentials;
+use dohle_host::wall_clock;
 use dohle_http_client::{HttpClient, HttpError, is_http_url};
-use dohle_node::wall_clock;
 use dohle_security::Principal;
 use dohle_security::oidc::{
     Attempt, BrowserRequest, Client, Cookies, LoggedOut, LoginError, Provider, Session,

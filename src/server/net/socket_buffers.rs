@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::socket_options::{round_trip_time, set_max_window, unlock_receive_buffer};
 use dohle_base::config::BrokerConfig;
-use dohle_node::sharing::{Application, Slot, Slots};
+use dohle_host::sharing::{Application, Slot, Slots};
 
 const KIB: usize = 1024;
 const MIB: usize = 1024 * KIB;

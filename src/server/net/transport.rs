@@ -20,8 +20,8 @@ use crate::outbox::{Outbox, Part, Sending};
 use crate::socket_buffers::SocketBuffers;
 use crate::tls_records::RecordReader;
 use dohle_client::tls_io;
-use dohle_node::sharing::{Application, Slot};
-use dohle_node::storage::cold_reads::ColdReads;
+use dohle_host::sharing::{Application, Slot};
+use dohle_partition_driver::storage::cold_reads::ColdReads;
 
 #[derive(Debug)]
 enum Stream {

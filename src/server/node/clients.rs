@@ -12,5 +12,3 @@ pub(crate) mod denials;
 pub mod legacy_clients;
 pub mod networks;
 pub mod zone_state;
-
-pub use dohle_host::listen;

@@ -11,11 +11,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::Node;
 use crate::hooks::Hooks;
 use crate::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
-use crate::{Node, long_work, monotonic_clock};
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
+use dohle_host::{long_work, monotonic_clock};
 use dohle_protocol::messages::DescribeClusterRequest;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

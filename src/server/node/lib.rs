@@ -1,4 +1,4 @@
-//! The node: it connects the ensemble, the replicas and the coordinators, and re-exports their modules.
+//! The node: it connects the ensemble, the replicas and the coordinators.
 //!
 //! Every request gets the same `Node` handle. Decisions belong in the state machines, where they can be tested without sockets or clocks.
 
@@ -16,11 +16,6 @@ pub mod testing;
 pub mod topic_lists;
 pub mod zones;
 
-pub use dohle_coordinator_driver as coordinators;
-pub use dohle_host::{clock, legacy, long_work, monotonic_clock, sharing, timer, wall_clock};
-pub use dohle_metadata_driver::peers;
-pub use dohle_partition_driver::{self as replicas, storage};
-pub use dohle_security::authorizer::configured as authorizer;
 pub use node::{CheckListeners, Node, NodeParts};
 
 /// Builds the main async runtime: work stealing across `worker.threads` threads, by default one per processor. This is the only place that

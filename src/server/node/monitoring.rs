@@ -1,4 +1,4 @@
-//! Metrics, readiness and rate-limited logging.
+//! Metrics and readiness.
 
 pub mod collectors;
 pub mod memory_report;
@@ -9,5 +9,3 @@ pub mod slow_replicas;
 pub mod tiers;
 mod topic_rates;
 pub mod traffic;
-
-pub use dohle_host::log_limit;

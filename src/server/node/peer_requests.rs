@@ -12,8 +12,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::Node;
-use crate::peers::broker_connection::ConnectionError;
 use dohle_base::types::NodeId;
+use dohle_metadata_driver::peers::broker_connection::ConnectionError;
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// The tagged field for every request that is not in `OWN_TAGS`. The first line of its value is `PeerRequest::NAME`.

@@ -9,7 +9,7 @@ use dohle_controller::image::MetadataImage;
 
 use crate::Node;
 use crate::clients::client_metrics::{Client, ClientMetrics, Wanted};
-use crate::peers::broker_connection::{ConnectionError, InterBrokerRequest};
+use dohle_metadata_driver::peers::broker_connection::{ConnectionError, InterBrokerRequest};
 
 impl Node {
     pub async fn ask_broker<R: InterBrokerRequest>(

@@ -8,17 +8,8 @@
     reason = "test code"
 )]
 
-use crate::coordinators::group_coordinator::GroupCoordinators;
-use crate::coordinators::share_coordinator::ShareCoordinators;
-use crate::coordinators::share_partitions::SharePartitions;
-use crate::coordinators::txn_coordinator::TxnCoordinators;
-use crate::coordinators::txn_markers;
-use crate::ensemble::zab_peer::{self, OpenLimits, ZabPeerOptions};
 use crate::hooks::Hooks;
 use crate::links::Links;
-use crate::peers::broker_connection::OwnKeys;
-use crate::replicas::partitions::Partitions;
-use crate::replicas::replication_quotas::ReplicationQuotas;
 use crate::{CheckListeners, Node, NodeParts};
 use arc_swap::ArcSwap;
 use dohle_base::config::BrokerConfig;
@@ -30,7 +21,16 @@ use dohle_base::types::NodeId;
 use dohle_controller::schema::OptionsTables;
 use dohle_controller::testing::registration;
 use dohle_controller::{Command, MetadataDelta, MetadataImage, Reply, Settings};
+use dohle_coordinator_driver::group_coordinator::GroupCoordinators;
+use dohle_coordinator_driver::share_coordinator::ShareCoordinators;
+use dohle_coordinator_driver::share_partitions::SharePartitions;
+use dohle_coordinator_driver::txn_coordinator::TxnCoordinators;
+use dohle_coordinator_driver::txn_markers;
 use dohle_log::LogManager;
+use dohle_metadata_driver::peers::broker_connection::OwnKeys;
+use dohle_metadata_driver::zab_peer::{self, OpenLimits, ZabPeerOptions};
+use dohle_partition_driver::partitions::Partitions;
+use dohle_partition_driver::replication_quotas::ReplicationQuotas;
 use dohle_zab::{self as zab, Voters};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

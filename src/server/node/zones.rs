@@ -10,12 +10,12 @@ use futures_util::future::BoxFuture;
 use crate::Node;
 use crate::clients::client_activity::Activity;
 pub use crate::clients::zone_state::ConnectionState;
-use crate::replicas::partition::Partition;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::{MetadataImage, PartitionState};
 use dohle_explain::zones::Report;
 use dohle_log::FetchedSlice;
+use dohle_partition_driver::partition::Partition;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
 
 /// A client that is not a node of this cluster.

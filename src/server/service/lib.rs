@@ -19,8 +19,8 @@ use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
-use dohle_node::replicas::remote_log::RemoteLog;
-use dohle_node::replicas::replica_fetcher::ReplicaFetchers;
+use dohle_partition_driver::remote_log::RemoteLog;
+use dohle_partition_driver::replica_fetcher::ReplicaFetchers;
 
 /// A part of a node that owns its state, hooks, HTTP routes, tasks and metrics. The methods are in the order of their first call.
 pub trait Service: Send + Sync {

@@ -3,7 +3,7 @@
 mod example;
 
 use super::*;
-use dohle_node::replicas::replica_fetcher::FetcherParts;
+use dohle_partition_driver::replica_fetcher::FetcherParts;
 
 type Events = Arc<Mutex<Vec<String>>>;
 

@@ -15,10 +15,10 @@ use crate::topics::record_counts::RecordCounts;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_client::{Client, ClientError};
 use dohle_controller::image::MetadataImage;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
 use dohle_node::Node;
-use dohle_node::ensemble::zab_peer::MetadataHandle;
 
 /// Limits concurrent record reads, because each can keep a thread busy. Further reads wait.
 const READERS: usize = 4;

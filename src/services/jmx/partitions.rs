@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::page::Page;
 use dohle_controller::PartitionState;
 use dohle_node::Node;
-use dohle_node::replicas::partition::Partition;
+use dohle_partition_driver::partition::Partition;
 
 #[derive(Clone, Copy, Default)]
 struct Leadership {

@@ -10,7 +10,7 @@ use crate::page::Page;
 use crate::statistics::Rates;
 use dohle_base::error::ErrorCode;
 use dohle_base::metrics::events::Event;
-use dohle_node::replicas::partition::TopicCounters;
+use dohle_partition_driver::partition::TopicCounters;
 
 const PREFIX: &str = "server_brokertopicmetrics";
 const METERS: [&str; 8] = [

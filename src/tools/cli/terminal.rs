@@ -163,7 +163,7 @@ pub fn println_line(line: &str) {
 
 /// Prints a line that the scripts of `DOHLE_LEGACY` do not expect. With that variable, it goes to standard error.
 pub fn println_added(line: &str) {
-    match dohle_node::legacy::is_enabled() {
+    match dohle_host::legacy::is_enabled() {
         true => print_error(line),
         false => println_line(line),
     }

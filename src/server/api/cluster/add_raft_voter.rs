@@ -14,7 +14,7 @@ use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::ApiError;
-use dohle_node::ensemble::zab_peer::AddVoter;
+use dohle_metadata_driver::zab_peer::AddVoter;
 use dohle_protocol::messages::{AddRaftVoterRequest, AddRaftVoterResponse};
 use dohle_security::Operation;
 

@@ -17,7 +17,7 @@ use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{TimestampMs, Zxid};
 use dohle_controller::command::ApiError;
-use dohle_node::ensemble::zab_peer::{Quorum, QuorumMember};
+use dohle_metadata_driver::zab_peer::{Quorum, QuorumMember};
 use dohle_security::Operation;
 
 /// KRaft's metadata topic. The name stays reserved, so that no topic is mistaken for it.

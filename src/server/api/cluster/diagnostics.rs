@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::RequestContext;
+use dohle_coordinator_driver::internal_topics::missing_replicas;
 use dohle_explain::client_state::NameKind;
 use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
@@ -18,11 +19,10 @@ use dohle_explain::tiers::{self, Query, Subject};
 use dohle_explain::{
     declared_access, low_space, memory, slow_replicas, stalled_disk, traffic, zones,
 };
-use dohle_node::coordinators::internal_topics::missing_replicas;
 use dohle_node::monitoring::memory_report;
 use dohle_node::monitoring::tiers::remote_usages;
-use dohle_node::storage::disk_monitor;
-use dohle_node::storage::repairs::status::damaged_replicas;
+use dohle_partition_driver::storage::disk_monitor;
+use dohle_partition_driver::storage::repairs::status::damaged_replicas;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
@@ -34,7 +34,7 @@ fn slow_replicas_field(
     let is_allowed = ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
         && (topic.is_empty() || ctx.authorize(Operation::Describe, ResourceType::Topic, topic));
     let report = is_allowed.then(|| {
-        dohle_node::long_work::for_partitions(ctx.node.metadata().partition_count(), || {
+        dohle_host::long_work::for_partitions(ctx.node.metadata().partition_count(), || {
             dohle_node::monitoring::slow_replicas::report(&ctx.node, topic)
         })
     })?;
@@ -83,7 +83,7 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
             ctx.node
                 .clients
                 .legacy
-                .recent(dohle_node::monotonic_clock()),
+                .recent(dohle_host::monotonic_clock()),
         );
         fields.extend(usages.map(|usages| (legacy_clients::TAG, usages.into())));
     }

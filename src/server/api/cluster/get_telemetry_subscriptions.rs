@@ -11,8 +11,8 @@ use uuid::Uuid;
 use crate::RequestContext;
 use crate::groups::group_text::wire;
 use dohle_base::types::{TopicId, random_uuid};
+use dohle_host::monotonic_clock;
 use dohle_node::clients::client_metrics::Client;
-use dohle_node::monotonic_clock;
 
 /// zstd, lz4, gzip, snappy. A client uses the first that it supports.
 const COMPRESSION_TYPES: [i8; 4] = [4, 3, 1, 2];

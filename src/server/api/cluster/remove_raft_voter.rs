@@ -8,7 +8,7 @@ use super::add_raft_voter::{check_cluster, check_voter, within};
 use crate::RequestContext;
 use dohle_base::types::NodeId;
 use dohle_controller::command::ApiError;
-use dohle_node::ensemble::zab_peer::RemoveVoter;
+use dohle_metadata_driver::zab_peer::RemoveVoter;
 use dohle_security::Operation;
 
 /// The request has no timeout field.

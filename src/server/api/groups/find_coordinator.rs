@@ -15,7 +15,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::command::ApiError;
 use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
-use dohle_node::coordinators::internal_topics::unavailable;
+use dohle_coordinator_driver::internal_topics::unavailable;
 use dohle_security::{Operation, ResourceType};
 
 const GROUP: i8 = 0;

@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use crate::RequestContext;
 use dohle_base::memory::{Budget, Lease, Purpose, budget};
-use dohle_node::long_work;
-use dohle_node::sharing::lease_in_turn;
+use dohle_host::long_work;
+use dohle_host::sharing::lease_in_turn;
 use dohle_security::quota::QuotaKey;
 
 /// A conversion holds at most this many buffers of its limit: the records in both formats, the codec's buffer and the output.

@@ -13,7 +13,7 @@ use super::{HEADER_BYTES, LegacyRequest, NoResponse};
 use crate::{RequestContext, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
-use dohle_node::long_work;
+use dohle_host::long_work;
 use dohle_protocol::legacy::partitions::{self, Key};
 
 const LATEST: i64 = -1;

@@ -9,7 +9,7 @@ use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_controller::topics::TRANSACTION_STATE;
-use dohle_node::replicas::partition::Partition;
+use dohle_partition_driver::partition::Partition;
 use dohle_partition_logic::copied_producers::{
     Batch, conflicts_with_transaction, has_id_collision, may_collide, must_abort,
 };

@@ -5,7 +5,7 @@ use super::produce::{count_append, topic_name};
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
-use dohle_node::sharing::lease_in_turn;
+use dohle_host::sharing::lease_in_turn;
 use dohle_protocol::decompression_memory::working_bytes;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};

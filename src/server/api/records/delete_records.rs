@@ -25,9 +25,9 @@ use dohle_controller::Reply;
 use dohle_controller::deleted_records::DeletedRecords;
 use dohle_controller::tiers::TierChange;
 use dohle_controller::topics::is_internal;
+use dohle_host::long_work;
 use dohle_log::CheckpointKind;
-use dohle_node::long_work;
-use dohle_node::replicas::partition::Partition;
+use dohle_partition_driver::partition::Partition;
 use dohle_security::{Operation, ResourceType};
 
 /// In a request: delete up to the high watermark.

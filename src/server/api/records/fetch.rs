@@ -28,13 +28,13 @@ use dohle_base::fairness::Holder;
 use dohle_base::memory::budget;
 use dohle_base::metrics::events::Event;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use dohle_host::monotonic_clock;
 use dohle_log::FetchedSlice;
 use dohle_node::clients::client_activity::Activity;
-use dohle_node::monotonic_clock;
-use dohle_node::replicas::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica};
-use dohle_node::replicas::partition::Isolation;
-use dohle_node::storage::repairs::REPAIR_REPLICA_ID;
 use dohle_node::zones::Flow;
+use dohle_partition_driver::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica};
+use dohle_partition_driver::partition::Isolation;
+use dohle_partition_driver::storage::repairs::REPAIR_REPLICA_ID;
 use dohle_partition_logic::fetch_session::{
     Begun, FetchKey, FetchPartition, FetchSession, FetchTopic, FetchedState, SessionKind,
     SessionRequest, session_bytes,

@@ -3,7 +3,7 @@
 //! A report is not a Kafka API. It has no response, and is applied while the follower's fetch is still waiting. An empty report ends that wait.
 
 use crate::{RequestContext, RequestError};
-use dohle_node::long_work;
+use dohle_host::long_work;
 use dohle_partition_logic::replicas::Durable;
 use dohle_protocol::durable_offsets::{DurableOffsets, FlushReport, REPORT_KEY};
 use dohle_security::Operation;

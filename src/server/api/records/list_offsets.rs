@@ -15,10 +15,10 @@ use std::sync::Arc;
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs};
+use dohle_host::long_work;
 use dohle_log::{PartitionLog, TimeSearch};
-use dohle_node::long_work;
-use dohle_node::replicas::leadership_check::Certain;
-use dohle_node::replicas::partition::{LogView, Partition};
+use dohle_partition_driver::leadership_check::Certain;
+use dohle_partition_driver::partition::{LogView, Partition};
 use dohle_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use dohle_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,

@@ -26,11 +26,11 @@ use crate::{RequestContext, RequestError, Response};
 use dohle_base::error::ErrorCode;
 use dohle_base::metrics::events::Event;
 use dohle_base::types::{AppendOrigin, Offset, PartitionId, TimestampMs};
+use dohle_coordinator_driver::txn_partitions::Unverified;
+use dohle_host::long_work;
 use dohle_log::AppendSource;
-use dohle_node::coordinators::txn_partitions::Unverified;
-use dohle_node::long_work;
-use dohle_node::replicas::partition::{CommitOutcome, Partition, ProduceError};
 use dohle_node::zones::{Flow, ForwardedBatch, ForwardedRequest};
+use dohle_partition_driver::partition::{CommitOutcome, Partition, ProduceError};
 use dohle_protocol::frame::encode_response;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::{

@@ -16,7 +16,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicId};
 use dohle_controller::topics::MAX_NAME_LENGTH;
-use dohle_node::monotonic_clock;
+use dohle_host::monotonic_clock;
 use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
 
 /// Batches that were already in flight arrive within this time.
@@ -113,7 +113,7 @@ impl RefusedBatches {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_node::clock::testing::SIMULATED;
+    use dohle_host::clock::testing::SIMULATED;
 
     fn target(index: i32) -> Target {
         Target {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use crate::RequestContext;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::storage::write_window::WritePermit;
+use dohle_partition_driver::partition::Partition;
+use dohle_partition_driver::storage::write_window::WritePermit;
 use dohle_protocol::produce::ProduceRequest;
 
 /// The size from which a request or a batch is large.

@@ -17,10 +17,10 @@ use crate::audit::OldOffsets;
 use crate::groups::group_text::{shared, wire};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
+use dohle_coordinator_driver::share_groups::OfPlaces;
 use dohle_group::consumer::Refusal;
 use dohle_group::share::command::{AlterOffsets, ShareReply, ShareRequest};
 use dohle_group::share::coordinator::Refused;
-use dohle_node::coordinators::share_groups::OfPlaces;
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) async fn handle(

@@ -13,9 +13,9 @@ use crate::RequestContext;
 use crate::groups::group_text::{group_id, shared, wire};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
+use dohle_coordinator_driver::share_progress::Progress;
 use dohle_group::share::command::{ShareReply, ShareRequest};
 use dohle_group::share::session::Place;
-use dohle_node::coordinators::share_progress::Progress;
 use dohle_protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
 };

@@ -19,9 +19,9 @@ use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::{Holder, pattern};
 use dohle_base::types::{PartitionId, TopicId};
+use dohle_coordinator_driver::share_partitions::{Fetched, ShareFetch, share_fetch};
 use dohle_group::share::partition::Wanted;
 use dohle_group::share::session::{FINAL_EPOCH, INITIAL_EPOCH, Listed, Place, SessionKey};
-use dohle_node::coordinators::share_partitions::{Fetched, ShareFetch, share_fetch};
 use dohle_protocol::messages::share_fetch_response::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
 };

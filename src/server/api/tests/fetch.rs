@@ -12,7 +12,7 @@ use crate::testing::{context, make_topic, node};
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{Offset, TimestampMs};
-use dohle_node::clock::testing::SIMULATED;
+use dohle_host::clock::testing::SIMULATED;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

@@ -20,7 +20,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, PartitionId, TimestampMs};
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_controller::{Command, PartitionState};
-use dohle_node::replicas::partition::Partition;
+use dohle_partition_driver::partition::Partition;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 use dohle_security::acl::{Acl, PatternType, Permission};

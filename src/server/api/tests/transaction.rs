@@ -23,7 +23,7 @@ use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, Timestam
 use dohle_log::test_log::{batch, flush};
 use dohle_log::test_txn::{txn_batch, txn_marker};
 use dohle_node::Node;
-use dohle_node::replicas::partition::Partition;
+use dohle_partition_driver::partition::Partition;
 use dohle_protocol::messages::ListOffsetsRequest;
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 

@@ -11,7 +11,7 @@ use super::metadata::{KEY, adapt_leaders, describe};
 use crate::{RequestContext, RequestError, Response, ResponsePart, encode};
 use dohle_base::error::ErrorCode;
 use dohle_controller::image::MetadataImage;
-use dohle_node::long_work;
+use dohle_host::long_work;
 use dohle_node::topic_lists::{ListKey, ListedTopic, TopicList};
 use dohle_protocol::messages::wire::Sink as _;
 use dohle_protocol::{guard, schema};

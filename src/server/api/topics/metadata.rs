@@ -30,7 +30,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::partitions::proxies;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topics::{is_internal, validate_name};
-use dohle_node::long_work;
+use dohle_host::long_work;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 

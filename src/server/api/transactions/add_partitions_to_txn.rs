@@ -20,7 +20,7 @@ use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::topics::is_internal;
-use dohle_node::coordinators::txn_partitions::by_partition;
+use dohle_coordinator_driver::txn_partitions::by_partition;
 use dohle_partition_logic::copied_producers::must_abort;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};

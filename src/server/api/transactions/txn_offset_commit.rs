@@ -12,11 +12,11 @@ use crate::groups::offset_commit::{ResponseBuilder, check};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_coordinator_driver::txn_partitions::{TransactionWriter, Unverified};
 use dohle_group::command::{
     OffsetCommit, Reply, Request, TxnOffsetCommit, append_error_for_clients,
 };
 use dohle_log::NewTransaction;
-use dohle_node::coordinators::txn_partitions::{TransactionWriter, Unverified};
 use dohle_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicPartition};
+use dohle_coordinator_driver::txn_markers;
+use dohle_coordinator_driver::txn_partitions::by_partition;
 use dohle_group::coordinator::TransactionEnd;
-use dohle_node::coordinators::txn_markers;
-use dohle_node::coordinators::txn_partitions::by_partition;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::messages::write_txn_markers_request::WritableTxnMarker;
 use dohle_protocol::messages::write_txn_markers_response::{

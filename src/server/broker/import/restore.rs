@@ -38,7 +38,7 @@ use dohle_controller::command::{Command, ConfigEntry};
 use dohle_controller::links::{LinkCommand, MirrorTopic};
 use dohle_controller::records::{ConfigRecord, ConfigResourceType, ProducerIdsRecord};
 use dohle_controller::{MetadataImage, Record, tiers};
-use dohle_node::ensemble::standalone::RecoveredNode;
+use dohle_metadata_driver::standalone::RecoveredNode;
 use dohle_tiered::ownership::offline::supersede;
 pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Scope, Status};
 use dohle_tiered::restore::{Original, TopicPlan};

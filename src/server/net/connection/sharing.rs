@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::Connection;
-use dohle_node::long_work::processors;
-use dohle_node::sharing::{Application, Permits};
+use dohle_host::long_work::processors;
+use dohle_host::sharing::{Application, Permits};
 use dohle_protocol::produce;
 
 /// After this much work, a connection lets the others on its thread run. Tokio counts only reads, and one read can hold hundreds of requests.

@@ -15,7 +15,7 @@ use super::*;
 use crate::listener_security::ListenerSecurity;
 use dohle_api::testing::node;
 use dohle_base::config::BrokerConfig;
-use dohle_node::peers::broker_connection::client_tls;
+use dohle_metadata_driver::peers::broker_connection::client_tls;
 
 /// Both ends of a TLS connection, with no handshake data left to read.
 async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {

@@ -15,8 +15,8 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers;
 use dohle_controller::command::ApiError;
+use dohle_metadata_driver::zab_peer::balance_status;
 use dohle_node::ensemble::balancer;
-use dohle_node::ensemble::zab_peer::balance_status;
 
 pub(super) fn routes() -> Router<HttpState> {
     Router::new()

@@ -14,8 +14,8 @@ use serde_json::Value;
 
 use super::HttpState;
 use crate::http_caller::{Caller, HIDDEN_DETAILS};
-use dohle_node::ensemble::zab_peer::view;
-use dohle_node::storage::repairs::status::repairable_replicas;
+use dohle_metadata_driver::zab_peer::view;
+use dohle_partition_driver::storage::repairs::status::repairable_replicas;
 
 pub(super) fn routes() -> Router<HttpState> {
     Router::new()

@@ -6,9 +6,9 @@ use tokio::net::TcpStream;
 use super::*;
 use crate::http_access::Users;
 use dohle_audit_events::{Event, Queue};
+use dohle_host::wall_clock;
 use dohle_node::hooks::{EventHook, Hooks};
 use dohle_node::monitoring::readiness::Phase;
-use dohle_node::wall_clock;
 use dohle_security::authorizer::Requester;
 use dohle_security::http_login::basic;
 

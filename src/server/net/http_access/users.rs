@@ -12,7 +12,7 @@ use arc_swap::ArcSwap;
 use crate::listener_security::{Sasl, Secured};
 use dohle_base::config::PAGES;
 use dohle_controller::records;
-use dohle_node::ensemble::zab_peer::MetadataHandle;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_security::acl::{AclSet, PatternType, Permission};
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::sasl::Mechanism;

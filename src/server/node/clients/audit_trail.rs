@@ -4,7 +4,7 @@ use super::audit_subjects::Subject;
 pub use super::audit_watch::{Trail, Watch, change_log_level};
 use crate::Node;
 use crate::hooks::Hooks;
-pub use dohle_audit_events::Actor;
+use dohle_audit_events::Actor;
 use dohle_audit_events::changes::{Changes, Resource, State};
 use dohle_base::types::TopicPartition;
 

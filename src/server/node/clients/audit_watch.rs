@@ -9,11 +9,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::audit_subjects::Subject;
-use crate::ensemble::zab_peer::MetadataHandle;
 use dohle_audit_events::changes::{Changes, Resource, State};
 use dohle_base::logging::LogLevels;
 use dohle_controller::command::Command;
 use dohle_controller::image::MetadataImage;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
 
 tokio::task_local! {
     static CURRENT: Trail;
@@ -43,7 +43,7 @@ impl Trail {
     pub fn take(&self) -> Changes {
         let mut changes = std::mem::take(&mut *self.0.lock());
         // An uncertain request gets an event even if it changed nothing.
-        changes.is_uncertain |= crate::legacy::is_enabled();
+        changes.is_uncertain |= dohle_host::legacy::is_enabled();
         changes
     }
 }

@@ -12,11 +12,11 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
-use crate::monotonic_clock;
-use crate::replicas::fetch_waiter::FetchInterrupt;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::state_machine::Tick;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
+use dohle_host::monotonic_clock;
+use dohle_partition_driver::fetch_waiter::FetchInterrupt;
 use dohle_security::Principal;
 
 /// Rates cover a sliding window of this many intervals. The last interval is still in progress.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use crate::monitoring::log_limit::Repeated;
+use dohle_host::log_limit::Repeated;
 use dohle_security::{Operation, Principal, ResourceType};
 
 #[derive(Debug, Default)]

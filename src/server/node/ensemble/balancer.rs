@@ -17,9 +17,7 @@ use tokio::sync::watch;
 
 pub use self::exchange::register_handlers;
 pub use self::status::Status;
-use super::zab_settings;
-use crate::clock::monotonic_clock;
-use crate::long_work;
+use dohle_metadata_driver::zab_settings;
 use crate::node::Node;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::balance::elections::Elections;
@@ -28,6 +26,8 @@ use dohle_controller::command::{Command, Reply};
 use dohle_controller::disk_health;
 use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
+use dohle_host::clock::monotonic_clock;
+use dohle_host::long_work;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between plans is at least this multiple of the planning time, so large clusters are planned less often.

@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::Instant;
 
 use crate::node::Node;
-use crate::replicas::partition::Partition;
 use dohle_base::disk::Refused;
 use dohle_base::memory::budget;
 use dohle_base::metrics::{Collect, Samples, table};
@@ -14,6 +13,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::balance::steps;
 use dohle_controller::image::MetadataImage;
 use dohle_host::log_limit::LogLimit;
+use dohle_partition_driver::partition::Partition;
 use dohle_partition_logic::quota::Side;
 use dohle_txn::TransactionState;
 use dohle_zab::Role;
@@ -55,7 +55,7 @@ impl Collect for NodeCollector {
         ensemble(&node, samples);
         replication_quotas(&node, samples);
         log_dirs(&node, samples);
-        crate::storage::repairs::status::collect(&node.replicas, samples);
+        dohle_partition_driver::storage::repairs::status::collect(&node.replicas, samples);
         topics(&node, samples);
         partitions(&node, samples);
         groups(&node, samples);
@@ -72,7 +72,7 @@ impl Collect for NodeCollector {
             samples.push(table::CLIENT_STATE, &labels, held.ratio());
         }
         node.client_metrics
-            .collect(samples, crate::monotonic_clock());
+            .collect(samples, dohle_host::monotonic_clock());
     }
 }
 

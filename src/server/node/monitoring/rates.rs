@@ -173,7 +173,7 @@ fn take_sample(node: &Node) -> CounterSample {
 pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     loop {
         let topic_count = node.metadata().topic_count();
-        let sample = crate::long_work::for_partitions(topic_count, || take_sample(&node));
+        let sample = dohle_host::long_work::for_partitions(topic_count, || take_sample(&node));
         node.rates.add(sample);
         tokio::select! {
             () = tokio::time::sleep(SAMPLE_INTERVAL) => {}

@@ -9,12 +9,12 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use serde_json::{Value, json};
 
-use crate::ensemble::zab_peer::{Contact, MetadataHandle};
-use crate::replicas::partitions::Partitions;
 use dohle_base::disk::Refused;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_controller::disk_health::Speed;
 use dohle_log::RecoveryProgress;
+use dohle_metadata_driver::zab_peer::{Contact, MetadataHandle};
+use dohle_partition_driver::partitions::Partitions;
 
 /// A node's lifecycle phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

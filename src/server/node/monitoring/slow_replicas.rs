@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use crate::Node;
-use crate::replicas::partition::Partition;
 use dohle_base::config::quorum_options::{is_requested, own_value};
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides};
 use dohle_base::metrics::{Samples, table};
@@ -13,6 +12,7 @@ use dohle_controller::configs::quorum::contradiction;
 use dohle_controller::records::ConfigResourceType::Topic;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::slow_replicas::{DiskSpeed, Report};
+use dohle_partition_driver::partition::Partition;
 
 fn lags(partitions: &[Arc<Partition>]) -> Report {
     let mut report = Report::default();

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use crate::replicas::partitions::Partitions;
 use dohle_explain::traffic::Throughput;
+use dohle_partition_driver::partitions::Partitions;
 
 /// Records in, bytes in, records out and bytes out.
 type Counters = [u64; 4];
@@ -33,7 +33,7 @@ impl Sample {
             }
         }
         Self {
-            at_ms: crate::monotonic_clock().0,
+            at_ms: dohle_host::monotonic_clock().0,
             topics,
         }
     }

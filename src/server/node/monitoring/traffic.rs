@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::long_work;
 use crate::node::Node;
 use dohle_explain::traffic::{Query, Report, TopicReport};
+use dohle_host::long_work;
 
 /// The result of a query, as JSON. It names all topics, groups and clients, so only cluster nodes may receive it.
 pub fn respond(node: &Node, query: &Query) -> Option<Vec<u8>> {

@@ -19,9 +19,9 @@ use dohle_base::types::{Offset, TimestampMs};
 use dohle_log::TimestampOffset;
 use dohle_node::hooks::{AppendHook, Batch, EventHook, Rejection, Verdict};
 use dohle_node::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
-use dohle_node::replicas::fetch_waiter::FetchWaiter;
-use dohle_node::replicas::partition::ReadRequest;
-use dohle_node::replicas::remote_log::{RemoteRange, RemoteRead};
+use dohle_partition_driver::fetch_waiter::FetchWaiter;
+use dohle_partition_driver::partition::ReadRequest;
+use dohle_partition_driver::remote_log::{RemoteRange, RemoteRead};
 use dohle_tiered_logic::TierKey;
 
 dohle_base::service_options! {

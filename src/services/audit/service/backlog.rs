@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::hooks::SharedQueue;
 use dohle_audit_events::Event;
 use dohle_base::memory::{Lease, Purpose, budget};
-use dohle_node::wall_clock;
+use dohle_host::wall_clock;
 
 /// How often a writer polls its queue. Polling saves requests the cost of waking the writer, and lets one flush cover many events.
 pub(crate) const WRITE_INTERVAL: Duration = Duration::from_millis(200);

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use crate::options::AuditOptions;
 use dohle_audit_events::{Event, Queue};
 use dohle_base::config::BrokerConfig;
+use dohle_host::wall_clock;
 use dohle_node::hooks::{AccessHook, EventHook};
-use dohle_node::wall_clock;
 use dohle_security::{Operation, ResourceType, audit_topic};
 
 /// The lock is never held during I/O.

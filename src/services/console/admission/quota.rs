@@ -15,8 +15,9 @@ use parking_lot::Mutex;
 
 use crate::admission::viewer::Viewer;
 use crate::state::ConsoleState;
+use dohle_host::monotonic_clock;
+use dohle_node::Node;
 use dohle_node::clients::client_quotas::Used;
-use dohle_node::{Node, monotonic_clock};
 use dohle_security::Principal;
 use dohle_security::quota::QuotaKey;
 

@@ -20,8 +20,8 @@ use dohle_base::types::NodeId;
 use dohle_client::facts::soon;
 use dohle_client::{Client, To};
 use dohle_controller::image::MetadataImage;
-use dohle_node::ensemble::zab_peer::balance_status::Spread;
-use dohle_node::ensemble::zab_peer::view;
+use dohle_metadata_driver::zab_peer::balance_status::Spread;
+use dohle_metadata_driver::zab_peer::view;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()

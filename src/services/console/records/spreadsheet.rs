@@ -29,7 +29,7 @@ const FORMULA_PREFIXES: [char; 8] = [
 fn cell(text: &str) -> String {
     if text.starts_with('-')
         && text.parse::<serde_json::Number>().is_ok()
-        && !dohle_node::legacy::is_enabled()
+        && !dohle_host::legacy::is_enabled()
     {
         return format!("\"{text}\"");
     }

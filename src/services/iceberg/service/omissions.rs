@@ -19,7 +19,7 @@ use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_explain::tables::{Gap, GapCause, TableStatus};
 use dohle_iceberg_logic::{Progress, Result};
 use dohle_node::Node;
-use dohle_node::replicas::partition::Partition;
+use dohle_partition_driver::partition::Partition;
 
 const MAX_ATTEMPTS: u64 = 60;
 const BACKOFF_STEP_MS: u64 = 100;

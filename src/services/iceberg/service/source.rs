@@ -28,8 +28,8 @@ use dohle_controller::table_offsets::TableOffsets;
 use dohle_iceberg_logic::rows::{SchemaId, SchemaLookup};
 use dohle_iceberg_logic::{LogEpochs, Position, Read, Result, Source, TableError};
 use dohle_node::Node;
-use dohle_node::replicas::fetch_waiter::FetchWaiter;
-use dohle_node::replicas::partition::{Isolation, Partition, ReadRequest};
+use dohle_partition_driver::fetch_waiter::FetchWaiter;
+use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
 
 const READ_BYTES: usize = 1 << 20;
 /// The download continues after this time, so the next job may find it complete.

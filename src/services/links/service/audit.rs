@@ -1,11 +1,12 @@
 //! Records the changes that a cluster link makes on its own, under the principal `Link:NAME`.
 
+use dohle_audit_events::Actor;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::LinkCommand;
+use dohle_metadata_driver::zab_peer::SubmitError;
 use dohle_node::Node;
-use dohle_node::clients::audit_trail::{self, Actor};
-use dohle_node::ensemble::zab_peer::SubmitError;
+use dohle_node::clients::audit_trail;
 
 pub(crate) async fn submit(node: &Node, command: Command) -> Result<Reply, SubmitError> {
     match describe(&node.metadata(), &command) {

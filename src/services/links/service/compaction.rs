@@ -9,8 +9,9 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::links::compaction::{CompactedAhead, Tombstones, is_compacted};
 use dohle_controller::links::{LinkedTopic, MirrorState};
 use dohle_controller::records::ConfigResourceType;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::{Node, wall_clock};
+use dohle_host::wall_clock;
+use dohle_node::Node;
+use dohle_partition_driver::partition::Partition;
 use dohle_partition_logic::fetcher::FollowedPartition;
 use dohle_partition_logic::mirror_compaction::{
     Gap, GapWatch, OpenTransaction, doubtful_transaction,

@@ -24,12 +24,12 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{
     Link, LinkCommand, MirrorState, Note, PartitionTrouble, RaiseEpoch, Report, Trouble,
 };
+use dohle_host::{monotonic_clock, wall_clock};
 use dohle_log::AppendError;
 use dohle_node::Node;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::replicas::partition::mirroring::{FromSource, MirrorError};
-use dohle_node::storage::checkpoints::Beginning;
-use dohle_node::{monotonic_clock, wall_clock};
+use dohle_partition_driver::partition::Partition;
+use dohle_partition_driver::partition::mirroring::{FromSource, MirrorError};
+use dohle_partition_driver::storage::checkpoints::Beginning;
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetcher::{FollowedPartition, NextFetch, Position};
 use dohle_partition_logic::mirror_compaction::GapWatch;

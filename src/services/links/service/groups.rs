@@ -24,11 +24,11 @@ use dohle_controller::command::{Command, CreateTopics};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_coordinator_driver::coordinator::holders;
 use dohle_group::command::{OffsetDelete, Reply, Request};
 use dohle_group::share::command::{ShareReply, ShareRequest};
 use dohle_node::Node;
 use dohle_node::clients::audit_trail::record_copied_offsets;
-use dohle_node::coordinators::coordinator::holders;
 use dohle_partition_logic::link_lifecycle::{is_coordinator, owner};
 use dohle_partition_logic::mirrored_commits::{
     Commit, Forward, is_returned, needs_renewal, to_copy,

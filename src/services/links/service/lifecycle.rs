@@ -16,7 +16,8 @@ use super::{
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::links::Link;
-use dohle_node::{Node, monotonic_clock};
+use dohle_host::monotonic_clock;
+use dohle_node::Node;
 use dohle_partition_logic::link_lifecycle::LifeCycle;
 use dohle_partition_logic::link_lifecycle::blocker::Blocker;
 use dohle_partition_logic::link_lifecycle::query::{

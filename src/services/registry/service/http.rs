@@ -21,13 +21,14 @@ use crate::peer::RETRY_TIMEOUT;
 use crate::replica::Snapshot;
 use crate::{Registry, blocking, memory, owner, starting};
 use dohle_audit_events::Via;
+use dohle_host::legacy;
 use dohle_net::http::{HttpState, is_registry_client};
 use dohle_net::http_access::Visitor;
 use dohle_net::http_audit;
 use dohle_net::http_caller::{Caller, Denied};
 use dohle_net::http_routes::{Authorization, Routes};
 use dohle_net::same_site::{is_own_name, is_same_origin};
-use dohle_node::{Node, legacy};
+use dohle_node::Node;
 use dohle_registry_logic::{
     Change, Environment, Error, Origin, ROOTS, Request, answer, decide, existing_registration,
     route, route_legacy,

@@ -18,7 +18,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_log::ZAB_DIR;
 use dohle_node::Node;
-use dohle_node::replicas::partition::{
+use dohle_partition_driver::partition::{
     CommitOutcome, Isolation, Partition, ProduceError, ReadRequest,
 };
 use dohle_protocol::batch_builder::BatchBuilder;

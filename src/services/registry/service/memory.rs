@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::Registry;
 use crate::replica::MAX_DECOMPRESSED_BYTES;
 use dohle_base::memory::{Cache, Lease, Purpose, budget};
-use dohle_node::monitoring::log_limit::LogLimit;
+use dohle_host::log_limit::LogLimit;
 use dohle_protocol::compression::{Compression, DecompressError};
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::{BatchError, BatchHeader};

@@ -12,9 +12,9 @@ use dohle_base::state_machine::{Tick, Timers};
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{MetadataDelta, MetadataImage, TopicImage};
-use dohle_node::replicas::change_feed::ChangeFeed;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::replicas::partitions::Partitions;
+use dohle_partition_driver::change_feed::ChangeFeed;
+use dohle_partition_driver::partition::Partition;
+use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_logic::partition_changes::Interest;
 use dohle_tiered_logic::TierKey;
 

@@ -13,7 +13,7 @@ use crate::store::Store;
 use dohle_base::memory::Lease;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
-use dohle_node::monotonic_clock;
+use dohle_host::monotonic_clock;
 use dohle_tiered_logic::list::{self, Root, Segment};
 use dohle_tiered_logic::table::SegmentTable;
 use dohle_tiered_logic::{ErrorKind, ObjectId, TierError, TierHead, succession};

@@ -22,7 +22,7 @@ use crate::store::{Store, blocking};
 use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::File;
 use dohle_base::memory::Lease;
-use dohle_node::monotonic_clock;
+use dohle_host::monotonic_clock;
 use dohle_tiered_logic::cache::{CachePolicy, Demand, MEMORY_BYTES};
 use dohle_tiered_logic::list::Segment;
 use dohle_tiered_logic::table::{BatchIndex, CHUNK_BYTES, Chunk, SegmentTable};

@@ -29,8 +29,9 @@ use dohle_base::state_machine::{Now, Tick};
 use dohle_controller::MetadataImage;
 use dohle_controller::command::Reply;
 use dohle_controller::tiers::cluster_directory;
+use dohle_host::monotonic_clock;
 use dohle_log::ZAB_DIR;
-use dohle_node::{Node, monotonic_clock};
+use dohle_node::Node;
 use dohle_tiered_logic::objects::Objects;
 use dohle_tiered_logic::ownership::{
     Access, DiskIdentity, Environment, Guard, OwnershipCommand, Refusal, View,

@@ -267,7 +267,7 @@ impl Archive {
         let tiers: BTreeSet<&String> = partitions
             .filter_map(|partition| partition.tier.as_ref())
             .collect();
-        let now = dohle_node::wall_clock();
+        let now = dohle_host::wall_clock();
         for cluster in self.clusters().await? {
             let (name, is_original) = (cluster.trim_end_matches('/'), cluster == plan.cluster);
             let heartbeat = match self.heartbeat(&cluster).await? {
@@ -327,7 +327,7 @@ impl Archive {
             );
             let heartbeat = match self.heartbeat(cluster).await? {
                 Some(last) => {
-                    let age = age(last.time, dohle_node::wall_clock());
+                    let age = age(last.time, dohle_host::wall_clock());
                     format!("last heartbeat {age} ago")
                 }
                 None => "no heartbeat".to_owned(),

@@ -18,7 +18,7 @@ use crate::ownership::Gate;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::{Samples, table};
 use dohle_bucket::{Bucket, BucketError};
-use dohle_node::monotonic_clock;
+use dohle_host::monotonic_clock;
 use dohle_tiered_logic::backup::BackupStore;
 use dohle_tiered_logic::list::Segment;
 use dohle_tiered_logic::objects::Objects;

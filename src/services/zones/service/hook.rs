@@ -17,13 +17,14 @@ use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::partitions::proxies;
 use dohle_controller::{MetadataImage, PartitionState};
 use dohle_explain::zones::Report;
+use dohle_host::monotonic_clock;
 use dohle_log::FetchedSlice;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::replicas::stub_resolver::StubResolver;
 use dohle_node::zones::{
     Client, ConnectionState, Flow, ForwardedBatch, ForwardedRequest, ZoneHook,
 };
-use dohle_node::{Node, monotonic_clock, peer_requests};
+use dohle_node::{Node, peer_requests};
+use dohle_partition_driver::partition::Partition;
+use dohle_partition_driver::stub_resolver::StubResolver;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
 use dohle_protocol::record_batch::BatchHeader;
 use dohle_zones_logic::forwarder::{Batch, Path};

@@ -11,9 +11,10 @@ use serde::{Deserialize, Serialize};
 use crate::leased::leased;
 use crate::shared::Shared;
 use crate::traffic::StoreRequest;
+use dohle_host::monotonic_clock;
+use dohle_node::Node;
 use dohle_node::hooks::Hooks;
 use dohle_node::peer_requests::{PeerHandler, PeerRequest, PeerResponse};
-use dohle_node::{Node, monotonic_clock};
 use dohle_zones_logic::object;
 use dohle_zones_logic::pointer::ObjectId;
 

@@ -25,7 +25,7 @@ use dohle_base::types::TopicId;
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{MetadataDelta, MetadataImage};
-use dohle_node::monotonic_clock;
+use dohle_host::monotonic_clock;
 use dohle_zones_logic::admission::UnknownProducers;
 use dohle_zones_logic::cache::BatchCache;
 use dohle_zones_logic::pointer::ObjectId;

@@ -24,10 +24,11 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::zones::{Cause, Report};
-use dohle_node::monitoring::log_limit::Repeated;
-use dohle_node::replicas::partition::Partition;
+use dohle_host::log_limit::Repeated;
+use dohle_host::monotonic_clock;
+use dohle_node::Node;
 use dohle_node::zones::Flow;
-use dohle_node::{Node, monotonic_clock};
+use dohle_partition_driver::partition::Partition;
 use dohle_zones_logic::uploader::Fallback;
 use meter::{Event, FALLBACKS, Meter};
 

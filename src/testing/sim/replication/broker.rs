@@ -14,12 +14,12 @@ use dohle_controller::MetadataDelta;
 use dohle_controller::command::DirectoryAssignment;
 use dohle_controller::records::DirectoryId;
 use dohle_log::{CheckpointKind, LogConfig, LogManager, PartitionLog, RecoveryProgress};
-use dohle_node::replicas::lease::HeldLease;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::replicas::partitions::{Partitions, TopicConfigs};
-use dohle_node::storage::directory_assignments::NotAssigned;
-use dohle_node::storage::flusher::manual::ManualFlusher;
-use dohle_node::storage::replica_mover::MoveContext;
+use dohle_metadata_driver::lease::HeldLease;
+use dohle_partition_driver::partition::Partition;
+use dohle_partition_driver::partitions::{Partitions, TopicConfigs};
+use dohle_partition_driver::storage::directory_assignments::NotAssigned;
+use dohle_partition_driver::storage::flusher::manual::ManualFlusher;
+use dohle_partition_driver::storage::replica_mover::MoveContext;
 
 /// The size of each of the two journal files, enough for a few dozen flushes.
 const JOURNAL_BYTES: u64 = 8 << 10;

@@ -12,7 +12,7 @@ use super::producer::{Batch, Producer};
 use super::versions::Version;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, TopicId};
-use dohle_node::replicas::partition::CommitOutcome;
+use dohle_partition_driver::partition::CommitOutcome;
 
 /// The maximum number of broken connections whose last batches may still arrive.
 const MAX_STRAYS: usize = 8;

@@ -19,7 +19,7 @@ use dohle_controller::quorum::AlterQuorum;
 use dohle_controller::records::{ConfigResourceType, DirectoryId, FeatureLevelRecord, Record};
 use dohle_controller::testing::{cluster_of, commit, partition_of, registration, run};
 use dohle_controller::{MetadataDelta, PartitionState};
-use dohle_node::clock::testing::SIMULATED;
+use dohle_host::clock::testing::SIMULATED;
 
 pub(super) const NODES: i32 = 5;
 const LAG_MS: i64 = 200;

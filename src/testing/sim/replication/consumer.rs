@@ -7,7 +7,7 @@ use super::history::History;
 use super::mutation::Mutation;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
-use dohle_node::replicas::partition::{Isolation, ReadRequest};
+use dohle_partition_driver::partition::{Isolation, ReadRequest};
 
 #[derive(Debug)]
 pub(super) struct Consumer {

@@ -20,7 +20,7 @@ use dohle_controller::quorum::{AlterQuorum, QuorumSet};
 use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
 use dohle_controller::testing::{commit, decided, registration};
-use dohle_node::replicas::isr_sender::in_command;
+use dohle_partition_driver::isr_sender::in_command;
 
 const MIN_ISR: &str = "min.insync.replicas";
 pub(super) const DURABLE_ACKS: &str = "durable.acks";

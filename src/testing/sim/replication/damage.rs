@@ -24,8 +24,8 @@ use crate::disk::CrashOutcome;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
 use dohle_log::CheckpointKind;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
-use dohle_node::replicas::partition::{Isolation, Partition, ReadRequest};
-use dohle_node::storage::repairs::answer_of;
+use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
+use dohle_partition_driver::storage::repairs::answer_of;
 
 /// Bugs of earlier releases, which the simulation reintroduces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

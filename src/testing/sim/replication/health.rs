@@ -25,7 +25,7 @@ use dohle_controller::command::Command;
 use dohle_controller::disk_health::{self, DiskHealth, Room, Speed};
 use dohle_controller::handover::{LeadershipTerm, check_drained};
 use dohle_controller::testing::{SETTINGS, decided};
-use dohle_node::replicas::partition::CommitOutcome;
+use dohle_partition_driver::partition::CommitOutcome;
 use dohle_partition_logic::admission::{HandoverId, Standing};
 use dohle_partition_logic::stall_detector::{InProgress, StallDetector};
 

@@ -1,7 +1,7 @@
 //! Bugs that brokers have shipped with, which the simulation must detect.
 
 use dohle_base::types::{LeaderEpoch, Offset};
-use dohle_node::replicas::partition::Partition;
+use dohle_partition_driver::partition::Partition;
 use dohle_partition_logic::fetcher::Position;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

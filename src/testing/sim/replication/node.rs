@@ -22,9 +22,9 @@ use dohle_controller::records::DirectoryId;
 use dohle_controller::testing::CLUSTER_ID;
 use dohle_log::integrity::DamagedRange;
 use dohle_log::{FetchedSlice, LogManager, PartitionLog, ReadError};
-use dohle_node::replicas::lease::HeldLease;
-use dohle_node::replicas::partition::{Appended, Partition, ProduceError, ReadRequest};
-use dohle_node::replicas::partitions::Partitions;
+use dohle_metadata_driver::lease::HeldLease;
+use dohle_partition_driver::partition::{Appended, Partition, ProduceError, ReadRequest};
+use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_logic::flush_pipeline::FlushPipeline;
 use dohle_protocol::record_batch::{Batches, Records};
 

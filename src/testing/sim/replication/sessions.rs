@@ -21,12 +21,12 @@ use dohle_controller::command::{AlterPartition, ChangeBroker, Command, CreateTop
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::testing::{CLUSTER_ID, cluster_of, commit, decided, topic};
 use dohle_controller::{MetadataDelta, MetadataImage, PartitionState};
+use dohle_host::clock::testing::SIMULATED;
 use dohle_log::LogManager;
-use dohle_node::clock::testing::SIMULATED;
-use dohle_node::replicas::isr_sender::in_command;
-use dohle_node::replicas::partition::Partition;
-use dohle_node::replicas::partitions::Partitions;
-use dohle_node::storage::cold_reads::ColdReads;
+use dohle_partition_driver::isr_sender::in_command;
+use dohle_partition_driver::partition::Partition;
+use dohle_partition_driver::partitions::Partitions;
+use dohle_partition_driver::storage::cold_reads::ColdReads;
 use dohle_partition_logic::fetcher::FollowedPartition;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;

@@ -11,7 +11,7 @@ use super::history::History;
 use super::mutation::Mutation;
 use crate::chance::Chance;
 use dohle_base::types::{LeaderEpoch, Offset, TopicId};
-use dohle_node::replicas::partition::CommitOutcome;
+use dohle_partition_driver::partition::CommitOutcome;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

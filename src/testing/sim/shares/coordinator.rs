@@ -15,11 +15,11 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::request_target::RequestTarget;
+use dohle_coordinator_driver::coordinator::shards::{LedPartition, Shard, read_state};
+use dohle_coordinator_driver::coordinator::{RunningShard, ShardMachine};
 use dohle_group::share::coordinator::{
     Command, Reply, Request, ShareCoordinator, ShareKey, ShareState, StateOperation,
 };
-use dohle_node::coordinators::coordinator::shards::{LedPartition, Shard, read_state};
-use dohle_node::coordinators::coordinator::{RunningShard, ShardMachine};
 
 /// `request.timeout.ms`
 const REQUEST_MS: u64 = 500;

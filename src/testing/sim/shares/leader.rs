@@ -16,7 +16,7 @@ use dohle_group::share::coordinator::{Answer, Reply, StateOperation, Write, merg
 use dohle_group::share::partition::{
     AcknowledgeType, Acknowledgement, AcquiredRecords, Limits, ReadBatch, SharePartition, Wanted,
 };
-use dohle_node::replicas::partition::{Isolation, Partition, ReadRequest};
+use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
 use dohle_protocol::record_batch::Batches;
 
 /// The maximum time to write dead letters.

@@ -13,7 +13,7 @@ use dohle_base::types::{
     AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
 };
 use dohle_log::FetchedSlice;
-use dohle_node::replicas::partition::{CommitOutcome, Isolation, Partition, ReadRequest};
+use dohle_partition_driver::partition::{CommitOutcome, Isolation, Partition, ReadRequest};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchBuilder, Batches, Records};

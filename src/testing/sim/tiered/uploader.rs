@@ -12,7 +12,7 @@ use super::service::INTERVAL_MS;
 use super::store::{Effect, StoreClient};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicPartition};
-use dohle_node::replicas::partition::{Isolation, Partition};
+use dohle_partition_driver::partition::{Isolation, Partition};
 use dohle_tiered_logic::builder::{SegmentBuilder, SegmentFacts};
 use dohle_tiered_logic::leader::Environment;
 use dohle_tiered_logic::list::Segment;

@@ -14,7 +14,7 @@ use super::store::{Store, StoreClient};
 use crate::chance::Chance;
 use crate::replication::cluster::Cluster;
 use dohle_base::types::{NodeId, Offset, TopicId};
-use dohle_node::replicas::partition::{Isolation, Partition};
+use dohle_partition_driver::partition::{Isolation, Partition};
 use dohle_tiered_logic::{TierChange, TierCommand};
 
 const ENABLE: &str = "remote.storage.enable";

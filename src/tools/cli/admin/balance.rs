@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dohle_base::config::BrokerConfig;
 use dohle_controller::balance::overview::Overview;
+use dohle_metadata_driver::zab_peer::balance_status::{BrokerShare, Named, Spread};
 use dohle_node::ensemble::balancer::Status;
-use dohle_node::ensemble::zab_peer::balance_status::{BrokerShare, Named, Spread};
 
 use crate::connection::admin_http;
 use crate::terminal::output::{short_size, table};
@@ -36,7 +36,7 @@ pub(crate) fn balance(
     }
     let status = fetch(config)?;
     print_text(&text(&status.spread, &status.leaders));
-    if !dohle_node::legacy::is_enabled() {
+    if !dohle_host::legacy::is_enabled() {
         print_text(&overview_text(&status.overview));
     }
     Ok(())

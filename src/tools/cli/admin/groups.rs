@@ -8,7 +8,7 @@ use dohle_client::lag::{self, PartitionLags};
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::offset_reset::{self, Offsets, Target};
 use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
-use dohle_node::legacy;
+use dohle_host::legacy;
 use regex::Regex;
 use serde_json::{Value, json};
 

@@ -215,7 +215,7 @@ fn print_result(plan: &RestorePlan, restored: &Restored, args: &RestoreArgs) {
     };
     print_notes(&[ownership, COMPLETE.to_owned()], args.output);
     let hold = crate::storage::retention::NEXT_STEP;
-    match dohle_node::legacy::is_enabled() {
+    match dohle_host::legacy::is_enabled() {
         true => crate::print_error(hold),
         false => print_notes(&[hold.to_owned()], args.output),
     }

@@ -4,7 +4,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use dohle_base::config::BrokerConfig;
-use dohle_node::ensemble::standalone::RecoveredNode;
+use dohle_metadata_driver::standalone::RecoveredNode;
 
 use crate::launch::as_owner;
 use crate::recovery::standalone_bucket::{BucketPlan, TakeOverArgs};

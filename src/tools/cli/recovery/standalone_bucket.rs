@@ -5,7 +5,7 @@ use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_broker::bucket_ownership::offline::Recovery;
 use dohle_controller::Record;
-use dohle_node::ensemble::standalone::RecoveredNode;
+use dohle_metadata_driver::standalone::RecoveredNode;
 use tokio::runtime::Runtime;
 
 use crate::storage::bucket::{describe_takeover, refusal};

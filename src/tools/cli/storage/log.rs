@@ -11,7 +11,7 @@ use dohle_client::configs::TOPIC;
 use dohle_client::delete_records::{delete_before, past_end};
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::{Client, ClientError, Position, Range, Refusal, To};
-use dohle_node::legacy;
+use dohle_host::legacy;
 use serde_json::json;
 
 use crate::connection::connect::{Failure, fail_if_any};

@@ -4,7 +4,7 @@ use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::TopicId;
 use dohle_broker::bucket_ownership::offline::describe_stray_tiers;
-use dohle_node::ensemble::standalone::{Adoption, RecoveredNode, Selection};
+use dohle_metadata_driver::standalone::{Adoption, RecoveredNode, Selection};
 
 use crate::NodeArgs;
 use crate::recovery::standalone;

@@ -6,8 +6,8 @@
 use crate::RequestContext;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::Zxid;
-use dohle_node::replicas::fetch::FetchParams;
-use dohle_node::replicas::session_watch::SessionWatch;
+use dohle_partition_driver::fetch::FetchParams;
+use dohle_partition_driver::session_watch::SessionWatch;
 use dohle_partition_logic::fetch_session::FetchSession;
 use dohle_protocol::fetch::FetchRequest;
 use dohle_security::acl::AclSet;

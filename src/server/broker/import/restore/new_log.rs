@@ -98,7 +98,7 @@ impl NewLog {
         let first = BatchHeader::parse(batches).map_err(|error| error.to_string())?;
         let mut log = self.take_log(first.base_offset.min(self.start))?;
         let appended =
-            log.append_as_follower(batches, LeaderEpoch(i32::MAX), dohle_node::wall_clock());
+            log.append_as_follower(batches, LeaderEpoch(i32::MAX), dohle_host::wall_clock());
         appended.map_err(|error| format!("{}: {error}", self.dir.display()))?;
         self.log = Some(log);
         Ok(())

@@ -226,7 +226,7 @@ impl Workers<'_> {
         {
             return Ok(Attempt::Outdated(newer));
         }
-        let now = dohle_node::wall_clock();
+        let now = dohle_host::wall_clock();
         let markers = if restores_records {
             tail.abort_open(now)
         } else {

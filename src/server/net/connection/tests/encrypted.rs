@@ -14,7 +14,7 @@ use dohle_api::{FileRange, ResponsePart};
 use dohle_base::disk::cold::ColdStorage;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_client::tls_io::{self, BATCH_BYTES, RECORD_BYTES};
-use dohle_node::storage::cold_reads::ColdReads;
+use dohle_partition_driver::storage::cold_reads::ColdReads;
 
 fn pattern(len: usize) -> Vec<u8> {
     (0..len).map(|n| (n / 7 % 251) as u8).collect()

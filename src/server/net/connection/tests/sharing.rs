@@ -4,8 +4,8 @@ use futures_util::FutureExt;
 use tokio::io::DuplexStream;
 
 use super::*;
-use dohle_node::long_work::processors;
-use dohle_node::sharing::Slots;
+use dohle_host::long_work::processors;
+use dohle_host::sharing::Slots;
 
 async fn connect(node: &Arc<Node>, input: &[u8]) -> (DuplexStream, Connection) {
     let config = node.config();

@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock::monotonic_clock;
 use crate::node::Node;
-use crate::replicas::partition::Partition;
 use dohle_base::config::{BrokerConfig, RebalanceMode};
 use dohle_base::disk::{LogDir, Refused};
 use dohle_controller::balance::directories::DirectoryBalancer;
 use dohle_controller::balance::rebalancer::report_interval_ms;
+use dohle_host::clock::monotonic_clock;
+use dohle_partition_driver::partition::Partition;
 
 /// How often to check whether a move has ended.
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);

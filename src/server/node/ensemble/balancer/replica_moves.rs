@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{CHECK_INTERVAL, PLANNING_SHARE, exchange, local_bytes, submit};
-use crate::clock::monotonic_clock;
 use crate::node::Node;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{NodeId, Zxid};
@@ -17,6 +16,7 @@ use dohle_controller::balance::steps;
 use dohle_controller::cluster::controller_key::ControllerKey;
 use dohle_controller::command::{Command, MarkBrokers};
 use dohle_controller::image::MetadataImage;
+use dohle_host::clock::monotonic_clock;
 
 /// Even after a slow plan, the next moves start within this time.
 const MAX_PAUSE: Duration = Duration::from_secs(10);

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::exchange::received_overview;
-use crate::ensemble::zab_peer::MetadataHandle;
-use crate::ensemble::zab_peer::balance_status::{self, Spread};
 use crate::node::Node;
 use dohle_base::types::PartitionId;
 use dohle_controller::balance::overview::Overview;
 use dohle_controller::brokers::capacity::admin_only_brokers;
+use dohle_metadata_driver::zab_peer::MetadataHandle;
+use dohle_metadata_driver::zab_peer::balance_status::{self, Spread};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Status {

@@ -16,7 +16,7 @@ use dohle_base::disk::storage::read_exact_at;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::MetadataImage;
 use dohle_controller::tiers::cluster_directory;
-use dohle_node::replicas::partition::backup::BackupPin;
+use dohle_partition_driver::partition::backup::BackupPin;
 use dohle_tiered_logic::backup::health::Health;
 use dohle_tiered_logic::backup::writer::{Leadership, Outcome, Round, Source, Writer};
 use dohle_tiered_logic::backup::{self, BackupStore};

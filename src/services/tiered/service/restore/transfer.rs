@@ -315,7 +315,7 @@ impl Archive {
             },
             topic_id: topic.id,
             broker: NodeId::NONE,
-            now: dohle_node::wall_clock(),
+            now: dohle_host::wall_clock(),
             written: segment.retention_timestamp,
             last_epoch: segment.last_epoch,
             aborted: table.aborted,

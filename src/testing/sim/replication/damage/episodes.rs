@@ -15,7 +15,7 @@ use dohle_base::types::{
     AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
 };
 use dohle_log::LogConfig;
-use dohle_node::replicas::partition::{Isolation, ReadRequest};
+use dohle_partition_driver::partition::{Isolation, ReadRequest};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchBuilder, Batches, HEADER_BYTES};

@@ -8,7 +8,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use crate::replication::cluster::Cluster;
 use crate::replication::history::History;
 use dohle_base::types::{LeaderEpoch, Offset, TopicId};
-use dohle_node::replicas::partition::CommitOutcome;
+use dohle_partition_driver::partition::CommitOutcome;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

@@ -12,13 +12,15 @@ use super::{Counts, FETCH_WAIT_MS, TIME};
 use crate::replication::node::bytes_of;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset, PartitionId};
-use dohle_node::replicas::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch};
-use dohle_node::replicas::partition::Isolation;
-use dohle_node::replicas::partition::following::FromLeader;
-use dohle_node::replicas::partitions::Partitions;
-use dohle_node::replicas::replication_quotas::ReplicationQuotas;
-use dohle_node::replicas::session_watch::{SessionFetch, SessionWatch};
-use dohle_node::storage::cold_reads::ColdReads;
+use dohle_partition_driver::fetch::{
+    FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch,
+};
+use dohle_partition_driver::partition::Isolation;
+use dohle_partition_driver::partition::following::FromLeader;
+use dohle_partition_driver::partitions::Partitions;
+use dohle_partition_driver::replication_quotas::ReplicationQuotas;
+use dohle_partition_driver::session_watch::{SessionFetch, SessionWatch};
+use dohle_partition_driver::storage::cold_reads::ColdReads;
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetch_interrupt::InterruptSupport;
 use dohle_partition_logic::fetch_session::{
