@@ -17,7 +17,6 @@ use tokio::sync::watch;
 
 pub use self::exchange::register_handlers;
 pub use self::status::Status;
-use dohle_metadata_driver::zab_settings;
 use crate::node::Node;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::balance::elections::Elections;
@@ -28,6 +27,7 @@ use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
 use dohle_host::clock::monotonic_clock;
 use dohle_host::long_work;
+use dohle_metadata_driver::zab_settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between plans is at least this multiple of the planning time, so large clusters are planned less often.
