@@ -8,7 +8,7 @@ list=$(cat)
 die() { echo "WRONG: dependencies.tsv $*" >&2 && exit 1; }
 
 # Direct, indirect and optional dependencies.
-for crate in tokio ring libc zstd-sys tikv-jemalloc-sys; do
+for crate in tokio aws-lc-sys libc zstd-sys tikv-jemalloc-sys; do
     grep -q "^$crate"$'\t' <<<"$list" || die "lacks $crate"
 done
 # A crate of dohle, and crates for tests, for the build and for other systems.

@@ -8,9 +8,9 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use dohle_base::config::{BrokerConfig, Origin};
-use ring::hmac;
 use tempfile::TempDir;
 
 use crate::ports::free_port;

@@ -432,7 +432,7 @@ async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
 
     let mut roots = rustls::RootCertStore::empty();
     roots.add(server.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let key = PrivateKeyDer::try_from(alice_key.serialize_der()).unwrap();
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

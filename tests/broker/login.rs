@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dohle_base::types::NodeId;
@@ -17,8 +19,6 @@ use dohle_controller::records::{
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller};
 use dohle_protocol::messages::ListOffsetsRequest;
 use rcgen::{CertificateParams, KeyPair};
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use uuid::Uuid;
@@ -252,7 +252,7 @@ async fn a_token_signed_by_a_trusted_key_is_accepted() {
     let random = SystemRandom::new();
     let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
     let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
-    let key = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
+    let key = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref()).unwrap();
     let part = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let (x, y) = key.public_key().as_ref()[1..].split_at(32);
     let (x, y) = (part(x), part(y));

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use aws_lc_rs::digest::{SHA256, digest};
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use axum::extract::Query;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::routing::{get, post};
@@ -16,8 +18,6 @@ use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::http_login::basic;
 use dohle_security::{Operation, ResourceType};
-use ring::digest::{SHA256, digest};
-use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use crate::TestNode;

@@ -47,7 +47,8 @@ fn is_plain_and_signed_by_accepts_only_version_1_from_the_issuer() {
     let ders = CertificateDer::pem_slice_iter(include_bytes!("certificates.pem"));
     let ders: Vec<_> = ders.map(Result::unwrap).collect();
     let [issuer, namesake, plain] = [0, 1, 2].map(|index| parse(&ders[index]).unwrap());
-    let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+    let algorithms =
+        rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
     assert!(is_plain_and_signed_by(&plain, &issuer, &algorithms));
     assert!(!is_plain_and_signed_by(&plain, &namesake, &algorithms));
     assert!(!is_plain_and_signed_by(&issuer, &issuer, &algorithms));

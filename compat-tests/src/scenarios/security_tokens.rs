@@ -4,10 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use super::Test;
@@ -137,7 +137,7 @@ impl Authority {
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random);
         let document = document.ok().context("no key")?;
-        let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random);
+        let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref());
         let pair = pair.ok().context("no key")?;
         let point = pair.public_key().as_ref();
         let (x, y) = point[1..].split_at(32);

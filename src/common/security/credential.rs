@@ -1,6 +1,6 @@
 //! Identifies the credential with which a client has logged in, so that the audit log can distinguish the credentials of one user.
 
-use ring::digest::{SHA256, digest};
+use aws_lc_rs::digest::{SHA256, digest};
 
 /// Never contains a secret.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

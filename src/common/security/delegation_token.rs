@@ -7,10 +7,10 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use minicbor::{Decode, Encode};
-use ring::hmac;
 
 use super::{Principal, USER};
 use crate::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};

@@ -2,16 +2,22 @@
 //!
 //! Without keys, only `alg: none` is accepted, and only if unsecured tokens are enabled. Encrypted tokens and shared secrets are not
 //! supported.
+//!
+//! The `jsonwebtoken` crate would reject tokens that Kafka accepts: ES512, unsecured tokens, and padded or standard base64. It also reads
+//! the system clock, whereas time is an input here.
 
 use std::collections::BTreeSet;
 
+use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use base64::Engine as _;
 use base64::alphabet::URL_SAFE;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
-use p521::ecdsa::signature::Verifier as _;
-use ring::signature::{self, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
+use rsa::pkcs1::der::Encode as _;
+use rsa::pkcs1::{RsaPublicKeyRef, UintRef};
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::{Map, Value};
+
+use crate::signature::{Hash, Signed, verify_any_rsa, verify_common_rsa};
 
 /// Why a token is rejected. The text is for the log.
 pub type Refused = &'static str;
@@ -156,21 +162,26 @@ impl Material {
         };
         let verified = match self {
             Self::Rsa { n, e } => {
-                let algorithm = match algorithm {
-                    "RS256" => &signature::RSA_PKCS1_2048_8192_SHA256,
-                    "RS384" => &signature::RSA_PKCS1_2048_8192_SHA384,
-                    "RS512" => &signature::RSA_PKCS1_2048_8192_SHA512,
-                    "PS256" => &signature::RSA_PSS_2048_8192_SHA256,
-                    "PS384" => &signature::RSA_PSS_2048_8192_SHA384,
-                    "PS512" => &signature::RSA_PSS_2048_8192_SHA512,
+                let signed = match algorithm {
+                    "RS256" => Signed::Pkcs1(Hash::Sha256),
+                    "RS384" => Signed::Pkcs1(Hash::Sha384),
+                    "RS512" => Signed::Pkcs1(Hash::Sha512),
+                    "PS256" => Signed::Pss(Hash::Sha256, 32),
+                    "PS384" => Signed::Pss(Hash::Sha384, 48),
+                    "PS512" => Signed::Pss(Hash::Sha512, 64),
                     _ => return false,
                 };
-                RsaPublicKeyComponents { n, e }.verify(algorithm, signing_input, signature)
+                // Some generators produce "2048-bit" keys that are a few bits short, which aws-lc-rs rejects.
+                let is_short = n.len() == 256 && n.first().is_some_and(|byte| *byte < 0x80);
+                return pkcs1_key(n, e).is_some_and(|key| match is_short {
+                    true => verify_any_rsa(&key, signed, signing_input, signature),
+                    false => verify_common_rsa(&key, signed, signing_input, signature),
+                });
             }
             Self::Curve { name, point } => match (algorithm, name.as_str()) {
                 ("ES256", "P-256") => by_point(&signature::ECDSA_P256_SHA256_FIXED, point),
                 ("ES384", "P-384") => by_point(&signature::ECDSA_P384_SHA384_FIXED, point),
-                ("ES512", "P-521") => return is_signed_by_p521(point, signing_input, signature),
+                ("ES512", "P-521") => by_point(&signature::ECDSA_P521_SHA512_FIXED, point),
                 _ => return false,
             },
             Self::Edwards(point) if algorithm == "EdDSA" => by_point(&signature::ED25519, point),
@@ -180,10 +191,12 @@ impl Material {
     }
 }
 
-fn is_signed_by_p521(point: &[u8], signing_input: &[u8], signature: &[u8]) -> bool {
-    let key = p521::ecdsa::VerifyingKey::from_sec1_bytes(point);
-    let signature = p521::ecdsa::Signature::from_slice(signature);
-    matches!((key, signature), (Ok(key), Ok(signature)) if key.verify(signing_input, &signature).is_ok())
+fn pkcs1_key(n: &[u8], e: &[u8]) -> Option<Vec<u8>> {
+    let key = RsaPublicKeyRef {
+        modulus: UintRef::new(n).ok()?,
+        public_exponent: UintRef::new(e).ok()?,
+    };
+    key.to_der().ok()
 }
 
 #[derive(Debug)]

@@ -11,9 +11,9 @@ mod browser;
 mod provider;
 mod session;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::digest::{SHA256, digest};
 
 pub use browser::{BrowserRequest, Cookies, LoginMethod, Prompt, is_safe_origin, return_path};
 pub use provider::{Client, Provider, TokenRequest, Tokens};

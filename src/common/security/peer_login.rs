@@ -12,8 +12,8 @@
 //! Metadata written by an earlier release may lack a key that other nodes have. The node that owns the key detects this during authentication and
 //! registers again.
 
-use ring::hmac;
-use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
+use aws_lc_rs::hmac;
+use aws_lc_rs::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 
 use dohle_base::types::NodeId;
 

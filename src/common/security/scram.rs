@@ -6,10 +6,10 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use minicbor::{Decode, Encode};
-use ring::{digest, hmac, pbkdf2};
 
 use super::is_same;
 // The result type of `first_users`, under its original path.

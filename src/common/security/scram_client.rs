@@ -2,9 +2,9 @@
 
 use std::num::NonZeroU32;
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ring::hmac;
 
 use super::is_same;
 use crate::scram::ScramMechanism;

@@ -1,11 +1,10 @@
 //! Verifies signatures of every key and signature type that Java 17 accepts in certificates and handshakes.
 //!
-//! ring, which also holds this node's keys, is tried first. It is several times faster but supports less: no P-521, P-256 only with
-//! SHA-256 and SHA-384, and RSA-PSS only with a salt as long as the digest. A signature that ring does not verify is checked again by
-//! a fallback. This module handles only public keys and signatures, never secrets.
+//! The `rsa` crate checks an RSA signature again if aws-lc-rs does not verify it. It is several times slower, but supports keys under 2048
+//! bits with every digest and salt length. This module handles only public keys and signatures, never secrets.
 
-use p256::ecdsa::signature::hazmat::PrehashVerifier as _;
-use ring::signature as fast;
+use aws_lc_rs::digest::Digest;
+use aws_lc_rs::signature::{self as aws_lc, VerificationAlgorithm as _};
 use rsa::pkcs1::DecodeRsaPublicKey as _;
 use rsa::{Pkcs1v15Sign, Pss};
 use rustls::SignatureScheme;
@@ -198,41 +197,6 @@ pub fn fits(key: &SubjectPublicKeyInfo<'_>, scheme: SignatureScheme) -> bool {
     curve(key).as_deref() == Some(wanted)
 }
 
-macro_rules! verified_by {
-    ($curve:ident, $key:expr, $digest:expr, $signature:expr) => {{
-        let key = $curve::ecdsa::VerifyingKey::from_sec1_bytes($key).ok()?;
-        let signature = $curve::ecdsa::Signature::from_der($signature).ok()?;
-        key.verify_prehash($digest, &signature).ok()
-    }};
-}
-
-/// Verifies the signature with ring. Returns `false` if ring does not support the algorithm.
-fn is_verified_fast(
-    key: &SubjectPublicKeyInfo<'_>,
-    signed: Signed,
-    message: &[u8],
-    signature: &[u8],
-) -> bool {
-    let curve = curve(key);
-    let way: &dyn fast::VerificationAlgorithm = match (signed, curve.as_deref()) {
-        (Signed::Pkcs1(Hash::Sha256), None) => &fast::RSA_PKCS1_2048_8192_SHA256,
-        (Signed::Pkcs1(Hash::Sha384), None) => &fast::RSA_PKCS1_2048_8192_SHA384,
-        (Signed::Pkcs1(Hash::Sha512), None) => &fast::RSA_PKCS1_2048_8192_SHA512,
-        (Signed::Pss(Hash::Sha256, 32), None) => &fast::RSA_PSS_2048_8192_SHA256,
-        (Signed::Pss(Hash::Sha384, 48), None) => &fast::RSA_PSS_2048_8192_SHA384,
-        (Signed::Pss(Hash::Sha512, 64), None) => &fast::RSA_PSS_2048_8192_SHA512,
-        (Signed::Ecdsa(Hash::Sha256), Some(P_256)) => &fast::ECDSA_P256_SHA256_ASN1,
-        (Signed::Ecdsa(Hash::Sha384), Some(P_256)) => &fast::ECDSA_P256_SHA384_ASN1,
-        (Signed::Ecdsa(Hash::Sha256), Some(P_384)) => &fast::ECDSA_P384_SHA256_ASN1,
-        (Signed::Ecdsa(Hash::Sha384), Some(P_384)) => &fast::ECDSA_P384_SHA384_ASN1,
-        (Signed::Ed25519, _) => &fast::ED25519,
-        _ => return false,
-    };
-    let point = &*key.subject_public_key.data;
-    let verified = fast::UnparsedPublicKey::new(way, point).verify(message, signature);
-    verified.is_ok()
-}
-
 /// Verifies the signature. RSA keys with fewer than 1024 or more than 8192 bits always fail.
 pub fn verify(
     key: &SubjectPublicKeyInfo<'_>,
@@ -240,10 +204,64 @@ pub fn verify(
     message: &[u8],
     signature: &[u8],
 ) -> bool {
-    let point = &*key.subject_public_key.data;
-    let verified = || match signed {
+    let bytes = &*key.subject_public_key.data;
+    match signed {
+        Signed::Ed25519 => aws_lc::ED25519
+            .verify_sig(bytes, message, signature)
+            .is_ok(),
+        Signed::Ecdsa(hash) => curve(key)
+            .is_some_and(|curve| verify_ecdsa(&curve, bytes, &hash.of(message), signature)),
+        Signed::Pkcs1(_) | Signed::Pss(..) => {
+            verify_common_rsa(bytes, signed, message, signature)
+                || verify_any_rsa(bytes, signed, message, signature)
+        }
+    }
+}
+
+/// aws-lc-rs lacks some pairs of curve and digest, such as P-384 with SHA-1. ECDSA reads the digest's leftmost bits as an integer (FIPS
+/// 186-5, 6.4.2), so a digest that is truncated or left-padded to the curve's usual digest length gives the same result.
+fn verify_ecdsa(curve: &str, point: &[u8], digest: &[u8], signature: &[u8]) -> bool {
+    let algorithm = match curve {
+        P_256 => &aws_lc::ECDSA_P256_SHA256_ASN1,
+        P_384 => &aws_lc::ECDSA_P384_SHA384_ASN1,
+        P_521 => &aws_lc::ECDSA_P521_SHA512_ASN1,
+        _ => return false,
+    };
+    let usual = algorithm.digest_algorithm();
+    let mut resized = vec![0; usual.output_len().saturating_sub(digest.len())];
+    resized.extend_from_slice(digest);
+    resized.truncate(usual.output_len());
+    Digest::import_less_safe(&resized, usual)
+        .and_then(|digest| algorithm.verify_digest_sig(point, &digest, signature))
+        .is_ok()
+}
+
+/// Verifies with aws-lc-rs. `key` is in PKCS#1 format, and must have 2048 to 8192 bits.
+pub(crate) fn verify_common_rsa(
+    key: &[u8],
+    signed: Signed,
+    message: &[u8],
+    signature: &[u8],
+) -> bool {
+    let algorithm = match signed {
+        Signed::Pkcs1(Hash::Sha256) => &aws_lc::RSA_PKCS1_2048_8192_SHA256,
+        Signed::Pkcs1(Hash::Sha384) => &aws_lc::RSA_PKCS1_2048_8192_SHA384,
+        Signed::Pkcs1(Hash::Sha512) => &aws_lc::RSA_PKCS1_2048_8192_SHA512,
+        Signed::Pss(Hash::Sha256, 32) => &aws_lc::RSA_PSS_2048_8192_SHA256,
+        Signed::Pss(Hash::Sha384, 48) => &aws_lc::RSA_PSS_2048_8192_SHA384,
+        Signed::Pss(Hash::Sha512, 64) => &aws_lc::RSA_PSS_2048_8192_SHA512,
+        _ => return false,
+    };
+    algorithm.verify_sig(key, message, signature).is_ok()
+}
+
+/// Verifies with the `rsa` crate. `key` is in PKCS#1 format.
+pub(crate) fn verify_any_rsa(key: &[u8], signed: Signed, message: &[u8], signature: &[u8]) -> bool {
+    let Ok(key) = rsa::PublicKey::from_pkcs1_der(key) else {
+        return false;
+    };
+    match signed {
         Signed::Pkcs1(hash) => {
-            let key = rsa::PublicKey::from_pkcs1_der(point).ok()?;
             let padding = match hash {
                 Hash::Sha1 => Pkcs1v15Sign::new::<Sha1>(),
                 Hash::Sha224 => Pkcs1v15Sign::new::<Sha224>(),
@@ -251,10 +269,9 @@ pub fn verify(
                 Hash::Sha384 => Pkcs1v15Sign::new::<Sha384>(),
                 Hash::Sha512 => Pkcs1v15Sign::new::<Sha512>(),
             };
-            key.verify(padding, &hash.of(message), signature).ok()
+            key.verify(padding, &hash.of(message), signature).is_ok()
         }
         Signed::Pss(hash, salt) => {
-            let key = rsa::PublicKey::from_pkcs1_der(point).ok()?;
             let digest = hash.of(message);
             let verified = match hash {
                 Hash::Sha1 => key.verify(Pss::<Sha1>::new_with_salt(salt), &digest, signature),
@@ -263,19 +280,11 @@ pub fn verify(
                 Hash::Sha384 => key.verify(Pss::<Sha384>::new_with_salt(salt), &digest, signature),
                 Hash::Sha512 => key.verify(Pss::<Sha512>::new_with_salt(salt), &digest, signature),
             };
-            verified.ok()
+            verified.is_ok()
         }
-        Signed::Ecdsa(hash) => {
-            let digest = hash.of(message);
-            match curve(key)?.as_str() {
-                P_256 => verified_by!(p256, point, &digest, signature),
-                P_384 => verified_by!(p384, point, &digest, signature),
-                P_521 => verified_by!(p521, point, &digest, signature),
-                _ => None,
-            }
-        }
-        // ring has already checked this signature.
-        Signed::Ed25519 => None,
-    };
-    is_verified_fast(key, signed, message, signature) || verified().is_some()
+        Signed::Ecdsa(_) | Signed::Ed25519 => false,
+    }
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use ring::rand::{SecureRandom, SystemRandom};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
@@ -135,7 +134,7 @@ pub(crate) fn protocol(config: &BrokerConfig, listener: &str) -> SecurityProtoco
 
 fn random(len: usize) -> Result<Vec<u8>, SecurityError> {
     let mut bytes = vec![0; len];
-    let filled = SystemRandom::new().fill(&mut bytes);
+    let filled = getrandom::fill(&mut bytes);
     filled.map_err(|_| {
         SecurityError::Begin("the system random number generator failed".to_owned())
     })?;

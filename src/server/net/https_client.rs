@@ -215,7 +215,7 @@ mod tests {
         let own = CertificateParams::new(vec!["elsewhere".to_owned()]).unwrap();
         let chain = vec![own.self_signed(&key).unwrap().der().clone()];
         let key = rustls::pki_types::PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let server = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .unwrap()

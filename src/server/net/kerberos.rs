@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use ring::rand::{SecureRandom as _, SystemRandom};
 
 use crate::listener_security::ListenerSecurityError;
 use dohle_base::config::{BrokerConfig, LoginModule};
@@ -133,9 +132,9 @@ impl Kerberos {
 
 /// `None` if the system's random number generator fails.
 pub(crate) fn random() -> Option<Random> {
-    let (generator, mut random) = (SystemRandom::new(), Random::default());
-    generator.fill(&mut random.subkey).ok()?;
-    generator.fill(&mut random.confounder).ok()?;
+    let mut random = Random::default();
+    getrandom::fill(&mut random.subkey).ok()?;
+    getrandom::fill(&mut random.confounder).ok()?;
     Some(random)
 }
 

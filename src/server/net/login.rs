@@ -13,7 +13,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::{
     SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest, SaslHandshakeResponse,
 };
-use ring::rand::{SecureRandom, SystemRandom};
 
 use super::failed_login::{self};
 use crate::closed::Closed;
@@ -397,7 +396,7 @@ impl Login {
         token: &[u8],
     ) -> Result<Result<Step, Refusal>, Closed> {
         let mut random = [0; peer_login::NONCE_BYTES];
-        let filled = SystemRandom::new().fill(&mut random);
+        let filled = getrandom::fill(&mut random);
         filled.map_err(|_| self.login_failure("the system random number generator failed"))?;
         let Stage::Tokens(tokens) = &mut self.stage else {
             return Err(self.login_failure("received a SASL token before SaslHandshake"));

@@ -1,7 +1,7 @@
 //! Tests with locally signed tokens, covering each reason for rejecting a token.
 
-use ring::rand::SystemRandom;
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair};
 use serde_json::json;
 
 use super::*;
@@ -18,7 +18,7 @@ impl Authority {
         let random = SystemRandom::new();
         let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
         let document = EcdsaKeyPair::generate_pkcs8(algorithm, &random).unwrap();
-        let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref(), &random).unwrap();
+        let pair = EcdsaKeyPair::from_pkcs8(algorithm, document.as_ref()).unwrap();
         Self { pair, random }
     }
 
@@ -190,4 +190,17 @@ fn tokens_are_judged_as_by_apache_kafka() {
     let names: Vec<&str> = otherwise.iter().map(|(name, _)| *name).collect();
     let expected: Vec<&str> = OTHERWISE.iter().map(|(name, _)| *name).collect();
     assert_eq!(names, expected, "{otherwise:#?}");
+}
+
+/// Each line has the algorithm and key size, a key set, and a token that OpenSSL signed.
+#[test]
+fn p521_keys_and_rsa_keys_of_at_least_256_bytes_verify_tokens() {
+    for line in include_str!("signed_tokens.txt").lines() {
+        let fields: Vec<&str> = line.split(' ').collect();
+        let (name, keys) = (fields[0], KeySet::parse(fields[1]).unwrap());
+        let mut token = Token::parse(fields[2]).unwrap();
+        assert_eq!(token.is_signed_by(&keys), name != "RS256-2040", "{name}");
+        token.signing_input = "other";
+        assert!(!token.is_signed_by(&keys), "{name}");
+    }
 }

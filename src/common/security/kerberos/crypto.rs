@@ -2,8 +2,8 @@
 
 use aes::cipher::{BlockCipherDecrypt, BlockCipherEncrypt, KeyInit, KeyIvInit};
 use aes::{Aes128, Aes256};
+use aws_lc_rs::{digest, hmac};
 use cts::{CbcCs3, Decrypt as _, Encrypt as _};
-use ring::{digest, hmac};
 
 use crate::is_same;
 

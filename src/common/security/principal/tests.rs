@@ -6,9 +6,9 @@
 
 use std::path::Path;
 
+use aws_lc_rs::{digest, hmac, pbkdf2};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use ring::{digest, hmac, pbkdf2};
 
 use super::*;
 use crate::acl::AclSet;

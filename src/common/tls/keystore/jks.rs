@@ -1,6 +1,6 @@
 //! Reads the JKS format (`KeyStore.getInstance("JKS")`): a sequence of entries followed by a digest over all of them.
 
-use ring::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
+use aws_lc_rs::digest::{Context, SHA1_FOR_LEGACY_USE_ONLY};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Chain, Contents, KeyEntry, Passwords, java_maps, pkcs8_key};

@@ -4,15 +4,17 @@
 use std::io::Read as _;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::read::GzDecoder;
-use ring::digest::{SHA256, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{ServerName, UnixTime};
 use rustls::{
-    ClientConfig, ClientConnection, DigitallySignedStruct, Error, ServerConfig, ServerConnection,
-    SupportedProtocolVersion,
+    ClientConfig, ClientConnection, DigitallySignedStruct, Error, HandshakeKind, NamedGroup,
+    ServerConfig, ServerConnection, SupportedProtocolVersion,
 };
 
 use super::*;
@@ -30,6 +32,7 @@ const OTHERWISE: &[(&str, &str)] = &[
     ("PEM: locked by AES-128", "Java 17 does not open it"),
     ("PEM: locked by AES-256", "Java 17 does not open it"),
     ("PEM: RSA PRIVATE KEY", "openssl makes it"),
+    ("PEM: EC PRIVATE KEY", "OpenSSL writes this format"),
     ("PEM: a password that is not needed", "it is not needed"),
     ("PEM: two keys", "the first one is shown"),
     ("JKS: no password", "the key's own is what it takes"),
@@ -84,23 +87,19 @@ impl ServerCertVerifier for AcceptAnyServer {
     }
 }
 
-/// The digest of the certificate that a client with these suites receives. An empty list means all suites.
-fn shown(
+/// Returns `None` if the handshake fails.
+fn handshake(
     keys: &Arc<ServerKeys>,
     version: &'static SupportedProtocolVersion,
-    suites: &str,
-) -> Option<String> {
-    let mut provider = rustls::crypto::ring::default_provider();
-    let server = ServerConfig::builder_with_provider(Arc::new(provider.clone()))
+    client: CryptoProvider,
+    server: CryptoProvider,
+) -> Option<ClientConnection> {
+    let server = ServerConfig::builder_with_provider(Arc::new(server))
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
         .with_cert_resolver(Arc::clone(keys) as _);
-    provider.cipher_suites.retain(|suite| {
-        let name = suite.suite().as_str().unwrap_or("");
-        name.contains(suites)
-    });
-    let client = ClientConfig::builder_with_provider(Arc::new(provider))
+    let client = ClientConfig::builder_with_provider(Arc::new(client))
         .with_protocol_versions(&[version])
         .unwrap()
         .dangerous()
@@ -124,6 +123,60 @@ fn shown(
             client.process_new_packets().ok()?;
         }
     }
+    Some(client)
+}
+
+#[test]
+fn key_exchange_is_post_quantum_unless_one_side_lacks_it() {
+    use rustls::NamedGroup::{X25519, X25519MLKEM768, secp256r1, secp384r1};
+
+    let own = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let mut config = BrokerConfig::default();
+    for (option, value) in [
+        ("ssl.keystore.key", own.signing_key.serialize_pem()),
+        ("ssl.keystore.certificate.chain", own.cert.pem()),
+    ] {
+        config.set_static(option, &value, Origin::File).unwrap();
+    }
+    let keys = Arc::new(ServerKeys::of(&config).unwrap());
+    let current = || crate::options::provider(&config).unwrap();
+    let only = |groups: &[NamedGroup]| {
+        let mut provider = default_provider();
+        provider
+            .kx_groups
+            .retain(|group| groups.contains(&group.name()));
+        provider
+    };
+    let release_0_2 = || only(&[X25519, secp256r1, secp384r1]);
+    let (tls12, tls13) = (&rustls::version::TLS12, &rustls::version::TLS13);
+    for (version, client, server, expected) in [
+        (tls13, current(), current(), X25519MLKEM768),
+        (tls13, release_0_2(), current(), X25519),
+        (tls13, current(), release_0_2(), X25519),
+        (tls13, only(&[secp256r1]), current(), secp256r1),
+        (tls13, only(&[secp384r1]), current(), secp384r1),
+        (tls12, current(), current(), X25519),
+    ] {
+        let client = handshake(&keys, version, client, server).unwrap();
+        let group = client.negotiated_key_exchange_group().unwrap();
+        assert_eq!(group.name(), expected);
+        // The fallback costs no additional round trip.
+        assert_eq!(client.handshake_kind(), Some(HandshakeKind::Full));
+    }
+}
+
+/// The digest of the certificate that a client with these suites receives. An empty list means all suites.
+fn shown(
+    keys: &Arc<ServerKeys>,
+    version: &'static SupportedProtocolVersion,
+    suites: &str,
+) -> Option<String> {
+    let mut provider = default_provider();
+    provider.cipher_suites.retain(|suite| {
+        let name = suite.suite().as_str().unwrap_or("");
+        name.contains(suites)
+    });
+    let client = handshake(keys, version, provider, default_provider())?;
     let certificate = client.peer_certificates()?.first()?;
     let digest = digest(&SHA256, certificate);
     Some(

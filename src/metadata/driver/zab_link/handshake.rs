@@ -18,8 +18,8 @@
 //! A dialer that expects no particular peer is requesting the voter list. It gets VOTERS instead of WELCOME, and no peer connection is
 //! established.
 
+use aws_lc_rs::hmac;
 use bytes::{Buf, BufMut};
-use ring::hmac;
 use uuid::Uuid;
 
 use dohle_base::types::NodeId;

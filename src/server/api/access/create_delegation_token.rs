@@ -4,7 +4,6 @@
 //! (`may_shed_groups`).
 
 use kafka_protocol::messages::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
-use ring::rand::{SecureRandom, SystemRandom};
 
 use crate::RequestContext;
 use crate::groups::group_text::wire;
@@ -125,7 +124,7 @@ async fn create(
     let id = TopicId(random_uuid()).to_string();
     let password = password(secret.text(), &id);
     let mut salt = [0; 16];
-    let filled = SystemRandom::new().fill(&mut salt);
+    let filled = getrandom::fill(&mut salt);
     filled.map_err(|_| ErrorCode::UnknownServerError)?;
     let token = DelegationToken {
         credentials: credentials(&password, &salt),

@@ -123,7 +123,7 @@ async fn command_digest(
             .map(|time| time.0.to_string()),
     );
     Ok(
-        ring::digest::digest(&ring::digest::SHA256, command.as_bytes())
+        aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, command.as_bytes())
             .as_ref()
             .to_vec(),
     )

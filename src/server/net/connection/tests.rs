@@ -19,7 +19,7 @@ use dohle_metadata_driver::peers::broker_connection::client_tls;
 
 /// Both ends of a TLS connection, with no handshake data left to read.
 async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let ours = client_tls(Some(cert.der().clone())).unwrap();

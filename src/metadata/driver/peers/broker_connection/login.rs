@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use minicbor::bytes::ByteVec;
-use ring::rand::{SecureRandom, SystemRandom};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::sign::SingleCertAndKey;
@@ -86,7 +85,7 @@ impl ServerCertVerifier for HoldsKey {
 /// Prefers AES-128-GCM, because every replicated byte is encrypted and decrypted once per follower, and AES-256 has 40% more rounds. A
 /// listener's `ssl.cipher.suites` can exclude it.
 pub fn client_tls(known: Option<CertificateDer<'static>>) -> Result<ClientConfig, rustls::Error> {
-    let mut provider = rustls::crypto::ring::default_provider();
+    let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let suites = &mut provider.cipher_suites;
     suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
@@ -125,7 +124,7 @@ impl OwnKeys {
         key_of: impl Fn(&str) -> Option<Arc<SingleCertAndKey>> + Send + Sync + 'static,
     ) -> Self {
         let mut seed = [0; ProcessKey::SEED_BYTES];
-        let filled = SystemRandom::new().fill(&mut seed).ok();
+        let filled = getrandom::fill(&mut seed).ok();
         Self {
             of_listener: Arc::new(key_of),
             process: filled.and_then(|()| ProcessKey::new(&seed)).map(Arc::new),
@@ -186,7 +185,7 @@ impl fmt::Debug for OwnKeys {
 
 fn nonce() -> Result<Nonce, ConnectionError> {
     let mut nonce = [0; NONCE_BYTES];
-    let filled = SystemRandom::new().fill(&mut nonce);
+    let filled = getrandom::fill(&mut nonce);
     filled.map_err(|_| message("the system's random number generator failed"))?;
     Ok(nonce)
 }
