@@ -1,20 +1,24 @@
-//! The minimal DER support that key stores need: reading and writing sequences of elements.
+//! ASN.1 elements and length-prefixed fields, for key stores, certificate names and Kerberos.
+//!
+//! `asn1-rs` parses and encodes the elements. Unlike the `der` crate, it accepts the non-minimal lengths that BER encoders write.
+
+use x509_parser::asn1_rs::{Any, FromBer as _, FromDer as _, Length, ToDer as _};
+
+const TRUNCATED: &str = "the data is truncated";
 
 /// Encodes a DER element.
 pub fn element(tag: u8, content: &[u8]) -> Vec<u8> {
-    let mut written = vec![tag];
-    let len = content.len().to_be_bytes();
-    let len: Vec<u8> = len.into_iter().skip_while(|byte| *byte == 0).collect();
-    match (content.len(), u8::try_from(len.len())) {
-        (short, _) if short < 0x80 => written.extend(u8::try_from(short)),
-        (_, Ok(bytes)) => {
-            written.push(0x80 | bytes);
-            written.extend(len);
-        }
-        _ => {}
-    }
-    written.extend(content);
-    written
+    let mut encoded = vec![tag];
+    // Writing to a vector cannot fail.
+    let _ = Length::Definite(content.len()).write_der(&mut encoded);
+    encoded.extend_from_slice(content);
+    encoded
+}
+
+/// Splits off the first element, which must have a definite length. Returns its first tag byte, its content and the remaining bytes.
+pub(crate) fn split(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
+    let (rest, element) = Any::from_der(bytes).ok()?;
+    Some((*bytes.first()?, element.data, rest))
 }
 
 /// The remaining input.
@@ -22,10 +26,7 @@ pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], String> {
-        let (taken, rest) = self
-            .0
-            .split_at_checked(len)
-            .ok_or("the data is truncated")?;
+        let (taken, rest) = self.0.split_at_checked(len).ok_or(TRUNCATED)?;
         self.0 = rest;
         Ok(taken)
     }
@@ -41,24 +42,44 @@ impl<'a> Reader<'a> {
         self.take(len)
     }
 
-    /// Reads the next DER element, including its tag and length.
+    /// Reads the next DER or BER element, including its tag and length.
     pub fn element(&mut self) -> Result<&'a [u8], String> {
         let before = self.0;
         self.der()?;
         let len = before.len() - self.0.len();
-        before
-            .get(..len)
-            .ok_or_else(|| "the data is truncated".to_owned())
+        before.get(..len).ok_or_else(|| TRUNCATED.to_owned())
     }
 
-    /// Reads the content of the next DER element.
+    /// Reads the content of the next DER or BER element.
     pub fn der(&mut self) -> Result<&'a [u8], String> {
-        self.take(1)?;
-        let len = match self.number(1)? {
-            long if long > 0x84 => return Err("invalid DER length".to_owned()),
-            long if long > 0x80 => self.number(long - 0x80)?,
-            short => short,
-        };
-        self.take(len)
+        let (rest, element) =
+            Any::from_ber(self.0).map_err(|error| match error.is_incomplete() {
+                true => TRUNCATED,
+                false => "invalid DER length",
+            })?;
+        self.0 = rest;
+        Ok(element.data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encoded_lengths_are_minimal() {
+        assert_eq!(element(4, &[]), [4, 0]);
+        assert!(element(4, &[7; 127]).starts_with(&[4, 127, 7]));
+        assert!(element(4, &[7; 128]).starts_with(&[4, 0x81, 128, 7]));
+        assert!(element(4, &[7; 256]).starts_with(&[4, 0x82, 1, 0, 7]));
+    }
+
+    #[test]
+    fn ber_lengths_are_accepted() {
+        let (padded, indefinite) = ([0x30, 0x84, 0, 0, 0, 2, 5, 0], [0x30, 0x80, 5, 0, 0, 0]);
+        assert_eq!(split(&padded).unwrap().1, [5, 0]);
+        assert_eq!(Reader(&padded).der().unwrap(), [5, 0]);
+        assert_eq!(Reader(&indefinite).der().unwrap(), [5, 0]);
+        assert_eq!(Reader(&padded[..7]).der().unwrap_err(), TRUNCATED);
     }
 }

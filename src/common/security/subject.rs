@@ -5,6 +5,8 @@
 
 use std::fmt::Write as _;
 
+use crate::der::split;
+
 const SEQUENCE: u8 = 0x30;
 const SET: u8 = 0x31;
 const OBJECT_IDENTIFIER: u8 = 0x06;
@@ -34,27 +36,16 @@ struct Element<'a> {
 
 /// Returns the first element and the remaining bytes.
 fn element(der: &[u8]) -> Option<(Element<'_>, &[u8])> {
-    let (tag, rest) = der.split_first()?;
-    let (first, rest) = rest.split_first()?;
-    let (len, rest) = match first {
-        0..=0x7f => (usize::from(*first), rest),
-        0x81..=0x83 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-            let len = digits
-                .iter()
-                .fold(0, |len, digit| len << 8 | usize::from(*digit));
-            (len, rest)
-        }
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(len)?;
+    let (tag, content, rest) = split(der)?;
     let whole = der.get(..der.len() - rest.len())?;
+    // A name has only one-byte tags, and lengths of at most three bytes.
+    let is_valid = tag & 0x1f != 0x1f && whole.len() - content.len() <= 5;
     let element = Element {
-        tag: *tag,
+        tag,
         content,
         whole,
     };
-    Some((element, rest))
+    is_valid.then_some((element, rest))
 }
 
 /// The elements inside an element with this tag.
@@ -103,7 +94,7 @@ fn attribute(pair: &[u8]) -> Option<String> {
     }
 }
 
-/// Formats an object identifier, such as `2.5.4.3`.
+/// Formats an object identifier, such as `2.5.4.3`. `asn1-rs` formats those from `2.40` upward incorrectly.
 fn object_identifier(content: &[u8]) -> Option<String> {
     let mut number = 0u64;
     let mut text = String::new();
@@ -225,19 +216,7 @@ fn encoded(kind: &str, value: &str) -> Vec<u8> {
         _ if PRINTABLE.contains(&kind) => 0x13,
         _ => 0x0c,
     };
-    let len = value.len().to_be_bytes();
-    let len = len.iter().copied().skip_while(|byte| *byte == 0);
-    let len: Vec<u8> = len.collect();
-    let mut der = vec![tag];
-    if value.len() >= 0x80 {
-        der.push(0x80 | u8::try_from(len.len()).unwrap_or(0));
-    }
-    match len.is_empty() {
-        true => der.push(0),
-        false => der.extend(len),
-    }
-    der.extend(value.bytes());
-    der
+    crate::der::element(tag, value.as_bytes())
 }
 
 #[cfg(test)]
@@ -246,14 +225,7 @@ mod tests {
     use proptest::test_runner::RngSeed;
 
     use super::*;
-
-    fn der(tag: u8, content: &[u8]) -> Vec<u8> {
-        let mut der = encoded("", &"x".repeat(content.len()));
-        der.truncate(der.len() - content.len());
-        der[0] = tag;
-        der.extend(content);
-        der
-    }
+    use crate::der::element as der;
 
     /// A subject with one organizational unit for each value.
     fn subject(values: &[String]) -> Vec<u8> {

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use x509_parser::asn1_rs::{Any, FromDer as _};
+use x509_parser::asn1_rs::{FromDer as _, Integer};
 use x509_parser::time::ASN1Time;
 
 use super::crypto::{EncryptionType, Key, encryption_type_name};
 use super::{Cause, Failure, INITIAL_TOKEN_TAG};
-use crate::der::element;
+use crate::der::{self, element};
 
 pub(super) const INTEGER: u8 = 0x02;
 pub(super) const BIT_STRING: u8 = 0x03;
@@ -40,11 +40,8 @@ const MAX_FIELDS: usize = 16;
 const MAX_NAME_COMPONENTS: usize = 8;
 const MAX_NAME_COMPONENT_BYTES: usize = 1024;
 
-/// Splits off the first element. Returns its tag, its content and the remaining bytes.
 fn split(bytes: &[u8]) -> Result<(u8, &[u8], &[u8]), Cause> {
-    let tag = *bytes.first().ok_or(Cause::Malformed)?;
-    let (rest, element) = Any::from_der(bytes).map_err(|_| Cause::Malformed)?;
-    Ok((tag, element.data, rest))
+    der::split(bytes).ok_or(Cause::Malformed)
 }
 
 /// The content of the first element, which must have this tag.
@@ -110,11 +107,10 @@ impl<'a> Fields<'a> {
 
     pub(super) fn integer(&self, number: u8) -> Result<i64, Cause> {
         let bytes = content(INTEGER, self.get(number)?)?;
-        let first = bytes.first().filter(|_| bytes.len() <= 5);
-        let sign = -i64::from(*first.ok_or(Cause::Malformed)? >> 7);
-        Ok(bytes
-            .iter()
-            .fold(sign, |value, byte| (value << 8) | i64::from(*byte)))
+        match bytes.len() {
+            1..=5 => Integer::new(bytes).as_i64().map_err(|_| Cause::Malformed),
+            _ => Err(Cause::Malformed),
+        }
     }
 
     /// Some implementations encode large values as negative numbers.

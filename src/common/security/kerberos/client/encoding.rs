@@ -1,5 +1,6 @@
 //! The DER encoding of the parts that requests to the KDC and to a broker share (RFC 4120 sections 5.2 and 5.5.1).
 
+use x509_parser::asn1_rs::Integer;
 use x509_parser::time::ASN1Time;
 
 use super::{Error, Inputs, TICKET_GRANTING_SERVICE, Ticket};
@@ -11,10 +12,7 @@ use crate::kerberos::messages::{
 };
 
 pub(super) fn integer(value: u32) -> Vec<u8> {
-    // One more bit than the value needs, for the sign.
-    let length = (u32::BITS - value.leading_zeros()) as usize / 8 + 1;
-    let bytes = u64::from(value).to_be_bytes().into_iter().skip(8 - length);
-    element(INTEGER, &bytes.collect::<Vec<u8>>())
+    element(INTEGER, Integer::from_u32(value).as_ref())
 }
 
 pub(super) fn flags(bits: u32) -> Vec<u8> {
