@@ -352,13 +352,7 @@ pub fn digests(files: Files) -> Files {
 
 /// A line of the golden file: the case, the compaction pass, the file name and the bytes.
 pub fn to_line(seed: u64, round: usize, name: &str, bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    let mut line = format!("{seed}\t{round}\t{name}\t");
-    for byte in bytes {
-        // Writing to a string cannot fail.
-        let _ = write!(line, "{byte:02x}");
-    }
-    line
+    format!("{seed}\t{round}\t{name}\t{}", hex::encode(bytes))
 }
 
 /// Kafka's files, by case and compaction pass. Pass 0 is the original log, for which only CRCs are stored.
@@ -376,8 +370,7 @@ pub fn golden() -> io::Result<BTreeMap<(u64, usize), Files>> {
             seed.parse().map_err(|_| invalid())?,
             round.parse().map_err(|_| invalid())?,
         );
-        let bytes = (0..hex.len() / 2).map(|at| u8::from_str_radix(&hex[2 * at..2 * at + 2], 16));
-        let bytes: Result<Vec<u8>, _> = bytes.collect();
+        let bytes = hex::decode(hex);
         found
             .entry(key)
             .or_default()

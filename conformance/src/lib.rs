@@ -94,14 +94,7 @@ pub fn golden() -> Result<Golden, String> {
 }
 
 fn hex(text: &str) -> Result<Bytes, String> {
-    let digit = |letter: u8| char::from(letter).to_digit(16).map(|digit| digit as u8);
-    let (pairs, odd) = text.as_bytes().as_chunks::<2>();
-    let bytes: Option<Vec<u8>> = pairs
-        .iter()
-        .map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?))
-        .collect();
-    match bytes {
-        Some(bytes) if odd.is_empty() => Ok(bytes.into()),
-        _ => Err(format!("not hex: {text}")),
-    }
+    hex::decode(text)
+        .map(Bytes::from)
+        .map_err(|_| format!("not hex: {text}"))
 }

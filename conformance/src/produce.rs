@@ -88,14 +88,14 @@ pub fn to_line(case: &Case, answer: &Answer) -> String {
         case.name.clone(),
         options.join(";"),
         case.version.to_string(),
-        case.records.as_ref().map_or(NULL.to_owned(), to_hex),
+        case.records.as_ref().map_or(NULL.to_owned(), hex::encode),
         answer.code.to_string(),
         answer.base_offset.to_string(),
         answer.log_append_time.clone(),
         answer.log_start_offset.to_string(),
         nullable(&answer.message).to_owned(),
         errors.join(BETWEEN_ERRORS),
-        to_hex(&answer.stored),
+        hex::encode(&answer.stored),
     ]
     .join("\t")
 }
@@ -155,8 +155,4 @@ pub fn golden() -> Result<Vec<(Case, Answer)>, String> {
     text.lines()
         .map(|line| from_line(line).ok_or_else(|| format!("not a golden line: {line}")))
         .collect()
-}
-
-fn to_hex(bytes: &Bytes) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

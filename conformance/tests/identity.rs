@@ -80,10 +80,7 @@ fn hold(kind: &str, mut ours: impl FnMut(&[&str]) -> Value) {
 fn certificates_have_the_names_that_java_writes() {
     hold("name", |asked| {
         let &[hex] = asked else { unreachable!() };
-        let bytes = (0..hex.len()).step_by(2);
-        let der: Vec<u8> = bytes
-            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
-            .collect();
+        let der = hex::decode(hex).unwrap();
         json!(subject::name(&der))
     });
 }

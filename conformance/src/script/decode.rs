@@ -55,9 +55,7 @@ pub fn default_of(field: &Field) -> Value {
 pub fn bytes_word(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if !text.starts_with("0x") && !text.contains(char::is_control) => text.to_owned(),
-        _ => bytes
-            .iter()
-            .fold("0x".to_owned(), |word, byte| format!("{word}{byte:02x}")),
+        _ => format!("0x{}", hex::encode(bytes)),
     }
 }
 

@@ -390,9 +390,7 @@ impl std::fmt::Display for Request {
 }
 
 fn hex_of(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .fold("0x".to_owned(), |word, byte| format!("{word}{byte:02x}"))
+    format!("0x{}", hex::encode(bytes))
 }
 
 /// Formats the responses. Consecutive versions with the same response share a line.

@@ -99,13 +99,13 @@ impl Format {
             Self::Auto | Self::Text => return text().map(Cow::Borrowed),
             Self::Uuid => return text().filter(|text| is_uuid(text)).map(Cow::Borrowed),
             Self::Json => unescaped(laid_out(text().filter(|text| is_json(text))?, false)),
-            Self::Hex => hex(bytes),
+            Self::Hex => hex::encode(bytes),
             Self::Base64 => BASE64.encode(bytes),
             Self::Int => i32::from_be_bytes(bytes.try_into().ok()?).to_string(),
             Self::Long => i64::from_be_bytes(bytes.try_into().ok()?).to_string(),
             Self::Double => format!("{:?}", f64::from_be_bytes(bytes.try_into().ok()?)),
             Self::UuidBytes if bytes.len() == 16 => {
-                let mut text = hex(bytes);
+                let mut text = hex::encode(bytes);
                 for position in HYPHENS {
                     text.insert(position, '-');
                 }
@@ -193,22 +193,9 @@ fn is_structured(bytes: &[u8]) -> bool {
         && std::str::from_utf8(bytes).is_ok_and(is_json)
 }
 
-fn hex(bytes: &[u8]) -> String {
-    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    nibbles
-        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
-        .collect()
-}
-
 /// Ignores whitespace.
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let mut digits = text.chars().filter(|digit| !digit.is_whitespace());
-    let mut bytes = Vec::new();
-    while let Some(high) = digits.next() {
-        let byte = high.to_digit(16)? * 16 + digits.next()?.to_digit(16)?;
-        bytes.push(u8::try_from(byte).ok()?);
-    }
-    Some(bytes)
+    hex::decode(text.replace(char::is_whitespace, "")).ok()
 }
 
 #[cfg(test)]

@@ -22,12 +22,6 @@ impl Credential {
 
     /// The id is the SHA-256 hash of `content`, which must be public or impossible to guess.
     pub fn with_fingerprint(kind: &'static str, content: &[u8]) -> Self {
-        let hash = digest(&SHA256, content);
-        let digits: Vec<String> = hash
-            .as_ref()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
-        Self::with_id(kind, &digits.concat())
+        Self::with_id(kind, &hex::encode(digest(&SHA256, content)))
     }
 }

@@ -384,7 +384,7 @@ fn scram(
             "the stored SCRAM credential has too few iterations",
         ));
     }
-    let nonce: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
+    let nonce = hex::encode(random);
     let (answer, awaited) = first.answer(mechanism, credential, &nonce);
     Ok((answer, identity, awaited))
 }

@@ -116,8 +116,7 @@ fn object_identifier(content: &[u8]) -> Option<String> {
 }
 
 fn hex(der: &[u8]) -> String {
-    let digits = der.iter().map(|byte| format!("{byte:02x}"));
-    format!("#{}", digits.collect::<String>())
+    format!("#{}", hex::encode(der))
 }
 
 fn escaped(value: &str) -> String {

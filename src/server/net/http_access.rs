@@ -127,7 +127,7 @@ impl Access {
     /// Enables user logins, and writes the data owner's token.
     pub fn begin(&self, first_log_dir: &Path, users: Arc<dyn Users>) -> io::Result<()> {
         let token: [u8; 32] = rand::random();
-        let owners_token: String = token.iter().map(|byte| format!("{byte:02x}")).collect();
+        let owners_token = hex::encode(token);
         private::write(
             &path_of_owners_token(first_log_dir),
             owners_token.as_bytes(),

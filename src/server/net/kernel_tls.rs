@@ -163,10 +163,8 @@ fn split(iv: [u8; 12]) -> Option<([u8; 4], [u8; 8])> {
 mod tests {
     use super::*;
 
-    fn bytes(hex: &str) -> Vec<u8> {
-        hex.split_whitespace()
-            .map(|byte| u8::from_str_radix(byte, 16).unwrap())
-            .collect()
+    fn bytes(text: &str) -> Vec<u8> {
+        hex::decode(text.replace(' ', "")).unwrap()
     }
 
     /// The keys of RFC 8448, 3: a simple 1-RTT handshake.

@@ -15,8 +15,7 @@ pub(super) const NOON: i64 = 1_893_499_200;
 const BROKER: &str = "kafka/broker@A";
 
 pub(super) fn hex(text: &str) -> Vec<u8> {
-    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
-    (0..text.len()).step_by(2).map(byte).collect()
+    hex::decode(text).unwrap()
 }
 
 fn key_bytes(encryption_type: u8, seed: u8) -> Vec<u8> {

@@ -178,14 +178,7 @@ fn shown(
     });
     let client = handshake(keys, version, provider, default_provider())?;
     let certificate = client.peer_certificates()?.first()?;
-    let digest = digest(&SHA256, certificate);
-    Some(
-        digest
-            .as_ref()
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect(),
-    )
+    Some(hex::encode(digest(&SHA256, certificate)))
 }
 
 fn options(columns: &[&str], file: &str) -> BrokerOptions {

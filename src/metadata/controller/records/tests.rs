@@ -1,10 +1,6 @@
 use super::*;
 use crate::image::snapshot::{self, decode_records};
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// One of each kind, every field filled.
 fn every_kind() -> Vec<Record> {
     let topic_id = TopicId(Uuid::from_u128(0x0102));
@@ -185,7 +181,7 @@ fn the_bytes_of_every_kind_are_pinned() {
     let records = every_kind();
     let actual: Vec<String> = records
         .iter()
-        .map(|record| hex(&encode_records(std::slice::from_ref(record))))
+        .map(|record| hex::encode(encode_records(std::slice::from_ref(record))))
         .collect();
     let pinned: Vec<String> = PINNED.iter().map(|row| row.replace(' ', "")).collect();
     assert_eq!(actual, pinned);

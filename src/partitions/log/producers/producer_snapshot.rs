@@ -184,10 +184,7 @@ mod tests {
             "00000000000003e900000000006500000000000002e600000001",
             "0000018bcfe5dc0bffffffffffffffffffffffff",
         );
-        let hex: String = encode(&state)
-            .iter()
-            .map(|byte| format!("{byte:02x}"))
-            .collect();
+        let hex = hex::encode(encode(&state));
         assert_eq!(hex, kafkas);
     }
 

@@ -211,8 +211,7 @@ mod tests {
             vec![(key, row()), (1, row()), (1, KeyState::default())],
             KeyFormat::Bytes,
         );
-        let hex = |entry: &[u8]| entry.iter().map(|byte| format!("{byte:02x}")).collect();
-        let entries: Vec<String> = data.chunks(24).map(hex).collect();
+        let entries: Vec<String> = data.chunks(24).map(hex::encode).collect();
         let expected = [
             "010000000000000000000000000000000300000004000000",
             "01000000000000000000000000000000ffffffff00000000",

@@ -42,8 +42,7 @@ const LIMITS: Limits = Limits {
 
 #[track_caller]
 fn assert_hex(bytes: &[u8], expected: &str) {
-    let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    assert_eq!(digits.concat(), expected.replace(' ', ""));
+    assert_eq!(hex::encode(bytes), expected.replace(' ', ""));
 }
 
 fn builder(offset: i64, value: &[u8]) -> BatchBuilder {

@@ -184,7 +184,7 @@ fn create_secret(dir: &Path) -> Result<(), String> {
         return Ok(());
     }
     let secret: [u8; 32] = rand::random();
-    let secret: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+    let secret = hex::encode(secret);
     private::write(&path, secret.as_bytes()).map_err(|error| at(&path, &error))
 }
 

@@ -16,9 +16,7 @@ const OF_KAFKA: &str = "
 0017000167 0000000000000302300203696e010102056f7665720101000231010102046c6f67000000000001020f636c65616e75702e706f6c69637908636f6d7061637400000102056f7665720000000000000100010000";
 
 fn hex(text: &str) -> Vec<u8> {
-    let pairs = (0..text.len()).step_by(2);
-    let pairs = pairs.map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap());
-    pairs.collect()
+    hex::decode(text).unwrap()
 }
 
 #[test]

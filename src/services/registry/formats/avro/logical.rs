@@ -132,7 +132,7 @@ impl Logical {
             }
             Self::Uuid => {
                 let groups = [0..4, 4..6, 6..8, 8..10, 10..16]
-                    .map(|range| hex(bytes.get(range).unwrap_or_default()));
+                    .map(|range| hex::encode(bytes.get(range).unwrap_or_default()));
                 quote(&groups.join("-"))
             }
             Self::Duration => {
@@ -142,7 +142,7 @@ impl Logical {
                     .collect();
                 format!("{{{}}}", parts.join(","))
             }
-            _ => format!("{{\"hex\":\"{}\"}}", hex(bytes)),
+            _ => format!("{{\"hex\":\"{}\"}}", hex::encode(bytes)),
         }
     }
 
@@ -227,8 +227,8 @@ pub(super) fn format_bytes(bytes: &[u8], is_fixed: bool) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) if is_fixed || text.is_ascii() || latin1(text).is_none() => quote(text),
         Ok(text) => format!("{{\"utf8\":{}}}", quote(text)),
-        Err(_) if is_fixed => quote(&hex(bytes)),
-        Err(_) => format!("{{\"hex\":\"{}\"}}", hex(bytes)),
+        Err(_) if is_fixed => quote(&hex::encode(bytes)),
+        Err(_) => format!("{{\"hex\":\"{}\"}}", hex::encode(bytes)),
     }
 }
 
@@ -252,20 +252,6 @@ pub(super) fn latin1(text: &str) -> Option<Vec<u8>> {
     text.chars().map(|c| u8::try_from(c).ok()).collect()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    let nibbles = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    nibbles
-        .filter_map(|nibble| char::from_digit(nibble.into(), 16))
-        .collect()
-}
-
 fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else {
-        return None;
-    };
-    let nibble = |byte: u8| char::from(byte).to_digit(16);
-    pairs
-        .iter()
-        .map(|[high, low]| u8::try_from(nibble(*high)? * 16 + nibble(*low)?).ok())
-        .collect()
+    hex::decode(text).ok()
 }
