@@ -82,7 +82,7 @@ const STEPS: &[Step] = &[
 ];
 
 fn encode(text: &str) -> String {
-    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+    dohle_base::percent::encode(text)
 }
 
 /// The hidden fields of the page's POST form, as a request body.

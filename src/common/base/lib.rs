@@ -9,6 +9,7 @@ pub mod logging;
 pub mod memory;
 pub mod metrics;
 pub mod parallel;
+pub mod percent;
 pub mod rate_windows;
 pub mod shortfall;
 pub mod state_machine;

@@ -120,20 +120,15 @@ fn quote(text: &str) -> String {
     printable.take(MAX_QUOTED_CHARS).collect()
 }
 
-fn percent_encode(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
-}
-
 /// Appends query parameters to a URL, which may already have some.
 pub fn with_query(url: &str, parameters: &[(&str, &str)]) -> String {
     let mut url = url.to_owned();
     for (name, value) in parameters {
         let separator = if url.contains('?') { '&' } else { '?' };
-        url.push_str(&format!("{separator}{name}={}", percent_encode(value)));
+        url.push_str(&format!(
+            "{separator}{name}={}",
+            dohle_base::percent::encode(value)
+        ));
     }
     url
 }

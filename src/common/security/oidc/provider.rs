@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::{Attempt, LoginError, hash, nonce, percent_encode, quote, with_query};
+use super::{Attempt, LoginError, hash, nonce, quote, with_query};
 use crate::http_login;
 
 /// The console's registration at the provider.
@@ -126,8 +126,8 @@ impl Provider {
         ];
         let authorization = match client.secret {
             Some(secret) if !self.needs_secret_in_form => Some(http_login::basic(
-                &percent_encode(client.id),
-                &percent_encode(secret),
+                &dohle_base::percent::encode(client.id),
+                &dohle_base::percent::encode(secret),
             )),
             secret => {
                 form.push(("client_id", client.id.to_owned()));

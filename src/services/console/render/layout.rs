@@ -194,20 +194,9 @@ pub(crate) fn bytes(count: f64) -> String {
     format!("{left:.digits$} {}", unit.unwrap_or(&"B"))
 }
 
-/// Encodes a name as one path segment.
+/// Encodes a name as one path segment. Browsers treat a segment of only dots as a relative path, however it is encoded.
 pub(crate) fn segment(name: &str) -> String {
-    let mut path = String::new();
-    for byte in name.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'_' | b'~' => {
-                path.push(char::from(byte));
-            }
-            // Browsers treat a segment that consists only of dots as a relative path, however it is encoded.
-            b'.' if name.bytes().any(|byte| byte != b'.') => path.push('.'),
-            _ => path.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    path
+    dohle_base::percent::encode_segment(name)
 }
 
 #[cfg(test)]

@@ -35,15 +35,7 @@ struct ErrorBody {
 
 /// Percent-encodes a path segment or a query value.
 pub fn encode(text: &str) -> String {
-    let is_only_dots = text.bytes().all(|byte| byte == b'.');
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match !is_only_dots && (byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte)) {
-            true => encoded.push(char::from(byte)),
-            false => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    dohle_base::percent::encode_segment(text)
 }
 
 impl RegistryClient {

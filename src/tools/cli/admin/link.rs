@@ -236,16 +236,7 @@ fn absolute(file: &Path) -> Result<String, String> {
 
 /// Percent-encodes text for a URL.
 pub(crate) fn quoted(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                out.push(byte.into())
-            }
-            byte => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    dohle_base::percent::encode(text)
 }
 
 fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {

@@ -175,7 +175,7 @@ fn escape(name: &str) -> String {
         if byte.is_ascii_alphanumeric() || b"_-.".contains(&byte) {
             key.push(byte.into());
         } else {
-            _ = write!(key, "%{byte:02X}");
+            key.push_str(percent_encoding::percent_encode_byte(byte));
         }
     }
     key
