@@ -6,7 +6,7 @@ mod encode;
 
 pub(crate) use container::{FileWriter, read_file};
 pub(crate) use decode::{Node, Record};
-pub(crate) use encode::{Encoder, record_schema, safe_name};
+pub(crate) use encode::{record_schema, safe_name, write_datum};
 
 fn invalid(reason: &str) -> crate::FormatError {
     crate::FormatError(reason.to_owned())

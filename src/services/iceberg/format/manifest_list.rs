@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::avro::{Encoder, FileWriter, Node, Record, read_file, record_schema};
+use crate::avro::{FileWriter, Node, Record, read_file, record_schema};
 use crate::{Datum, Field, FormatError, Result, Snapshot, Type};
+use dohle_registry_formats::avro_binary::Writer;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ManifestFile {
@@ -54,11 +55,11 @@ impl FieldSummary {
         })
     }
 
-    fn encode(out: &mut Encoder, summary: &Self) {
+    fn encode(out: &mut Writer, summary: &Self) {
         out.boolean(summary.contains_null);
-        out.optional(summary.contains_nan, Encoder::boolean);
-        out.optional(summary.lower_bound.as_deref(), Encoder::bytes);
-        out.optional(summary.upper_bound.as_deref(), Encoder::bytes);
+        out.optional(summary.contains_nan, Writer::boolean);
+        out.optional(summary.lower_bound.as_deref(), Writer::bytes);
+        out.optional(summary.upper_bound.as_deref(), Writer::bytes);
     }
 
     fn decode(record: &Record<'_>) -> Result<Self> {
@@ -130,7 +131,7 @@ pub fn write_manifest_list(snapshot: &Snapshot, manifests: &[ManifestFile]) -> B
         out.optional(manifest.partitions.as_ref(), |out, summaries| {
             out.array(summaries.iter(), FieldSummary::encode)
         });
-        out.optional(manifest.key_metadata.as_deref(), Encoder::bytes);
+        out.optional(manifest.key_metadata.as_deref(), Writer::bytes);
     }
     writer.finish()
 }

@@ -4,6 +4,7 @@
 //! it bounds the depth, size and work of every operation (`limits`).
 
 mod avro;
+pub mod avro_binary;
 mod comparison;
 mod json;
 mod json_schema;

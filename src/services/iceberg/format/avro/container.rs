@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use dohle_registry_formats::avro_binary::{ReadError, Reader, Writer};
 
-use super::decode::{Decoder, Shape, truncated};
-use super::{Encoder, Record, invalid};
+use super::decode::{Decoder, Shape};
+use super::{Record, invalid};
 use crate::{FormatError, Result};
 
 const MAGIC: &[u8] = b"Obj\x01";
@@ -21,8 +22,8 @@ const MAX_FILE_BYTES: usize = 1 << 30;
 const RECORD_OVERHEAD_BYTES: usize = 1024;
 
 pub(crate) struct FileWriter {
-    file: Encoder,
-    block: Encoder,
+    file: Writer,
+    block: Writer,
     records: i64,
     sync: [u8; SYNC_BYTES],
 }
@@ -34,7 +35,7 @@ impl FileWriter {
             ("avro.codec", "deflate".to_owned()),
         ];
         header.extend_from_slice(metadata);
-        let mut file = Encoder(MAGIC.to_vec());
+        let mut file = Writer(MAGIC.to_vec());
         file.array(header.iter(), |out, (key, value)| {
             out.string(key);
             out.string(value);
@@ -44,14 +45,14 @@ impl FileWriter {
         file.0.extend(sync);
         Self {
             file,
-            block: Encoder::default(),
+            block: Writer::default(),
             records: 0,
             sync,
         }
     }
 
     /// Starts the next record.
-    pub fn record(&mut self) -> &mut Encoder {
+    pub fn record(&mut self) -> &mut Writer {
         if self.block.0.len() >= TARGET_BLOCK_BYTES {
             self.flush();
         }
@@ -91,19 +92,17 @@ pub(crate) fn read_file(
     let rest = file
         .strip_prefix(MAGIC)
         .ok_or_else(|| invalid("not an Avro file"))?;
-    let mut input = Decoder {
-        rest,
-        budget_bytes: 0,
-    };
+    let mut input = Reader(rest);
     let (mut schema, mut codec): (&[u8], &[u8]) = (b"", b"null");
-    input.items(&mut |input| {
-        match (input.bytes()?, input.bytes()?) {
-            (b"avro.schema", value) => schema = value,
-            (b"avro.codec", value) => codec = value,
-            _ => {}
+    while let (count @ 1.., _) = input.block()? {
+        for _ in 0..count {
+            match (input.bytes()?, input.bytes()?) {
+                (b"avro.schema", value) => schema = value,
+                (b"avro.codec", value) => codec = value,
+                _ => {}
+            }
         }
-        Ok(())
-    })?;
+    }
     if schema.len() > MAX_SCHEMA_BYTES {
         return Err(invalid("the Avro schema is too large"));
     }
@@ -113,7 +112,7 @@ pub(crate) fn read_file(
         .ok_or_else(|| invalid("the Avro schema is invalid"))?;
     let sync = input.take(SYNC_BYTES)?;
     let mut used_bytes = 0;
-    while !input.rest.is_empty() {
+    while !input.0.is_empty() {
         let (records, compressed) = (input.length()?, input.bytes()?);
         if input.take(SYNC_BYTES)? != sync {
             return Err(invalid("a block has the wrong sync marker"));
@@ -123,11 +122,11 @@ pub(crate) fn read_file(
         let mut rest = block.as_slice();
         for _ in 0..records {
             let mut decoder = Decoder {
-                rest,
+                data: Reader(rest),
                 budget_bytes: MAX_RECORD_BYTES,
             };
             let node = decoder.value(&shape, 0)?;
-            rest = decoder.rest;
+            rest = decoder.data.0;
             used_bytes += RECORD_OVERHEAD_BYTES + MAX_RECORD_BYTES - decoder.budget_bytes;
             if used_bytes > MAX_FILE_BYTES {
                 return Err(invalid(
@@ -155,7 +154,7 @@ fn decompress(codec: &[u8], block: &[u8]) -> io::Result<Vec<u8>> {
         b"snappy" => {
             let (body, checksum) = block
                 .split_last_chunk()
-                .ok_or_else(|| io::Error::other(truncated()))?;
+                .ok_or_else(|| io::Error::other(FormatError::from(ReadError::Truncated)))?;
             if snap::raw::decompress_len(body)? > MAX_BLOCK_BYTES {
                 return Err(too_large());
             }

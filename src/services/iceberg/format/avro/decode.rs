@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use dohle_registry_formats::avro_binary::{ReadError, Reader};
 use serde_json::Value as Json;
 
 use super::invalid;
@@ -186,81 +187,37 @@ impl<'a> Record<'a> {
 }
 
 pub(super) struct Decoder<'a> {
-    pub rest: &'a [u8],
+    pub data: Reader<'a>,
     /// The memory that further values may use. The input's length is no limit, because a value can have zero bytes.
     pub budget_bytes: usize,
 }
 
 impl<'a> Decoder<'a> {
-    pub fn take(&mut self, length: usize) -> Result<&'a [u8]> {
-        self.rest.split_off(..length).ok_or_else(truncated)
-    }
-
-    fn fixed<const N: usize>(&mut self) -> Result<[u8; N]> {
-        self.take(N)?.try_into().map_err(|_| truncated())
-    }
-
-    fn long(&mut self) -> Result<i64> {
-        let mut value = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let byte = *self.rest.split_off_first().ok_or_else(truncated)?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok((value >> 1) as i64 ^ -((value & 1) as i64));
-            }
-        }
-        Err(invalid("a number is too long"))
-    }
-
-    pub fn length(&mut self) -> Result<usize> {
-        self.long()?
-            .try_into()
-            .map_err(|_| invalid("a length is negative"))
-    }
-
-    pub fn bytes(&mut self) -> Result<&'a [u8]> {
-        let length = self.length()?;
-        self.take(length)
-    }
-
-    /// Calls `item` for each item of an array or a map.
-    pub fn items(&mut self, item: &mut dyn FnMut(&mut Self) -> Result<()>) -> Result<()> {
-        loop {
-            let count = self.long()?;
-            if count == 0 {
-                return Ok(());
-            }
-            if count < 0 {
-                // The block's size, for readers that skip it.
-                self.long()?;
-            }
-            for _ in 0..count.unsigned_abs() {
-                item(self)?;
-            }
-        }
-    }
-
     pub fn value(&mut self, shape: &Shape, depth: usize) -> Result<Node<'a>> {
         if depth > MAX_DEPTH {
             return Err(invalid("a value is nested too deeply"));
         }
         let node = match shape {
             Shape::Null => Node::Null,
-            Shape::Boolean => Node::Boolean(self.fixed::<1>()? != [0]),
-            Shape::Long => Node::Long(self.long()?),
-            Shape::Float => Node::Float(f32::from_le_bytes(self.fixed()?)),
-            Shape::Double => Node::Double(f64::from_le_bytes(self.fixed()?)),
-            Shape::Bytes => Node::Bytes(self.bytes()?),
-            Shape::Fixed(length) => Node::Bytes(self.take(*length)?),
+            Shape::Boolean => Node::Boolean(self.data.fixed::<1>()? != [0]),
+            Shape::Long => Node::Long(self.data.long()?),
+            Shape::Float => Node::Float(f32::from_le_bytes(self.data.fixed()?)),
+            Shape::Double => Node::Double(f64::from_le_bytes(self.data.fixed()?)),
+            Shape::Bytes => Node::Bytes(self.data.bytes()?),
+            Shape::Fixed(length) => Node::Bytes(self.data.take(*length)?),
             Shape::Union(branches) => {
                 let branch = branches
-                    .get(self.length()?)
+                    .get(self.data.length()?)
                     .ok_or_else(|| invalid("a union index is out of range"))?;
                 return self.value(branch, depth + 1);
             }
             Shape::Array(item) => {
                 let mut items = Vec::new();
-                self.items(&mut |input| input.value(item, depth + 1).map(|node| items.push(node)))?;
+                while let (count @ 1.., _) = self.data.block()? {
+                    for _ in 0..count {
+                        items.push(self.value(item, depth + 1)?);
+                    }
+                }
                 Node::Array(items)
             }
             Shape::Record(fields) => {
@@ -283,6 +240,12 @@ impl<'a> Decoder<'a> {
     }
 }
 
-pub(super) fn truncated() -> FormatError {
-    invalid("the file is truncated")
+impl From<ReadError> for FormatError {
+    fn from(error: ReadError) -> Self {
+        invalid(match error {
+            ReadError::Truncated => "the file is truncated",
+            ReadError::LongVarint => "a number is too long",
+            ReadError::NegativeLength => "a length is negative",
+        })
+    }
 }

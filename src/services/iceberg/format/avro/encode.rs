@@ -1,85 +1,23 @@
-//! Avro's binary encoding, and the Avro schema of an Iceberg type (appendix A of the specification).
+//! The Avro form of Iceberg's types and values (appendix A of the specification).
 
 use std::collections::BTreeSet;
 
+use dohle_registry_formats::avro_binary::Writer;
 use serde_json::{Value as Json, json};
 
 use crate::datum::{decimal_bytes, encode_decimal};
 use crate::{Datum, Field, Type};
 
-#[derive(Default)]
-pub(crate) struct Encoder(pub Vec<u8>);
-
-impl Encoder {
-    pub fn long(&mut self, value: i64) {
-        let mut rest = ((value << 1) ^ (value >> 63)) as u64;
-        while rest >= 0x80 {
-            self.0.push(rest as u8 | 0x80);
-            rest >>= 7;
-        }
-        self.0.push(rest as u8);
-    }
-
-    pub fn int(&mut self, value: i32) {
-        self.long(value.into());
-    }
-
-    pub fn boolean(&mut self, value: bool) {
-        self.0.push(value.into());
-    }
-
-    pub fn bytes(&mut self, value: &[u8]) {
-        self.long(value.len() as i64);
-        self.0.extend_from_slice(value);
-    }
-
-    pub fn string(&mut self, value: &str) {
-        self.bytes(value.as_bytes());
-    }
-
-    pub fn optional<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
-        self.long(value.is_some().into());
-        if let Some(value) = value {
-            write(self, value);
-        }
-    }
-
-    pub fn array<T>(
-        &mut self,
-        items: impl ExactSizeIterator<Item = T>,
-        write: impl Fn(&mut Self, T),
-    ) {
-        if items.len() > 0 {
-            self.long(items.len() as i64);
-        }
-        for item in items {
-            write(self, item);
-        }
-        self.long(0);
-    }
-
-    /// Writes null if there are no items.
-    pub fn optional_array<T>(
-        &mut self,
-        items: impl ExactSizeIterator<Item = T>,
-        write: impl Fn(&mut Self, T),
-    ) {
-        self.optional((items.len() > 0).then_some(items), |out, items| {
-            out.array(items, write)
-        });
-    }
-
-    /// `value` must have been promoted to `kind`.
-    pub fn datum(&mut self, value: &Datum, kind: &Type) {
-        match (value, kind) {
-            (Datum::Int(value), _) => self.int(*value),
-            (Datum::Long(value), _) => self.long(*value),
-            (Datum::Bytes(value), Type::String | Type::Binary) => self.bytes(value),
-            (Datum::Decimal(value), Type::Decimal { precision, .. }) => self
-                .0
-                .extend(encode_decimal(*value, decimal_bytes(*precision))),
-            _ => self.0.extend(value.to_bytes()),
-        }
+/// `value` must have been promoted to `kind`.
+pub(crate) fn write_datum(out: &mut Writer, value: &Datum, kind: &Type) {
+    match (value, kind) {
+        (Datum::Int(value), _) => out.int(*value),
+        (Datum::Long(value), _) => out.long(*value),
+        (Datum::Bytes(value), Type::String | Type::Binary) => out.bytes(value),
+        (Datum::Decimal(value), Type::Decimal { precision, .. }) => out
+            .0
+            .extend(encode_decimal(*value, decimal_bytes(*precision))),
+        _ => out.0.extend(value.to_bytes()),
     }
 }
 

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::{partition_fields, schemas_by_priority};
-use crate::avro::{Encoder, FileWriter, record_schema};
+use crate::avro::{FileWriter, record_schema, write_datum};
 use crate::{
     Content, DataFile, Datum, Entry, Field, FieldSummary, FormatError, ManifestFile, Partition,
     PartitionSpec, Result, Schema, Snapshot, Status, TableMetadata, Type,
 };
+use dohle_registry_formats::avro_binary::Writer;
 
 /// `entries` are all data files or all delete files. Only the id and the sequence number of `snapshot` are used.
 pub fn write_manifest(
@@ -64,7 +65,7 @@ pub fn write_manifest(
             entry.sequence_number,
             entry.file_sequence_number,
         ] {
-            out.optional(number, Encoder::long);
+            out.optional(number, Writer::long);
         }
         encode_file(out, &entry.file, &partition, &fields);
         partitions.push(partition);
@@ -180,13 +181,15 @@ fn entry_fields(partition: Vec<Field>) -> Vec<Field> {
     ]
 }
 
-fn encode_file(out: &mut Encoder, file: &DataFile, partition: &[Option<Datum>], fields: &[Field]) {
+fn encode_file(out: &mut Writer, file: &DataFile, partition: &[Option<Datum>], fields: &[Field]) {
     let metrics = &file.metrics;
     out.int(file.content as i32);
     out.string(&file.path);
     out.string(&file.format);
     for (value, field) in partition.iter().zip(fields) {
-        out.optional(value.as_ref(), |out, value| out.datum(value, &field.kind));
+        out.optional(value.as_ref(), |out, value| {
+            write_datum(out, value, &field.kind)
+        });
     }
     out.long(metrics.record_count);
     out.long(file.size_bytes);
@@ -207,9 +210,9 @@ fn encode_file(out: &mut Encoder, file: &DataFile, partition: &[Option<Datum>], 
             out.bytes(bound);
         });
     }
-    out.optional(file.key_metadata.as_deref(), Encoder::bytes);
-    out.optional_array(metrics.split_offsets.iter().copied(), Encoder::long);
-    out.optional_array(file.equality_ids.iter().copied(), Encoder::int);
-    out.optional(file.sort_order_id, Encoder::int);
-    out.optional(file.referenced_data_file.as_deref(), Encoder::string);
+    out.optional(file.key_metadata.as_deref(), Writer::bytes);
+    out.optional_array(metrics.split_offsets.iter().copied(), Writer::long);
+    out.optional_array(file.equality_ids.iter().copied(), Writer::int);
+    out.optional(file.sort_order_id, Writer::int);
+    out.optional(file.referenced_data_file.as_deref(), Writer::string);
 }

@@ -6,6 +6,7 @@ use std::fmt::{Debug, Write as _};
 
 use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
 use crate::ValueError;
+use crate::avro_binary::Reader;
 use crate::json::{self, separator};
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 
@@ -21,7 +22,7 @@ pub(super) fn validate(schema: &Schema, payload: &[u8]) -> Result<(), ValueError
 fn read(schema: &Schema, payload: &[u8], out: Option<String>) -> Result<Option<String>, Mismatch> {
     let mut decoder = Decoder {
         schema,
-        rest: payload,
+        data: Reader(payload),
         steps: 0,
         out,
     };
@@ -31,7 +32,7 @@ fn read(schema: &Schema, payload: &[u8], out: Option<String>) -> Result<Option<S
         decoder.value(schema.root, 0)?;
     }
     decoder.check_output(0)?;
-    match decoder.rest.len() {
+    match decoder.data.0.len() {
         0 => Ok(decoder.out),
         count => Err(format!("trailing bytes after the value: {count}").into()),
     }
@@ -39,7 +40,7 @@ fn read(schema: &Schema, payload: &[u8], out: Option<String>) -> Result<Option<S
 
 struct Decoder<'s, 'a> {
     schema: &'s Schema,
-    rest: &'a [u8],
+    data: Reader<'a>,
     steps: usize,
     /// Absent during validation.
     out: Option<String>,
@@ -70,13 +71,13 @@ impl<'a> Decoder<'_, 'a> {
 
     fn scalar(&mut self, read: &Type) -> Result<(), Mismatch> {
         match &read.shape {
-            Shape::Boolean => match self.array()? {
+            Shape::Boolean => match self.data.fixed()? {
                 [0] => self.push("false"),
                 [1] => self.push("true"),
                 [other] => return Err(format!("invalid boolean: {other}").into()),
             },
             Shape::Int | Shape::Long => {
-                let value = self.long()?;
+                let value = self.data.long()?;
                 if matches!(read.shape, Shape::Int) && i32::try_from(value).is_err() {
                     return Err(format!("{value} is out of range for an int").into());
                 }
@@ -91,16 +92,16 @@ impl<'a> Decoder<'_, 'a> {
                 }
             }
             Shape::Float => {
-                let value = f32::from_le_bytes(self.array()?);
+                let value = f32::from_le_bytes(self.data.fixed()?);
                 self.push_float(value.into(), &value);
             }
             Shape::Double => {
-                let value = f64::from_le_bytes(self.array()?);
+                let value = f64::from_le_bytes(self.data.fixed()?);
                 self.push_float(value, &value);
             }
             Shape::String => _ = self.string()?,
             Shape::Bytes => {
-                let len = self.len()?;
+                let len = self.data.length()?;
                 self.binary(read, len)?;
             }
             Shape::Fixed(size) => self.binary(read, *size)?,
@@ -129,18 +130,9 @@ impl<'a> Decoder<'_, 'a> {
     fn collection(&mut self, id: TypeId, is_map: bool, depth: usize) -> Result<(), Mismatch> {
         self.push(if is_map { "{" } else { "[" });
         let mut index = 0;
-        loop {
-            let count = self.long()?;
-            if count == 0 {
-                break;
-            }
-            // A negative count is followed by the size of the block, which other readers use to skip it.
-            let end = if count < 0 {
-                Some(self.len().map(|size| self.rest.len().checked_sub(size))?)
-            } else {
-                None
-            };
-            for _ in 0..count.unsigned_abs() {
+        while let (count @ 1.., size) = self.data.block()? {
+            let end = size.map(|size| self.data.0.len().checked_sub(size));
+            for _ in 0..count {
                 self.push(separator(index));
                 if is_map {
                     let key = self.string()?;
@@ -153,7 +145,7 @@ impl<'a> Decoder<'_, 'a> {
                 }
                 index += 1;
             }
-            if end.is_some_and(|end| end != Some(self.rest.len())) {
+            if end.is_some_and(|end| end != Some(self.data.0.len())) {
                 return Err("the size of a block does not match its items".into());
             }
         }
@@ -163,8 +155,8 @@ impl<'a> Decoder<'_, 'a> {
 
     /// Invalid UTF-8 fails validation, but is shown with replacement characters.
     fn string(&mut self) -> Result<&'a [u8], Mismatch> {
-        let len = self.len()?;
-        let bytes = self.take(len)?;
+        let len = self.data.length()?;
+        let bytes = self.data.take(len)?;
         self.check_output(len)?;
         match &mut self.out {
             Some(out) => json::write_string(&String::from_utf8_lossy(bytes), out),
@@ -174,7 +166,7 @@ impl<'a> Decoder<'_, 'a> {
     }
 
     fn binary(&mut self, read: &Type, len: usize) -> Result<(), Mismatch> {
-        let bytes = self.take(len)?;
+        let bytes = self.data.take(len)?;
         self.check_output(len)?;
         if let Some(out) = &mut self.out {
             out.push_str(&match read.logical {
@@ -186,43 +178,11 @@ impl<'a> Decoder<'_, 'a> {
     }
 
     fn choice<'c, T>(&mut self, choices: &'c [T], kind: &str) -> Result<&'c T, Mismatch> {
-        let index = self.long()?;
+        let index = self.data.long()?;
         let chosen = usize::try_from(index)
             .ok()
             .and_then(|index| choices.get(index));
         chosen.ok_or_else(|| format!("{kind} index {index} is out of range").into())
-    }
-
-    fn long(&mut self) -> Result<i64, Mismatch> {
-        let mut zigzag = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let [byte] = self.array()?;
-            if shift == 63 && byte > 1 {
-                break;
-            }
-            zigzag |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed());
-            }
-        }
-        Err("varint is too long".into())
-    }
-
-    fn len(&mut self) -> Result<usize, Mismatch> {
-        usize::try_from(self.long()?).map_err(|_| "negative length".into())
-    }
-
-    fn take(&mut self, len: usize) -> Result<&'a [u8], Mismatch> {
-        Ok(self.rest.split_off(..len).ok_or("unexpected end of data")?)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Mismatch> {
-        let (bytes, rest) = self
-            .rest
-            .split_first_chunk()
-            .ok_or("unexpected end of data")?;
-        self.rest = rest;
-        Ok(*bytes)
     }
 
     fn check_output(&self, additional: usize) -> Result<(), Mismatch> {

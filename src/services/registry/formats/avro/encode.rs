@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 
 use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
 use crate::ValueError;
+use crate::avro_binary::Writer;
 use crate::json::{self, Decimal, Json, Kind, excerpt};
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 
 pub(super) fn encode(schema: &Schema, value: &Json) -> Result<Vec<u8>, ValueError> {
     let mut encoder = Encoder {
         schema,
-        out: Vec::new(),
+        out: Writer::default(),
         steps: 0,
         is_default: false,
     };
@@ -23,12 +24,12 @@ pub(super) fn encode(schema: &Schema, value: &Json) -> Result<Vec<u8>, ValueErro
     let result = encoder.value(schema.root, value, 0);
     encoder.check_limits()?;
     result?;
-    Ok(encoder.out)
+    Ok(encoder.out.0)
 }
 
 struct Encoder<'a> {
     schema: &'a Schema,
-    out: Vec<u8>,
+    out: Writer,
     steps: usize,
     /// Defaults contain the underlying values of logical types, and never name a union branch.
     is_default: bool,
@@ -41,7 +42,7 @@ impl Encoder<'_> {
                 format!("encoding the value exceeds the limit of {MAX_STEPS} steps").into(),
             );
         }
-        if self.out.len() > MAX_DECODED_BYTES {
+        if self.out.0.len() > MAX_DECODED_BYTES {
             return Err(format!(
                 "the encoded value exceeds the limit of {MAX_DECODED_BYTES} bytes"
             )
@@ -65,22 +66,22 @@ impl Encoder<'_> {
                 self.record(fields, members, depth + 1)
             }
             (Shape::Array(id), Kind::Array(items)) => {
-                self.start_block(items.len());
+                self.out.start_block(items.len());
                 for (index, item) in items.iter().enumerate() {
                     self.value(*id, item, depth + 1)
                         .map_err(|error| error.in_item(index))?;
                 }
-                self.long(0);
+                self.out.long(0);
                 Ok(())
             }
             (Shape::Map(id), Kind::Object(members)) => {
-                self.start_block(members.len());
+                self.out.start_block(members.len());
                 for (key, member) in members {
-                    self.with_len(key.as_bytes());
+                    self.out.string(key);
                     self.value(*id, member, depth + 1)
                         .map_err(|error| error.in_field(key))?;
                 }
-                self.long(0);
+                self.out.long(0);
                 Ok(())
             }
             _ => self
@@ -93,12 +94,14 @@ impl Encoder<'_> {
         let written = self.schema.get(id);
         match (&written.shape, &value.kind) {
             (Shape::Null, Kind::Null) => {}
-            (Shape::Boolean, Kind::Bool(value)) => self.out.push((*value).into()),
-            (Shape::Int, _) => self.long(i32::try_from(integer(written, value)?).ok()?.into()),
-            (Shape::Long, _) => self.long(integer(written, value)?),
+            (Shape::Boolean, Kind::Bool(value)) => self.out.boolean(*value),
+            (Shape::Int, _) => self
+                .out
+                .long(i32::try_from(integer(written, value)?).ok()?.into()),
+            (Shape::Long, _) => self.out.long(integer(written, value)?),
             (Shape::Float, _) => {
                 let number: f32 = float_text(value)?.parse().ok()?;
-                self.out.extend(
+                self.out.0.extend(
                     self.in_range(number.into(), value)
                         .then(|| number.to_le_bytes())?,
                 );
@@ -106,6 +109,7 @@ impl Encoder<'_> {
             (Shape::Double, _) => {
                 let number: f64 = float_text(value)?.parse().ok()?;
                 self.out
+                    .0
                     .extend(self.in_range(number, value).then(|| number.to_le_bytes())?);
             }
             (Shape::String, Kind::String(text)) => {
@@ -113,16 +117,20 @@ impl Encoder<'_> {
                 if written.logical.is_some() && !self.is_default {
                     logical::parse_uuid(text)?;
                 }
-                self.with_len(text.as_bytes());
+                self.out.string(text);
             }
-            (Shape::Bytes, _) => self.with_len(&self.bytes(written, value, None)?),
+            (Shape::Bytes, _) => {
+                let bytes = self.bytes(written, value, None)?;
+                self.out.bytes(&bytes);
+            }
             (Shape::Fixed(size), _) => {
                 let bytes = self.bytes(written, value, Some(*size))?;
-                self.out.extend((bytes.len() == *size).then_some(bytes)?);
+                self.out.0.extend((bytes.len() == *size).then_some(bytes)?);
             }
             (Shape::Enum { symbols, .. }, Kind::String(text)) => {
                 self.steps += symbols.len() / 64;
-                self.index(symbols.iter().position(|symbol| symbol == text)?);
+                self.out
+                    .long(symbols.iter().position(|symbol| symbol == text)? as i64);
             }
             _ => return None,
         }
@@ -182,15 +190,15 @@ impl Encoder<'_> {
         value: &Json,
         depth: usize,
     ) -> Result<(), Mismatch> {
-        let start = self.out.len();
+        let start = self.out.0.len();
         let mut deepest: Option<Mismatch> = None;
         for (index, branch, content) in self.candidates(branches, value) {
-            self.index(index);
+            self.out.long(index as i64);
             let Err(error) = self.value(branch, content, depth) else {
                 return Ok(());
             };
             self.check_limits()?;
-            self.out.truncate(start);
+            self.out.0.truncate(start);
             let is_specific =
                 !error.path.is_empty() || !std::ptr::eq(content, value) || depth >= MAX_DEPTH;
             if is_specific
@@ -270,30 +278,6 @@ impl Encoder<'_> {
             ""
         };
         format!("expected {expected}, but found {found}{origin}").into()
-    }
-
-    fn start_block(&mut self, count: usize) {
-        if count > 0 {
-            self.index(count);
-        }
-    }
-
-    fn with_len(&mut self, bytes: &[u8]) {
-        self.index(bytes.len());
-        self.out.extend_from_slice(bytes);
-    }
-
-    fn index(&mut self, value: usize) {
-        self.long(i64::try_from(value).unwrap_or(i64::MAX));
-    }
-
-    fn long(&mut self, value: i64) {
-        let mut zigzag = ((value << 1) ^ (value >> 63)).cast_unsigned();
-        while zigzag >= 0x80 {
-            self.out.push(zigzag as u8 | 0x80);
-            zigzag >>= 7;
-        }
-        self.out.push(zigzag as u8);
     }
 }
 

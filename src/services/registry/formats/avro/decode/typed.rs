@@ -23,14 +23,14 @@ impl Schema {
         let mut reader = Reader {
             input: Decoder {
                 schema: self,
-                rest: payload,
+                data: crate::avro_binary::Reader(payload),
                 steps: 0,
                 out: None,
             },
             budget: Budget::default(),
         };
         let value = reader.value(self.root, kind)?;
-        match reader.input.rest.len() {
+        match reader.input.data.0.len() {
             0 => Ok(value),
             count => Err(format!("trailing bytes after the value: {count}").into()),
         }
@@ -187,24 +187,22 @@ impl<'a> Reader<'_, 'a> {
             (Shape::Null, _) => Value::Null,
             (Shape::Union(branches), _) => return self.union(branches, kind),
             (_, Kind::Json) => return self.json(id),
-            (Shape::Boolean, _) => match input.array()? {
+            (Shape::Boolean, _) => match input.data.fixed()? {
                 [byte @ (0 | 1)] => Value::Boolean(byte == 1),
                 [other] => return Err(format!("invalid boolean: {other}").into()),
             },
             (Shape::Int, _) => Value::Int(
                 input
+                    .data
                     .long()?
                     .try_into()
                     .map_err(|_| "the value is out of range for an int")?,
             ),
-            (Shape::Long, _) => Value::Long(input.long()?),
-            (Shape::Float, _) => Value::Float(f32::from_le_bytes(input.array()?)),
-            (Shape::Double, _) => Value::Double(f64::from_le_bytes(input.array()?)),
+            (Shape::Long, _) => Value::Long(input.data.long()?),
+            (Shape::Float, _) => Value::Float(f32::from_le_bytes(input.data.fixed()?)),
+            (Shape::Double, _) => Value::Double(f64::from_le_bytes(input.data.fixed()?)),
             (Shape::String, _) => Value::Bytes(input.string()?.into()),
-            (Shape::Bytes, _) => {
-                let len = input.len()?;
-                Value::Bytes(input.take(len)?.into())
-            }
+            (Shape::Bytes, _) => Value::Bytes(input.data.bytes()?.into()),
             (Shape::Fixed(size), _) => return self.fixed(*size, found.logical),
             (Shape::Enum { symbols, .. }, _) => {
                 self.budget.text(input.choice(symbols, "enum")?.clone())?
@@ -231,7 +229,7 @@ impl<'a> Reader<'_, 'a> {
             (Shape::Array(id), Kind::List(element)) => {
                 let mut items = Vec::new();
                 while let count @ 1.. = self.block(1)? {
-                    items.reserve(count.min(self.input.rest.len()));
+                    items.reserve(count.min(self.input.data.0.len()));
                     for _ in 0..count {
                         items.push(
                             self.value(*id, element)
@@ -277,7 +275,7 @@ impl<'a> Reader<'_, 'a> {
     }
 
     fn fixed(&mut self, size: usize, declared: Option<Declared>) -> Result<Value<'a>, Mismatch> {
-        let bytes = self.input.take(size)?;
+        let bytes = self.input.data.take(size)?;
         Ok(match declared {
             Some(Declared::Uuid) => self
                 .budget
@@ -296,11 +294,7 @@ impl<'a> Reader<'_, 'a> {
 
     /// The number of items in the next block of an array or map.
     fn block(&mut self, values_per_item: usize) -> Result<usize, Mismatch> {
-        let count = self.input.long()?;
-        if count < 0 {
-            self.input.len()?;
-        }
-        let count = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+        let count = usize::try_from(self.input.data.block()?.0).unwrap_or(usize::MAX);
         self.budget.spend(count.saturating_mul(values_per_item))?;
         Ok(count)
     }
