@@ -18,7 +18,7 @@ pub(crate) const PLACEHOLDERS: &str = "rows have Debezium's placeholder instead 
 const MAX_DRIFTS: usize = 16;
 const MAX_CAUSE_CHARS: usize = 300;
 /// A search starts no further file after this time, and continues in the next step.
-const SEARCH_MS: u64 = 2000;
+pub(crate) const SEARCH_MS: u64 = 2000;
 
 /// The first and the last timestamp, in milliseconds.
 type Period = (i64, i64);

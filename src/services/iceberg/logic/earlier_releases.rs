@@ -9,7 +9,7 @@ use crate::rows::{has_embedded_columns, stores_bytes};
 use dohle_iceberg_format::Schema;
 
 pub(crate) const ADDED_PARTITIONS: &str = "partitions were added while an earlier release compared keys within each partition, so updates and deletes may have missed their rows";
-const KEY_SCHEMAS: &str = "keys had several schemas while an earlier release compared them as bytes, so updates and deletes may have missed their rows";
+pub(crate) const KEY_SCHEMAS: &str = "keys had several schemas while an earlier release compared them as bytes, so updates and deletes may have missed their rows";
 const DEAD_LETTERS: &str = "an earlier release may have sent change events, such as a truncate event, to the dead-letter table";
 const UNDECODED: &str =
     "an earlier release stored values in kafka_value, and left their typed columns null";

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 
 use crate::environment::Workers;
 use crate::error::{ErrorKind, Result, TableError};
+use crate::inspection;
 use crate::job::{Job, JobOutput};
 use crate::key_changes::KeyFormat;
 use crate::progress::{Progress, Staged};
@@ -49,6 +50,7 @@ pub(crate) async fn run_jobs(
             }));
         }
         if upserts.format() == format {
+            upserts.on_jobs(&table.progress, &outputs);
             return Ok(outputs);
         }
     }
@@ -74,6 +76,7 @@ async fn send_jobs(
         value_format: settings.value_format,
         key_format,
         partition_counts: table.progress.partition_counts(settings.leaders.len()),
+        inspects: inspection::is_due(&table.progress),
         partitions: Vec::new(),
         takeovers: Vec::new(),
         epochs: BTreeMap::new(),

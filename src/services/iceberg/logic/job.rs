@@ -28,6 +28,8 @@ const MAX_FILES: (usize, usize) = (512, 32_768);
 const MAX_DEAD_LETTER_FILES: usize = 512;
 /// A topic that starts with this many tombstones is assumed to have no values at all.
 const MAX_LEADING_TOMBSTONES: u64 = 100_000;
+/// Reaches past transaction markers and records without a key.
+const INSPECTED_OFFSETS: i64 = 100;
 const MAX_REASON_CHARS: usize = 300;
 const UNAPPLIED_TRUNCATE: &str = "Debezium truncate events are not applied until all brokers are upgraded; the table keeps its rows";
 
@@ -45,6 +47,9 @@ pub struct Job {
     /// See `Progress::partition_counts`.
     #[serde(default)]
     pub(crate) partition_counts: Vec<i32>,
+    /// Whether to sample the keys before each position, for `inspection`.
+    #[serde(default)]
+    pub(crate) inspects: bool,
     /// A partition without a position is read from its log start.
     pub partitions: Vec<(i32, Option<Position>)>,
     /// See `Progress::takeovers`.
@@ -232,6 +237,14 @@ impl Work<'_> {
                 Err(error) => self.output.error = Some(error),
             }
         }
+        if self.job.inspects {
+            // An unavailable remote tier must not delay the job once per partition.
+            let deadline_ms = self.host.now_ms() + self.job.duration_ms;
+            for cursor in &cursors {
+                self.inspect(cursor.partition, cursor.position, deadline_ms)
+                    .await;
+            }
+        }
         let started_ms = self.host.now_ms();
         while let Some(mut cursor) = cursors.pop_front() {
             if !self.output.has_backlog
@@ -283,6 +296,24 @@ impl Work<'_> {
             }
         }
         Ok(cursor)
+    }
+
+    /// The table already has these records, so a failed read does not stop the partition.
+    async fn inspect(&mut self, partition: i32, end: Position, deadline_ms: i64) {
+        let mut offset = (end.offset - INSPECTED_OFFSETS).max(0);
+        while offset < end.offset && self.host.now_ms() <= deadline_ms {
+            let probe = Position {
+                offset,
+                epoch: None,
+                ..end
+            };
+            let next = match self.source.read(partition, probe).await {
+                Ok(Read::StartsAt(start)) => start,
+                Ok(Read::Batches(batches)) => self.keys.on_applied(&*batches, offset..end.offset),
+                _ => return,
+            };
+            offset = next.max(offset + 1);
+        }
     }
 
     /// Finds a truncation whose replacing records have already left the local log. Only their batches still show their epochs.

@@ -1,17 +1,20 @@
 //! The part of a job that notes what the records of an upsert table do to their keys.
 
 use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
+use dohle_registry_formats::wire::KEY_HEADER;
 use serde::{Deserialize, Serialize};
 
 use crate::drift::{Drifts, PLACEHOLDERS};
-use crate::environment::{Host, KeyPartitioner, RowId};
+use crate::environment::{Batches, Host, KeyPartitioner, RowId};
 use crate::job::Job;
 use crate::key_changes::{KeyChange, KeyFormat, KeyState, max_changes};
+use crate::key_encodings::KeySamples;
 use crate::key_order::Stamp;
 use crate::key_survey::KeySurvey;
-use crate::rows::{DecodedKey, Event, KeyDecoder, Record, SchemaId, SourceColumn};
+use crate::rows::{DecodedKey, Event, KeyDecoder, Record, SchemaId, SourceColumn, header};
 use crate::source_table::{Layout, Sources, Span};
 
 /// A job ends early when it reaches one of these.
@@ -32,6 +35,8 @@ pub(crate) struct KeySummary {
     pub spans: Vec<Span>,
     pub drifts: Drifts,
     pub survey: KeySurvey,
+    #[serde(default)]
+    pub samples: KeySamples,
 }
 
 type Columns = Option<Arc<[SourceColumn]>>;
@@ -112,6 +117,9 @@ impl KeyRecorder {
         if compares_bytes {
             survey.add_schema(self.decoder.schema_bytes(bytes));
         }
+        self.summary
+            .samples
+            .add(bytes, header(record, KEY_HEADER), record.timestamp_ms);
         // Debezium's tombstone belongs to the delete event before it.
         if let (None, Some((last_key, last))) = (record.value, self.changes.last())
             && (*last_key, last.stamp.partition, last.row) == (key, stamp.partition, None)
@@ -141,6 +149,26 @@ impl KeyRecorder {
                 self.extend_span(layout, stamp);
             }
         }
+    }
+
+    /// Notes the last key in `offsets`, which the table has already applied. Returns the offset at which to continue.
+    pub(crate) fn on_applied(&mut self, batches: &dyn Batches, offsets: Range<i64>) -> i64 {
+        let mut last = KeySurvey::default();
+        let next = batches.visit(offsets.start, &mut |record| {
+            if record.offset >= offsets.end {
+                return ControlFlow::Break(());
+            }
+            if let Some(key) = record.key {
+                last = KeySurvey::default();
+                last.add_schema(self.decoder.schema_bytes(key));
+                self.summary
+                    .samples
+                    .add(key, header(record, KEY_HEADER), record.timestamp_ms);
+            }
+            ControlFlow::Continue(())
+        });
+        self.summary.survey.add_all(last);
+        next.unwrap_or(offsets.end)
     }
 
     pub(crate) fn on_truncate(&mut self, record: &Record<'_>, event: &Event) {

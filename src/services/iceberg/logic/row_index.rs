@@ -12,6 +12,7 @@ use crate::error::{ErrorKind, Result, TableError};
 use crate::files::FileReader;
 use crate::inventory::{Inventory, LiveFile};
 use crate::key_changes::{self, KeyChange, KeyFormat, KeyState, max_changes};
+use crate::key_encodings::KeySamples;
 use crate::key_order::Stamp;
 use crate::key_survey::KeySurvey;
 use crate::position_deletes::Positions;
@@ -77,6 +78,7 @@ pub(crate) struct RowIndex {
     pub shared_keys: Option<SharedKeys>,
     /// Covers the rows that were read from files, and the records of later rounds.
     pub survey: KeySurvey,
+    pub samples: KeySamples,
 }
 
 /// `None` unless `newer` replaces a row that has the same key bytes in another partition.
@@ -120,6 +122,7 @@ impl RowIndex {
             newest_duplicate_ms: None,
             shared_keys: None,
             survey: KeySurvey::default(),
+            samples: KeySamples::default(),
         }
     }
 
@@ -178,6 +181,7 @@ impl RowIndex {
                 self.add_rows(view, number, &rows)?;
             }
             self.survey.add_all(reader.survey);
+            self.samples.add_all(&reader.samples);
             self.files.insert(number, Arc::clone(path));
         }
         self.load_deletes(view).await
@@ -322,6 +326,7 @@ pub(crate) struct KeyReader<'a> {
     reader: FileReader<'a>,
     decoder: KeyDecoder,
     survey: KeySurvey,
+    samples: KeySamples,
 }
 
 impl<'a> KeyReader<'a> {
@@ -365,6 +370,7 @@ impl<'a> KeyReader<'a> {
             reader,
             decoder: KeyDecoder::new(schema),
             survey: KeySurvey::default(),
+            samples: KeySamples::default(),
         })
     }
 
@@ -405,6 +411,7 @@ impl<'a> KeyReader<'a> {
                     stamp.partition,
                 );
                 self.survey.add_schema(self.decoder.schema_bytes(&bytes));
+                self.samples.add(&bytes, None, stamp.timestamp_ms);
                 let (key, encoding) = self.identify(stamp.partition, &bytes).await?;
                 let row = Some(RowId {
                     file: self.number,

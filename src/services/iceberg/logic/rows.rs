@@ -23,11 +23,15 @@ pub use dohle_registry_formats::wire::SchemaId;
 use serde::{Deserialize, Serialize};
 
 pub use converter::Converter;
+pub(crate) use converter::header;
+pub(crate) use debezium::has_placeholder_in_text;
 pub use debezium::{Event, is_placeholder};
 pub use declaration::SourceColumn;
 pub use evolution::{Columns, evolve};
 pub use kafka_columns::{base_schema, dead_letter_row, dead_letter_schema};
+pub(crate) use keys::BYTES_LAYOUT;
 pub use keys::{DecodedKey, KeyDecoder, decodes_key_ids};
+pub(crate) use names::VALUE;
 pub use names::{KEY, OFFSET, PARTITION, TIMESTAMP, has_embedded_columns, stores_bytes};
 
 /// The registry's response for a schema id.

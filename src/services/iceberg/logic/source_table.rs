@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::drift::Drifts;
 use crate::key_order::Stamp;
 use crate::key_recorder::KeySummary;
-use crate::rows::SourceColumn;
+use crate::rows::{BYTES_LAYOUT, SourceColumn};
 
 const MAX_DROPPED_COLUMNS: usize = 100;
 const MAX_NAME_CHARS: usize = 200;
@@ -76,6 +76,15 @@ impl Layout {
 }
 
 impl SourceTable {
+    /// The table has started to decode its keys, which is no change in the database.
+    pub(crate) fn on_keys_decoded(&mut self, layout: String) {
+        if let Some(current) = &mut self.current
+            && current.layout.key == BYTES_LAYOUT
+        {
+            current.layout.key = layout;
+        }
+    }
+
     pub(crate) fn on_jobs(&mut self, summaries: &[&KeySummary], drifts: &mut Drifts) {
         let mut events = Vec::new();
         for summary in summaries {

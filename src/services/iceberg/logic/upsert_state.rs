@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::drift::Drifts;
 use crate::job::JobOutput;
 use crate::key_changes::KeyFormat;
+use crate::key_encodings::KeyEncodings;
 use crate::key_order::Stamp;
 use crate::source_table::SourceTable;
 
@@ -36,6 +37,9 @@ pub(crate) struct UpsertState {
     pub truncation: Option<(Stamp, i64)>,
     pub source: SourceTable,
     pub drifts: Drifts,
+    pub key_encodings: KeyEncodings,
+    /// See `inspection`.
+    pub is_inspected: bool,
 }
 
 impl UpsertState {

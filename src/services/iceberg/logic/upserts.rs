@@ -11,16 +11,18 @@ use crate::drift::{DriftSearch, Drifts, PLACEHOLDERS};
 use crate::earlier_releases::{ADDED_PARTITIONS, EarlierCommit};
 use crate::environment::RowId;
 use crate::error::Result;
+use crate::inspection::Inspection;
 use crate::inventory::{Inventory, PartitionKey};
 use crate::job::JobOutput;
 use crate::key_changes::{self, KeyChange, KeyFormat, KeyState, max_changes};
+use crate::key_encodings::KeySamples;
 use crate::key_order::{Stamp, newest_first};
 use crate::key_survey::KeySurvey;
 use crate::placeholders::{self, PartialRow};
 use crate::position_deletes::{self, Deletes, Positions};
 use crate::progress::Progress;
 use crate::row_index::{KeyReader, RowIndex, Scheme, View, shared_key};
-use crate::rows::decodes_key_ids;
+use crate::rows::{ValueFormat, decodes_key_ids};
 use crate::settings::KeyScope;
 use crate::snapshot::Change;
 use crate::table::Table;
@@ -40,6 +42,8 @@ pub(crate) struct Upserts {
     /// The number of the first file in the last prepared commit.
     first_number: u32,
     search: DriftSearch,
+    inspection: Inspection,
+    samples: KeySamples,
     /// The leaders whose release writes only `KeyFormat::Bytes`.
     pub earlier_brokers: BTreeSet<i32>,
 }
@@ -76,13 +80,47 @@ impl Upserts {
         }
     }
 
+    /// Keeps the jobs' observations of keys, because a round without new records commits nothing.
+    pub(crate) fn on_jobs(&mut self, progress: &Progress, outputs: &[JobOutput]) {
+        if progress.mode.is_none() {
+            self.samples = KeySamples::default();
+        }
+        for keys in outputs.iter().filter_map(|output| output.keys.as_ref()) {
+            self.inspection.keys.add_all(keys.survey);
+            self.samples.add_all(&keys.samples);
+        }
+    }
+
+    /// Adds the drifts of keys that have a schema id, but are compared as bytes.
+    async fn check_encodings(&mut self, view: View<'_>, state: &mut UpsertState) -> Result<()> {
+        if view.table.settings.value_format == ValueFormat::Bytes {
+            return Ok(());
+        }
+        if let Some(index) = &self.index {
+            self.samples.add_all(&index.samples);
+        }
+        self.samples.resolve(view.workers).await;
+        let (encodings, decodes_ids) = (
+            &mut state.key_encodings,
+            decodes_key_ids(view.table.metadata().schema()?),
+        );
+        encodings.update(&self.samples, decodes_ids, &mut state.drifts);
+        if let Some(layout) = encodings.undecoded_layout.take_if(|_| decodes_ids) {
+            state.source.on_keys_decoded(layout);
+        }
+        Ok(())
+    }
+
     /// The reasons why the table may differ from its source.
     pub(crate) async fn differences(
         &mut self,
         table: &Table<'_>,
         inventory: &Inventory,
     ) -> Vec<String> {
-        let mut causes = self.search.remaining(table, inventory).await.causes();
+        let mut drifts = self.search.remaining(table, inventory).await;
+        let uncommitted = self.inspection.advance(table, inventory).await;
+        drifts.add_all(&uncommitted);
+        let mut causes = drifts.causes();
         if table.settings.key_scope == Some(KeyScope::Partition) {
             causes.retain(|cause| cause != ADDED_PARTITIONS);
         }
@@ -144,11 +182,13 @@ impl Upserts {
     ) -> Result<()> {
         let (table, state) = (view.table, &mut progress.upserts);
         state.drifts = self.search.remaining(table, view.inventory).await;
+        state.drifts.add_all(&self.inspection.drifts);
+        self.check_encodings(view, state).await?;
         let truncations = state.on_jobs(round.outputs, round.is_caught_up, table.host.now_ms());
         let partitions = table.settings.leaders.len();
         let is_inferred = is_scope_inferred(table, state);
         state.partition_counts = table.progress.partition_counts(partitions);
-        let (mut resolution, scheme, survey, _permit) = loop {
+        let (mut resolution, scheme, mut survey, _permit) = loop {
             let index = self.update(view, state).await?;
             for keys in round
                 .outputs
@@ -181,13 +221,17 @@ impl Upserts {
             state.keep_deletes(round.outputs);
         }
         resolution.fill_placeholders(change).await?;
-        state.drifts.add_all(&resolution.drifts); // Only records show whether the topic has change events.
+        state.drifts.add_all(&resolution.drifts);
+        // Only records show whether the topic has change events.
         if round
             .outputs
             .iter()
             .any(|output| output.key_changes.is_some())
         {
+            survey.add_all(self.inspection.keys);
             note_earlier_rules(view, scheme.format, survey, progress)?;
+            progress.upserts.is_inspected = scheme.format == KeyFormat::Decoded
+                && self.inspection.remaining(table, view.inventory).is_empty();
         }
         resolution.write_deletes(change).await
     }
@@ -198,6 +242,7 @@ impl Upserts {
         table: &Table<'_>,
         outputs: &[JobOutput],
     ) -> Result<()> {
+        self.inspection.drifts = Drifts::default();
         let Some(index) = &mut self.index else {
             return Ok(());
         };

@@ -17,6 +17,8 @@ use crate::rows::plan_cache::PlanCache;
 use crate::rows::schema_source::{SchemaSource, is_wrapped_null};
 use crate::rows::{Mode, Outcome, Record, SchemaId, SchemaLookup, Settings, ValueFormat};
 
+/// The sizes of a long and a UUID, which can match a schema by chance.
+const PLAIN_KEY_BYTES: [usize; 2] = [8, 16];
 const NO_KEY: &str = "the record has no key, which an upsert table requires (Debezium writes no key for tables without a primary key)";
 
 /// Converts records for one version of a table's schema.
@@ -30,6 +32,7 @@ pub struct Converter {
     /// Whether embedded schemas give columns. Those of change events in an upsert table always do.
     decodes_embedded: bool,
     has_decoded_key: bool,
+    has_columns: bool,
     event: Event,
     is_removal: bool,
     /// The column `kafka_value`. Absent if undecodable values are dead letters.
@@ -68,6 +71,7 @@ impl Converter {
             decodes_values,
             decodes_embedded,
             has_decoded_key: decodes_key_ids(table),
+            has_columns,
             event: Event::default(),
             is_removal: false,
             bytes: accepts_bytes.then(|| Destination::column(bytes)),
@@ -95,10 +99,12 @@ impl Converter {
         let key = match value {
             Err(Stop::Return(Outcome::Truncate | Outcome::NeedsSchema(_))) => Ok(()),
             _ if lacks_key => return Outcome::Bad(NO_KEY.to_owned()),
-            Ok(()) | Err(Stop::Return(Outcome::NeedsColumns(_))) => self.fill_key(record, &mut row),
+            Ok(()) | Err(Stop::Return(Outcome::NeedsColumns(_))) => {
+                self.fill_key(record, &mut row, value.is_err())
+            }
             // A delete can arrive before its row, and `KeyDecoder` needs the column to identify both alike.
             Err(Stop::Return(Outcome::Delete)) if !self.has_decoded_key => {
-                self.fill_key(record, &mut row)
+                self.fill_key(record, &mut row, !self.has_columns)
             }
             Err(_) => Ok(()),
         };
@@ -208,13 +214,27 @@ impl Converter {
             .map(|id| SchemaSource::Latest { id, payload })
     }
 
-    fn fill_key<'a>(&mut self, record: &Record<'a>, row: &mut [Value<'a>]) -> Result<(), Stop> {
-        let header = header(record, KEY_HEADER);
-        if (self.settings.has_key_subject || header.is_some())
-            && let Some(source) = record.key.and_then(|key| SchemaSource::id(key, header))
+    /// Without a subject or a header, the key must have the schema of the value's database table. Such a key adds its column only if
+    /// `changes_shape`, so an upgrade alone changes no table.
+    fn fill_key<'a>(
+        &mut self,
+        record: &Record<'a>,
+        row: &mut [Value<'a>],
+        changes_shape: bool,
+    ) -> Result<(), Stop> {
+        let (Some(key), header) = (record.key, header(record, KEY_HEADER)) else {
+            return Ok(());
+        };
+        let is_declared = self.settings.has_key_subject || header.is_some();
+        let may_infer = self.event.database_table.is_some()
+            && (self.has_decoded_key || changes_shape && !PLAIN_KEY_BYTES.contains(&key.len()));
+        if (is_declared || may_infer)
+            && let Some(source) = SchemaSource::id(key, header)
         {
             let (plan, payload) = self.plans.plan(source, Part::Key)?;
-            plan.fill(&self.table, payload, row, &mut Event::default())?;
+            if is_declared || plan.database_table == self.event.database_table {
+                plan.fill(&self.table, payload, row, &mut Event::default())?;
+            }
         }
         Ok(())
     }
@@ -327,7 +347,7 @@ impl Converter {
     }
 }
 
-fn header<'a>(record: &Record<'a>, name: &str) -> Option<&'a [u8]> {
+pub(crate) fn header<'a>(record: &Record<'a>, name: &str) -> Option<&'a [u8]> {
     record
         .headers
         .iter()

@@ -67,6 +67,8 @@ pub struct Event {
     pub columns: Option<Arc<[SourceColumn]>>,
     /// The value's schema has a name that Debezium gives to rows.
     pub is_named_like_row: bool,
+    /// See `Plan::database_table`.
+    pub database_table: Option<Arc<str>>,
     /// JSON without a schema contains a placeholder.
     pub has_placeholder_in_text: bool,
 }

@@ -16,6 +16,7 @@ use crate::rows::plan_cache::PlanCache;
 use crate::rows::schema_source::{SchemaSource, describe};
 use crate::rows::{Outcome, SchemaId, SchemaLookup, SourceColumn};
 
+pub(crate) const BYTES_LAYOUT: &str = "bytes";
 const MAX_NOTED_LOOKUPS: usize = 256;
 const NANOS_PER_DAY: i128 = 86_400_000_000_000;
 /// Larger JSON numbers can differ and still decode to the same double.
@@ -42,9 +43,13 @@ pub fn decodes_key_ids(table: &Schema) -> bool {
 
 impl KeyDecoder {
     pub fn new(table: &Schema) -> Self {
+        Self::with_ids(decodes_key_ids(table))
+    }
+
+    pub(crate) fn with_ids(decodes_ids: bool) -> Self {
         Self {
             plans: PlanCache::default(),
-            decodes_ids: decodes_key_ids(table),
+            decodes_ids,
             lookups: BTreeMap::new(),
         }
     }
@@ -111,7 +116,7 @@ impl KeyDecoder {
                 "({})",
                 Vec::from_iter(object.into_iter().map(describe)).join(", ")
             ),
-            Err(_) => "bytes".to_owned(),
+            Err(_) => BYTES_LAYOUT.to_owned(),
         }
     }
 }

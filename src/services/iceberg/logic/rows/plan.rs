@@ -38,6 +38,8 @@ pub(crate) struct Plan {
     /// The name of the schema.
     pub name: String,
     pub is_debezium_key: bool,
+    /// `PREFIX.SCHEMA.TABLE`, if the schema has Debezium's name for a key, or for a value of an upsert table.
+    pub database_table: Option<Arc<str>>,
     pub columns: Arc<[SourceColumn]>,
     /// Present if values are flattened to the envelope's `after`.
     envelope: Option<Envelope>,
@@ -65,8 +67,18 @@ impl Plan {
         };
         // All releases decode the embedded schema of an envelope that they flatten.
         destination.is_embedded = declaration.is_embedded && envelope.is_none();
+        let database_table = match (part, declaration.name.rsplit_once('.')) {
+            (Part::Key, Some((table, "Key")))
+            | (Part::Value(Mode::Upsert), Some((table, "Envelope" | "Value")))
+                if table.split('.').count() >= 3 =>
+            {
+                Some(Arc::from(table))
+            }
+            _ => None,
+        };
         Self {
             decoder,
+            database_table,
             name: declaration.name,
             is_debezium_key: declaration.is_debezium_key,
             columns,
@@ -85,6 +97,7 @@ impl Plan {
     ) -> Result<(), Stop> {
         let mut decoded = self.decoder.decode(payload)?;
         event.columns = Some(Arc::clone(&self.columns));
+        event.database_table.clone_from(&self.database_table);
         event.is_named_like_row = self.name.ends_with(".Value");
         if let Some(envelope) = self.envelope {
             event.read_envelope(self.decoder.kind(), &decoded.value);

@@ -101,3 +101,34 @@ fn other_keys_distinguish_numbers_from_text() {
     assert_eq!(typed("int32"), typed("int64"));
     assert_ne!(typed("int32"), typed("string"));
 }
+
+#[test]
+fn only_the_key_of_the_same_database_table_is_decoded_without_a_subject() {
+    for (name, id, is_new, is_decoded) in [
+        ("a.b.c.Key", 1, true, true),
+        ("a.b.other.Key", 1, true, false),
+        // This key has eight bytes, like a plain long.
+        ("a.b.c.Key", 10_000, true, false),
+        ("a.b.c.Key", 1, false, false),
+    ] {
+        let mut table = Table::new(Mode::Upsert);
+        let mut encode = |name: &str, kind: &str| {
+            let schema = table.register(Format::Avro, avro(name, &[("id", json!(kind))]));
+            table.encode(schema, json!({"id": id}))
+        };
+        let [old, widened] =
+            ["int", "long"].map(|kind| (encode(name, kind), encode("a.b.c.Value", kind)));
+        if !is_new {
+            table.put(&old.1);
+        }
+        // An existing table keeps its shape until the widening changes it anyway.
+        for ((key, value), expected) in [(old, is_decoded), (widened, is_decoded || !is_new)] {
+            let row = table.convert(&Record {
+                key: Some(&key),
+                ..record(&value)
+            });
+            assert_eq!(decodes_key_ids(&table.schema), expected);
+            assert_eq!(row["kafka_decoded_key"].is_object(), expected);
+        }
+    }
+}
