@@ -9,6 +9,7 @@ use super::ClientError;
 use dohle_base::error::ErrorCode;
 
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(30);
+const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The retry deadline of one request to a coordinator.
@@ -37,10 +38,49 @@ impl RetryDeadline {
     }
 }
 
+/// Outlasts a change of leader, for requests that must still report an outage quickly.
+#[derive(Default)]
+pub(crate) struct BriefRetry(Option<Instant>);
+
+impl BriefRetry {
+    /// Waits and returns true if the request should be retried.
+    pub(crate) async fn after(&mut self, code: Option<ErrorCode>) -> bool {
+        use ErrorCode::{
+            CoordinatorLoadInProgress, LeaderNotAvailable, NotLeaderOrFollower, OffsetNotAvailable,
+        };
+        let is_transient = matches!(
+            code,
+            Some(
+                CoordinatorLoadInProgress
+                    | LeaderNotAvailable
+                    | NotLeaderOrFollower
+                    | OffsetNotAvailable
+            )
+        );
+        if !is_transient || self.0.get_or_insert_with(Instant::now).elapsed() >= BRIEF_TIMEOUT {
+            return false;
+        }
+        sleep(RETRY_AFTER).await;
+        true
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Refusal;
+
+    #[tokio::test]
+    async fn a_change_of_leader_is_retried_briefly() {
+        let moved = Some(ErrorCode::NotLeaderOrFollower);
+        assert!(BriefRetry::default().after(moved).await);
+        assert!(!BriefRetry::default().after(None).await);
+        assert!(
+            !BriefRetry(Some(Instant::now() - BRIEF_TIMEOUT))
+                .after(moved)
+                .await
+        );
+    }
 
     #[test]
     fn only_a_coordinator_that_is_on_its_way_is_waited_for() {

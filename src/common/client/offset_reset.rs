@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use crate::coordinator_retry::BriefRetry;
 use crate::log_position::{Moment, Zone, before_now, count};
 use crate::{Client, ClientError, Range};
 use dohle_base::types::TopicPartition;
@@ -83,6 +84,21 @@ impl Progress {
 
 /// Like [`plan`], but accepts an offset that looks like a timestamp.
 pub async fn plan_unchecked(
+    client: &Client,
+    partitions: &BTreeMap<TopicPartition, Option<Progress>>,
+    target: Target,
+) -> Result<Vec<Row>, ClientError> {
+    let mut retry = BriefRetry::default();
+    loop {
+        let rows = plan_once(client, partitions, target).await;
+        let code = rows.as_ref().err().and_then(ClientError::code);
+        if !retry.after(code).await {
+            return rows;
+        }
+    }
+}
+
+async fn plan_once(
     client: &Client,
     partitions: &BTreeMap<TopicPartition, Option<Progress>>,
     target: Target,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, RetryDeadline, To};
+use crate::coordinator_retry::BriefRetry;
 use crate::own_transaction::{Transactions, settled};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -44,12 +45,15 @@ impl Client {
         request: &'a ListTransactionsRequest,
     ) -> BoxFuture<'a, Result<Vec<(i32, ListedTransaction)>, ClientError>> {
         Box::pin(async move {
-            let mut found = Vec::new();
+            let (mut found, mut retry) = (Vec::new(), BriefRetry::default());
             for broker in self.live_brokers().await? {
                 let id = broker.node_id.0;
-                let response = self.call(To::Broker(id), request).await?;
-                if let Some(refusal) = Refusal::of(response.error_code, None) {
-                    return Err(refusal.about(format!("listing transactions on broker {id}")));
+                let mut response = self.call(To::Broker(id), request).await?;
+                while let Some(refusal) = Refusal::of(response.error_code, None) {
+                    if !retry.after(Some(refusal.code)).await {
+                        return Err(refusal.about(format!("listing transactions on broker {id}")));
+                    }
+                    response = self.call(To::Broker(id), request).await?;
                 }
                 let states = response.transaction_states.into_iter();
                 found.extend(states.map(|state| (id, state)));
