@@ -1,6 +1,7 @@
 //! When to fetch the keys that verify tokens: periodically, with increasing backoff after a failure, and early when a token refers
 //! to an unknown key.
 
+use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::Tick;
 
 /// The minimum interval between refreshes triggered by tokens with unknown keys.
@@ -36,9 +37,9 @@ impl KeySchedule {
             0 if lacks_key => MIN_REFRESH_INTERVAL_MS.min(self.every_ms),
             0 => self.every_ms,
             failures => {
-                let doubled = 2u64.saturating_pow(failures - 1);
-                let pause_ms = self.backoff_ms.saturating_mul(doubled);
-                pause_ms.min(self.max_backoff_ms)
+                let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
+                let backoff = Backoff::new(signed(self.backoff_ms), signed(self.max_backoff_ms));
+                backoff.delay_ms(failures - 1).unsigned_abs()
             }
         };
         requested_at

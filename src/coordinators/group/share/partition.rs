@@ -22,6 +22,7 @@ use in_flight::{InFlight, Lock, RecordState};
 pub use tally::Tally;
 
 use super::runs::Runs;
+use dohle_base::backoff::Backoff;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 
@@ -87,8 +88,8 @@ pub struct Limits {
 impl Limits {
     fn rest_ms(&self, deliveries: i16) -> i64 {
         let (first_ms, longest_ms) = self.rest_ms;
-        let doubled = first_ms.saturating_mul(1 << deliveries.saturating_sub(1).clamp(0, 32));
-        doubled.min(longest_ms.max(first_ms))
+        let retries = u32::try_from(deliveries.saturating_sub(1)).unwrap_or(0);
+        Backoff::new(first_ms, longest_ms.max(first_ms)).delay_ms(retries)
     }
 }
 

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dohle_base::backoff::Backoff;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::{Holder, LargeHolder, Slots};
 use dohle_base::state_machine::Tick;
@@ -22,7 +23,7 @@ const UNKNOWN_PARTITIONS: usize = 10_000;
 /// How often the group coordinator is asked again about an unassigned partition. Each delay is twice the previous one, and their sum exceeds the time
 /// that a member can go without a heartbeat.
 const MAX_RECHECKS: u32 = 7;
-const FIRST_RECHECK_MS: i64 = 1_000;
+const RECHECK_BACKOFF: Backoff = Backoff::new(1_000, 64_000);
 
 /// A member of a group.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,7 +153,7 @@ impl ShareSessions {
             .remove(&place)
             .map_or(0, |(times, _)| times);
         if times < MAX_RECHECKS {
-            let again = now.plus_ms(FIRST_RECHECK_MS << times);
+            let again = now.plus_ms(RECHECK_BACKOFF.delay_ms(times));
             session.rechecks.insert(place, (times + 1, again));
         }
     }

@@ -15,13 +15,13 @@ use super::handshake::{Dialer, LinkId, Opening, Proven, Refusal, Terms, read_wel
 use super::links::Claim;
 use super::outbound::Closed;
 use super::{Address, LinkEvent, LinkOptions, Shared, owner, pairs};
+use dohle_base::backoff::Backoff;
 use dohle_base::types::NodeId;
 
 /// The time allowed from the first byte until the connection is established.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+const BACKOFF: Backoff = Backoff::new(10, 1_000);
 /// After a connection that lasted this long, the next attempt needs no backoff.
 const GOOD_LINK: Duration = Duration::from_secs(1);
 
@@ -88,23 +88,6 @@ impl From<io::Error> for Failure {
     }
 }
 
-/// How long to wait before the next attempt.
-#[derive(Debug)]
-struct Backoff(Duration);
-
-impl Backoff {
-    fn reset(&mut self) {
-        self.0 = FIRST_PAUSE;
-    }
-
-    /// Jitters the pause to between 50% and 100%, so that two nodes do not retry in lockstep.
-    fn next(&mut self, random: f64) -> Duration {
-        let pause = self.0.mul_f64(0.5 + random / 2.0);
-        self.0 = (self.0 * 2).min(LONGEST_PAUSE);
-        pause
-    }
-}
-
 type Targets = watch::Receiver<BTreeMap<NodeId, Vec<Address>>>;
 
 /// Runs until shutdown.
@@ -140,7 +123,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
     node: NodeId,
     mut targets: Targets,
 ) -> NodeId {
-    let mut backoff = Backoff(FIRST_PAUSE);
+    let mut retries: u32 = 0;
     let mut last_reported = String::new();
     loop {
         let since = Instant::now();
@@ -153,7 +136,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
             return node;
         };
         if was_up && since.elapsed() >= GOOD_LINK {
-            backoff.reset();
+            retries = 0;
         }
         let attempt = tokio::select! {
             attempt = attempt_each(&shared, node, &addresses) => attempt,
@@ -165,7 +148,7 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
                 let since = Instant::now();
                 shared.serve(claim, theirs.hello, stream).await;
                 if since.elapsed() >= GOOD_LINK {
-                    backoff.reset();
+                    retries = 0;
                     continue;
                 }
             }
@@ -175,8 +158,10 @@ async fn dialer<E: From<LinkEvent> + Send + 'static>(
             }
             Err(None) => {}
         }
+        let delay = BACKOFF.jittered(retries, rand::random());
+        retries = retries.saturating_add(1);
         tokio::select! {
-            () = tokio::time::sleep(backoff.next(rand::random())) => {}
+            () = tokio::time::sleep(delay) => {}
             // A new address may work.
             changed = targets.changed() => if changed.is_err() { return node },
             () = shared.links.wait(node, true) => {}
@@ -337,13 +322,4 @@ pub(super) async fn introduce(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn pauses_double_up_to_a_second() {
-        let mut backoff = Backoff(FIRST_PAUSE);
-        let pauses: Vec<u128> = (0..9).map(|_| backoff.next(1.0).as_millis()).collect();
-        assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 640, 1000, 1000]);
-        backoff.reset();
-        assert_eq!(backoff.next(0.0).as_millis(), 5);
-    }
 }

@@ -25,6 +25,7 @@ use crate::settings::Settings;
 use crate::snapshot::Change;
 use crate::table::{Context, Session, Table};
 use crate::upserts::{Round, Upserts};
+use dohle_base::backoff::Backoff;
 
 const MIN_BACKOFF_MS: i64 = 200;
 /// The backoff grows to the commit interval within these limits.
@@ -211,7 +212,7 @@ impl State {
             return MIN_BACKOFF_MS;
         }
         let limit_ms = interval_ms.clamp(MAX_BACKOFF_MS.0, MAX_BACKOFF_MS.1);
-        let backoff_ms = (MIN_BACKOFF_MS << self.failures.min(16)).min(limit_ms);
+        let backoff_ms = Backoff::new(MIN_BACKOFF_MS, limit_ms).delay_ms(self.failures);
         backoff_ms - (context.host.random() % (backoff_ms as u64 / 2)) as i64
     }
 

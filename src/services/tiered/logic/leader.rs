@@ -18,6 +18,7 @@ use crate::policy::{LeaderView, LocalSegment};
 use crate::replaced::ReplacedLists;
 use crate::sweep::{self, SweepSchedule};
 use crate::{ErrorKind, ObjectId, TierChange, TierError, TierHead, layout, succession};
+use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
 
@@ -25,8 +26,7 @@ use dohle_base::types::Offset;
 const BATCH_SEGMENTS: usize = 16;
 /// A batch of uploads ends with the segment that brings it to this size.
 const BATCH_BYTES: u64 = 64 << 20;
-const FIRST_RETRY_MS: i64 = 250;
-const MAX_RETRY_MS: i64 = 8_000;
+const BACKOFF: Backoff = Backoff::new(250, 8_000);
 
 /// The operations that a leader needs besides those of the store.
 pub trait Environment: Objects {
@@ -182,7 +182,7 @@ impl Leader {
         if result.is_ok() {
             self.failures = 0;
         } else {
-            let delay_ms = (FIRST_RETRY_MS << self.failures.min(8)).min(MAX_RETRY_MS);
+            let delay_ms = BACKOFF.delay_ms(self.failures);
             self.failures = self.failures.saturating_add(1);
             self.retry_at = env.clock().plus_ms(delay_ms);
             self.sweeps.on_failure(env.clock());

@@ -4,12 +4,13 @@
 use crate::objects::Objects;
 use crate::sweep::{PAGE_KEYS, newest_revision};
 use crate::{TierError, TierHead};
+use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::Tick;
 
 /// Longer than a request to the store can take.
 const QUIET_MS: i64 = 15 * 60_000;
 const FIRST_DELAY_MS: i64 = 1_000;
-const MAX_RETRY_MS: i64 = 8_000;
+const BACKOFF: Backoff = Backoff::new(FIRST_DELAY_MS, 8_000);
 
 #[derive(Debug)]
 pub struct Purge {
@@ -52,7 +53,7 @@ impl Purge {
         self.due = now.plus_ms(match deleted {
             Ok(0) => quiet_ms.clamp(FIRST_DELAY_MS, QUIET_MS),
             Ok(_) => 0,
-            Err(_) => (FIRST_DELAY_MS << (self.failures - 1).min(8)).min(MAX_RETRY_MS),
+            Err(_) => BACKOFF.delay_ms(self.failures - 1),
         });
         deleted.map(|_| quiet_ms >= QUIET_MS)
     }

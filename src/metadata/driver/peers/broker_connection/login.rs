@@ -8,7 +8,6 @@ use std::fmt;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
-use std::time::Duration;
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use minicbor::bytes::ByteVec;
@@ -18,6 +17,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use super::{ConnectionError, InterBrokerRequest, message};
+use dohle_base::backoff::Backoff;
 use dohle_base::types::NodeId;
 use dohle_client::connection::Connection;
 use dohle_controller::image::{BrokerRegistration, MetadataImage};
@@ -25,8 +25,9 @@ use dohle_protocol::messages::StrBytes;
 use dohle_security::certificate;
 use dohle_security::peer_login::{self, End, KnownKeys, NONCE_BYTES, Nonce, ProcessKey};
 
-/// The initial and maximum backoff for retrying at a node that does not know this process yet.
-const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+/// The backoff for retrying at a node that does not know this process yet.
+const BACKOFF: Backoff = Backoff::new(5, 640);
+const MAX_RETRIES: u32 = 8;
 
 impl InterBrokerRequest for SaslHandshakeRequest {
     const VERSION: i16 = 1;
@@ -238,17 +239,17 @@ impl Entry<'_> {
         let end = End { own, binding };
         self.choose(peer_login::KEY_MECHANISM).await?;
         let nonce = nonce()?;
-        let mut pause = RETRY_BACKOFF.0;
+        let mut retries = 0;
         let answer = loop {
             let answer = self.token(end.hello(me, &nonce)).await?;
             if !answer.is_empty() {
                 break answer;
             }
-            if pause > RETRY_BACKOFF.1 {
+            if retries == MAX_RETRIES {
                 return Ok(false);
             }
-            tokio::time::sleep(pause).await;
-            pause *= 2;
+            tokio::time::sleep(BACKOFF.delay(retries)).await;
+            retries += 1;
         };
         let proof = end.prove(me, &nonce, &answer, theirs);
         let proof = proof.ok_or_else(|| {

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use dohle_base::backoff::Backoff;
 use dohle_bucket::{BucketError, RetryPolicy};
 
-const FIRST_DELAY: Duration = Duration::from_millis(100);
-const MAX_DELAY: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::new(100, 10_000);
+const MAX_DELAY: Duration = Duration::from_millis(BACKOFF.max_ms.unsigned_abs());
 /// A request fails after this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The timeout for a store that has never responded. It is shorter because the store's address may be wrong.
@@ -40,10 +41,7 @@ impl RetryPolicy for Retries {
         } else {
             FIRST_RETRY_TIMEOUT
         };
-        let longest = FIRST_DELAY
-            .saturating_mul(2u32.saturating_pow(retries))
-            .min(MAX_DELAY);
-        (elapsed < timeout).then(|| longest.mul_f64(rand::random_range(0.5..1.0)))
+        (elapsed < timeout).then(|| BACKOFF.jittered(retries, rand::random()))
     }
 }
 
