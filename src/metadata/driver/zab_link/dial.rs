@@ -318,8 +318,3 @@ pub(super) async fn introduce(
     })
     .await
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-}
