@@ -50,6 +50,22 @@ impl KeyPlacement {
         fitting.next().filter(|_| fitting.next().is_none())
     }
 
+    /// Like `detected`, but `None` if that partitioner places this key at random, as librdkafka does with an empty key.
+    pub fn detected_for(&self, key: &[u8]) -> Option<Partitioner> {
+        self.detected()
+            .filter(|found| *found != Partitioner::Crc32 || !key.is_empty())
+    }
+
+    /// Like `warning`, for a known key.
+    pub fn warning_for(&self, topic: &str, key: &[u8], is_tombstone: bool) -> Option<String> {
+        if self.detected_for(key) == self.detected() {
+            return self.warning(topic, is_tombstone);
+        }
+        (is_tombstone || !self.is_policy_unknown).then(|| format!(
+            "the keys of topic {topic} are partitioned by crc32, and librdkafka places an empty key at random; its old values may be in any partition"
+        ))
+    }
+
     /// Explains why a keyed record may miss its key. If the check is incomplete or the cleanup policy is unknown, only a tombstone causes a warning.
     pub fn warning(&self, topic: &str, is_tombstone: bool) -> Option<String> {
         if self.is_policy_unknown && !is_tombstone {
@@ -196,6 +212,24 @@ async fn is_compacted(client: &Client, topic: &str) -> Result<bool, ClientError>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_key_has_no_partition_under_crc32() {
+        for used in Partitioner::ALL {
+            let mut placement = KeyPlacement {
+                used,
+                is_complete: true,
+                ..KeyPlacement::default()
+            };
+            for key in 0..30_u8 {
+                placement.note(&[key], used.partition(&[key], 6), 6);
+            }
+            let is_random = used == Partitioner::Crc32;
+            assert_eq!(placement.detected_for(b"k"), Some(used));
+            assert_eq!(placement.detected_for(b"").is_none(), is_random);
+            assert_eq!(placement.warning_for("t", b"", true).is_some(), is_random);
+        }
+    }
 
     #[test]
     fn another_partitioner_and_added_partitions_are_detected() {

@@ -15,6 +15,7 @@ pub mod delete_records;
 mod error;
 pub mod facts;
 mod groups;
+pub mod hanging_transactions;
 pub mod in_process;
 pub mod json_text;
 pub mod kerberos;

@@ -100,5 +100,10 @@ pub use generated::{
     write_txn_markers_response, write_txn_markers_response::WriteTxnMarkersResponse,
 };
 
+/// Copies a string into the type of a message's string fields.
+pub fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
 #[cfg(test)]
 mod tests;
