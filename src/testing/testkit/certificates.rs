@@ -1,0 +1,56 @@
+//! Keys, certificates and CAs. The keys are ECDSA P-256, which is fast to generate.
+
+use std::path::Path;
+
+use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
+
+fn params(name: &str, hosts: &[&str]) -> CertificateParams {
+    let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
+    let mut params = CertificateParams::new(hosts).unwrap();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params
+}
+
+/// A key and its certificate.
+pub struct Identity {
+    pub certificate: Certificate,
+    pub key: KeyPair,
+}
+
+impl Identity {
+    /// The subject is `CN=name`.
+    pub fn self_signed(name: &str, host: &str) -> Self {
+        let key = KeyPair::generate().unwrap();
+        let certificate = params(name, &[host]).self_signed(&key).unwrap();
+        Self { certificate, key }
+    }
+
+    /// Writes a PEM key store, and returns its path.
+    pub fn write(&self, path: &Path) -> String {
+        std::fs::write(path, self.key.serialize_pem() + &self.certificate.pem()).unwrap();
+        path.display().to_string()
+    }
+}
+
+pub struct Authority(Issuer<'static, KeyPair>);
+
+impl Authority {
+    /// Writes the CA's certificate to `path`. The file's name is the subject.
+    pub fn create(path: &Path) -> Self {
+        let mut params = params(&path.file_name().unwrap().to_string_lossy(), &[]);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let key = KeyPair::generate().unwrap();
+        std::fs::write(path, params.self_signed(&key).unwrap().pem()).unwrap();
+        Self(Issuer::new(params, key))
+    }
+
+    /// The certificate is valid from 2020 to the end of `last_year`.
+    pub fn issue(&self, name: &str, hosts: &[&str], last_year: i32) -> Identity {
+        let mut params = params(name, hosts);
+        params.not_before = date_time_ymd(2020, 1, 1);
+        params.not_after = date_time_ymd(last_year, 12, 31);
+        let key = KeyPair::generate().unwrap();
+        let certificate = params.signed_by(&key, &self.0).unwrap();
+        Identity { certificate, key }
+    }
+}
