@@ -46,7 +46,7 @@ impl ApacheKafka {
     pub fn restart(&mut self) -> Result<()> {
         let jars = tools::jars()?;
         let server = self.server.as_mut().context("it has ended")?;
-        Ok(server.restart(|| prepare::jvm(&jars, "512m"), &self.dir)?)
+        server.restart(|| prepare::jvm(&jars, "512m"), &self.dir)
     }
 }
 

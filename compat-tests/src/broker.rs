@@ -1,17 +1,20 @@
 //! The broker under test: a `dohle` process started by the test, or an existing broker (`DOHLE_COMPAT_TARGET=host:port`).
 
-use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::process::{self, Process};
+use dohle_testkit::{http, wait};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::ports::free_port;
-use crate::{binary, paths, run_dirs, seen, wait};
+use crate::{binary, paths, run_dirs, seen};
+
+const HTTP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The address of an already running broker, such as Apache Kafka, against which the scenarios themselves are validated.
 pub fn external() -> Option<String> {
@@ -30,7 +33,7 @@ pub struct Broker {
     secured: Option<String>,
     /// The directory of the cgroup in which the broker starts.
     pub cgroup: Option<PathBuf>,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Broker {
@@ -102,35 +105,25 @@ impl Broker {
     /// Starts the stopped broker with the same ports and data.
     pub fn launch(&mut self) -> Result<()> {
         self.spawn()?;
-        wait::until("the broker answers", wait::SOON, || {
-            if let Some(status) = self.exited()? {
-                bail!("the broker ended at once ({status}):\n{}", self.log_tail());
-            }
-            Ok(answers(&self.address).then_some(()))
-        })
-        .with_context(|| format!("log: {}", self.log().display()))
+        let log = self.log();
+        let child = self.child.as_mut().context("the broker is not ours")?;
+        child.wait_until(&log, wait::SOON, &|| responds(&self.address))
     }
 
     /// Starts the broker without waiting until it responds.
     pub fn spawn(&mut self) -> Result<()> {
         ensure!(self.child.is_none(), "the broker runs already");
-        let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(binary::dohle()?);
         if let Some(cgroup) = &self.cgroup {
             command = Command::new("sh");
             command.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]);
             command.arg(cgroup).arg(binary::dohle()?);
         }
-        command
-            .current_dir(&self.dir)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
-        command.env("RUST_BACKTRACE", "1");
+        command.current_dir(&self.dir).env("RUST_BACKTRACE", "1");
         for option in self.base_options().iter().chain(&self.options) {
             command.arg("--set").arg(option);
         }
-        self.child = Some(command.spawn().context("dohle does not start")?);
+        self.child = Some(Process::start(&mut command, &self.log())?);
         Ok(())
     }
 
@@ -165,27 +158,14 @@ impl Broker {
 
     /// Runs a `dohle` command with this node's options, and returns its output. Fails if the command fails.
     pub fn command(&self, words: &[&str]) -> Result<String> {
-        let mut command = self.prepared_command(words)?;
-        let ended = command.output().context("dohle")?;
-        let args: Vec<_> = command.get_args().collect();
-        let said = String::from_utf8_lossy(&ended.stdout).into_owned();
-        let error = String::from_utf8_lossy(&ended.stderr);
-        ensure!(ended.status.success(), "{args:?}: {said}{error}");
-        Ok(said)
+        process::run(&mut self.prepared_command(words)?)
     }
 
     /// Like `command`, for a command that connects to this node as a Kafka client.
     pub fn client_command(&self, words: &[&str]) -> Result<String> {
-        let words = words
-            .iter()
-            .copied()
-            .chain(["--bootstrap-server", &self.address]);
-        let args: Vec<String> = words.map(str::to_owned).collect();
-        let ended = run_dohle(&self.dir, &args)?;
-        let said = String::from_utf8_lossy(&ended.stdout).into_owned();
-        let error = String::from_utf8_lossy(&ended.stderr);
-        ensure!(ended.status.success(), "{args:?}: {said}{error}");
-        Ok(said)
+        let mut command = Command::new(binary::dohle()?);
+        command.current_dir(&self.dir).args(words);
+        process::run(command.arg("--bootstrap-server").arg(&self.address))
     }
 
     pub fn data_dir(&self) -> PathBuf {
@@ -194,17 +174,6 @@ impl Broker {
 
     pub fn log(&self) -> PathBuf {
         self.dir.join("broker.log")
-    }
-
-    fn log_tail(&self) -> String {
-        let text = fs::read_to_string(self.log()).unwrap_or_default();
-        let lines: Vec<_> = text.lines().collect();
-        lines
-            .iter()
-            .skip(lines.len().saturating_sub(20))
-            .copied()
-            .collect::<Vec<_>>()
-            .join("\n")
     }
 
     /// The broker's exit status, or `None` if it is still running.
@@ -217,12 +186,11 @@ impl Broker {
     }
 
     pub fn is_up(&mut self) -> Result<bool> {
-        Ok(self.exited()?.is_none() && answers(&self.address))
+        Ok(self.exited()?.is_none() && responds(&self.address))
     }
 
     pub fn pid(&self) -> Result<Pid> {
-        let id = self.child.as_ref().context("the broker is not ours")?.id();
-        Pid::from_raw(i32::try_from(id)?).context("no such process")
+        Ok(self.child.as_ref().context("the broker is not ours")?.pid())
     }
 
     pub fn signal(&self, signal: Signal) -> Result<()> {
@@ -235,12 +203,8 @@ impl Broker {
 
     /// Like `end`, but also succeeds if the broker has already exited.
     pub fn end_anyhow(&mut self, signal: Signal) -> Result<()> {
-        if !self.has_ended()? {
-            self.signal(signal)?;
-        }
-        wait::until("the broker ends", wait::SOON, || self.exited())?;
-        self.child = None;
-        Ok(())
+        let mut child = self.child.take().context("the broker is not ours")?;
+        child.stop(signal, wait::SOON).map(drop)
     }
 
     /// Sends `signal` to the broker, and waits until it exits.
@@ -289,57 +253,25 @@ impl Broker {
 
     /// The body of a GET from the HTTP port.
     pub fn http_get(&self, path: &str) -> Result<String> {
-        let (status, body) = self.http_ask(path, "")?;
-        ensure!(status == 200, "GET {path}: {status} {body}");
-        Ok(body)
+        http::get(self.http_address()?, path, HTTP_TIMEOUT)
     }
 
     /// Sends a GET request with additional header lines, and returns the status and the body.
     pub fn http_ask(&self, path: &str, headers: &str) -> Result<(u16, String)> {
-        let address = self.http.as_ref().context("the broker is not ours")?;
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(20)))?;
-        write!(
-            stream,
-            "GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n"
-        )?;
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply)?;
-        let (head, body) = reply.split_once("\r\n\r\n").context("no HTTP reply")?;
-        let status = head.split(' ').nth(1).context("no status")?.parse()?;
-        Ok((status, body.to_owned()))
+        let request = format!("GET {path}");
+        http::call(self.http_address()?, &request, headers, "", HTTP_TIMEOUT)
     }
 }
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.child = None;
         // Ignore errors. If the broker has no log, the test has already failed.
         let _ = seen::add(&self.log());
         if self.dir.starts_with(paths::work_dir()) {
             run_dirs::discard(&self.dir);
         }
     }
-}
-
-/// Whether an ApiVersions request (version 0, correlation id 7) gets a response.
-pub fn answers(address: &str) -> bool {
-    let ask = || -> Result<()> {
-        let mut stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(Duration::from_secs(5)))?;
-        stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0xff, 0xff])?;
-        let mut head = [0; 10];
-        stream.read_exact(&mut head)?;
-        ensure!(
-            head.get(4..8) == Some(&[0, 0, 0, 7]) && head.get(8..10) == Some(&[0, 0]),
-            "not our answer: {head:?}"
-        );
-        Ok(())
-    };
-    ask().is_ok()
 }
 
 /// Runs `dohle` with these arguments, and waits until it exits.

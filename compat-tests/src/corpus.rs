@@ -12,12 +12,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::wait;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::message::Message as _;
 use rdkafka::{Offset, TopicPartitionList};
 
-use crate::{paths, tools, wait};
+use crate::{paths, tools};
 
 const LEAST: usize = 1_000_000;
 const PARTITIONS: usize = 6;

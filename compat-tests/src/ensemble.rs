@@ -1,20 +1,20 @@
 //! Clusters of real `dohle` processes. `Nodes` is the interface that tests use to control any cluster. `Cluster` implements it on
 //! loopback, using `dohle cluster` to start and kill nodes. See `netns` for a cluster with network faults.
 
-use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result};
+use dohle_testkit::process::{self, Process, log_tail};
+use dohle_testkit::{http, ports, wait};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::broker::{Broker, run_dohle};
-use crate::requests::connect;
+use crate::broker::Broker;
 use crate::switch::Switch;
-use crate::{binary, paths, wait};
+use crate::{binary, paths};
 
 /// The distance from a node's Kafka port to its HTTP port.
 const HTTP: u16 = 200;
@@ -58,18 +58,7 @@ pub trait Nodes: Sync {
     }
 
     fn http_get(&self, node: u16, path: &str) -> Result<String> {
-        let address = self.http(node);
-        let mut stream = connect(&address, Duration::from_secs(2))?;
-        stream.set_read_timeout(Some(Duration::from_secs(10)))?;
-        write!(
-            stream,
-            "GET {path} HTTP/1.0\r\nHost: {address}\r\nConnection: close\r\n\r\n"
-        )?;
-        let mut reply = String::new();
-        stream.read_to_string(&mut reply)?;
-        let (head, body) = reply.split_once("\r\n\r\n").context("no HTTP reply")?;
-        ensure!(head.contains(" 200 "), "{head}");
-        Ok(body.to_owned())
+        http::get(&self.http(node), path, Duration::from_secs(10))
     }
 
     /// Waits until the segment files of every broker contain all of its records. All brokers must be running.
@@ -126,7 +115,7 @@ pub struct Cluster {
     brokers: u16,
     dir: PathBuf,
     port: u16,
-    command: Child,
+    command: Process,
 }
 
 impl Cluster {
@@ -149,8 +138,8 @@ impl Cluster {
         let nodes = brokers + controllers;
         let dir = paths::work_dir().join("run").join(paths::unique("cluster"));
         fs::create_dir_all(&dir)?;
-        let port = crate::ports::for_cluster(nodes)?;
-        let log = File::create(dir.join("cluster.log"))?;
+        let port = ports::for_cluster(nodes)?;
+        let log = dir.join("cluster.log");
         let mut command = Command::new(program);
         for option in set {
             command.args(["--set", option]);
@@ -163,23 +152,15 @@ impl Cluster {
         if controllers > 0 {
             command.args(["--controllers", &controllers.to_string()]);
         }
-        command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log);
         let mut cluster = Self {
             nodes,
             brokers,
             dir,
             port,
-            command: command.spawn().context("dohle cluster")?,
+            command: Process::start(&mut command, &log)?,
         };
-        let ready = wait::until("the cluster is ready", wait::SOON, || {
-            let said = fs::read_to_string(cluster.dir.join("cluster.log"))?;
-            if let Some(status) = cluster.command.try_wait()? {
-                bail!("dohle cluster ended ({status}):\n{said}");
-            }
-            Ok(said.contains("bootstrap.servers=").then_some(()))
+        let ready = cluster.command.wait_until(&log, wait::SOON, &|| {
+            fs::read_to_string(&log).is_ok_and(|text| text.contains("bootstrap.servers="))
         });
         ready.with_context(|| cluster.state())?;
         Ok(cluster)
@@ -203,12 +184,7 @@ impl Cluster {
 
     /// Closes the terminal of `dohle cluster`, and waits until the command has ended.
     pub fn hang_up(&mut self) -> Result<()> {
-        let pid = Pid::from_raw(i32::try_from(self.command.id())?).context("no such process")?;
-        kill_process(pid, Signal::HUP)?;
-        wait::until("dohle cluster ends", wait::SOON, || {
-            Ok(self.command.try_wait()?)
-        })?;
-        Ok(())
+        self.command.stop(Signal::HUP, wait::SOON).map(drop)
     }
 
     pub fn bootstrap(&self) -> String {
@@ -222,18 +198,9 @@ impl Cluster {
 
     /// Runs a `dohle cluster` subcommand on this cluster's directory.
     pub fn tell(&self, words: &[&str]) -> Result<String> {
-        let mut args: Vec<String> = vec!["cluster".into()];
-        args.extend(words.iter().map(|&word| word.to_owned()));
-        args.extend(["--dir".to_owned(), self.dir.display().to_string()]);
-        let output = run_dohle(&self.dir, &args)?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        ensure!(
-            output.status.success(),
-            "dohle {}: {said}{}",
-            args.join(" "),
-            String::from_utf8_lossy(&output.stderr)
-        );
-        Ok(said)
+        let mut command = Command::new(binary::dohle()?);
+        command.current_dir(&self.dir).arg("cluster").args(words);
+        process::run(command.arg("--dir").arg(&self.dir))
     }
 
     fn tell_all(&self, word: &str) -> Result<()> {
@@ -312,20 +279,10 @@ impl Drop for Cluster {
         for node in 1..=self.nodes {
             let _ = self.signal(node, Signal::CONT);
         }
-        if let Some(pid) = i32::try_from(self.command.id())
-            .ok()
-            .and_then(Pid::from_raw)
-        {
-            let _ = kill_process(pid, Signal::TERM);
+        if matches!(self.command.try_wait(), Ok(None)) {
+            let _ = self.command.signal(Signal::TERM);
         }
         let _ = self.command.wait();
         crate::run_dirs::discard(&self.dir);
     }
-}
-
-/// The last lines of a file.
-pub fn log_tail(file: &Path) -> String {
-    let text = fs::read_to_string(file).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(20)..].join("\n")
 }

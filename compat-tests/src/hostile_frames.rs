@@ -20,7 +20,8 @@ use rustix::process::Signal;
 use serde::Serialize;
 
 use crate::broker::Broker;
-use crate::{seen, wait};
+use crate::seen;
+use dohle_testkit::wait;
 use mutation::{Spoiled, spoil};
 
 /// How long to wait for a response to start. A request may be waiting for other clients, or for bytes that never arrive.

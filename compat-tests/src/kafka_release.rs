@@ -3,19 +3,20 @@
 
 mod migration;
 
-use std::fs::{self, File};
+use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::process::{Process, log_tail, log_to};
+use dohle_testkit::wait;
+use rustix::process::Signal;
 
-use crate::broker::answers;
-use crate::ensemble::log_tail;
-use crate::ports::free_port;
-use crate::{paths, prepare, wait};
+use crate::{paths, prepare};
 
 /// Long enough for a JVM on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -34,9 +35,9 @@ pub struct KafkaRelease {
     pub nodes: Vec<KafkaNode>,
     jars: PathBuf,
     dir: PathBuf,
-    zookeeper: Option<Child>,
+    zookeeper: Option<Process>,
     /// The dedicated KRaft controller of a cluster that was migrated from ZooKeeper.
-    controller: Option<Child>,
+    controller: Option<Process>,
 }
 
 pub struct KafkaNode {
@@ -45,7 +46,7 @@ pub struct KafkaNode {
     pub link_ports: (u16, u16),
     controller: u16,
     dir: PathBuf,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
 impl KafkaRelease {
@@ -106,11 +107,8 @@ impl KafkaRelease {
         );
         fs::write(self.dir.join("zoo.cfg"), options)?;
         let class = "org.apache.zookeeper.server.ZooKeeperServerMain";
-        self.zookeeper = Some(
-            java(&self.jars, &self.dir, class)?
-                .arg("./zoo.cfg")
-                .spawn()?,
-        );
+        let mut command = java(&self.jars, &self.dir, class)?;
+        self.zookeeper = Some(Process(command.arg("./zoo.cfg").spawn()?));
         wait::until("ZooKeeper listens", PATIENCE, || {
             Ok(TcpStream::connect(("127.0.0.1", port)).ok())
         })?;
@@ -147,14 +145,11 @@ impl KafkaRelease {
     pub fn launch(&mut self) -> Result<()> {
         for node in &mut self.nodes {
             let mut command = java(&self.jars, &node.dir, "kafka.Kafka")?;
-            node.process = Some(command.arg(OPTIONS).spawn()?);
+            node.process = Some(Process(command.arg(OPTIONS).spawn()?));
         }
         for node in &mut self.nodes {
-            wait::until("Kafka answers", PATIENCE, || {
-                let ended = node.process.as_mut().context("no process")?.try_wait()?;
-                ensure!(ended.is_none(), log_tail(&node.dir.join("log")));
-                Ok(answers(&node.address).then_some(()))
-            })?;
+            let process = node.process.as_mut().context("no process")?;
+            process.wait_until(&node.dir.join("log"), PATIENCE, &|| responds(&node.address))?;
         }
         Ok(())
     }
@@ -162,7 +157,7 @@ impl KafkaRelease {
     /// Stops all nodes cleanly at the same time, and returns their data directories.
     pub fn stop(&mut self) -> Result<Vec<PathBuf>> {
         for process in self.nodes.iter().filter_map(|node| node.process.as_ref()) {
-            kill_process(Pid::from_child(process), Signal::TERM)?;
+            process.signal(Signal::TERM)?;
         }
         for node in &mut self.nodes {
             if let Some(mut process) = node.process.take() {
@@ -182,24 +177,16 @@ impl KafkaRelease {
 
 /// The process writes its output to the file `log` in `dir`.
 fn java(jars: &Path, dir: &Path, class: &str) -> Result<Command> {
-    let mut log = File::options();
-    let log = log.create(true).append(true).open(dir.join("log"))?;
     let mut command = prepare::jvm(jars, "512m");
-    command.arg(class).current_dir(dir).stdin(Stdio::null());
-    command.stdout(log.try_clone()?).stderr(log);
+    log_to(command.arg(class).current_dir(dir), &dir.join("log"))?;
     Ok(command)
 }
 
 impl Drop for KafkaRelease {
     fn drop(&mut self) {
-        let nodes = self.nodes.iter_mut().filter_map(|node| node.process.take());
-        for mut process in nodes
-            .chain(self.controller.take())
-            .chain(self.zookeeper.take())
-        {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
+        self.nodes.clear();
+        self.controller = None;
+        self.zookeeper = None;
         crate::run_dirs::discard(&self.dir);
     }
 }

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use dohle_testkit::process::Process;
+use dohle_testkit::wait;
+use rustix::process::Signal;
 
-use crate::wait;
 use crate::wire::{Blob, Incoming};
 
 /// Prints the lengths of the key and value before their contents, so that arbitrary bytes can be parsed.
@@ -117,7 +118,7 @@ pub struct Seen {
 
 /// `kcat -G`: a group member that runs until it is closed.
 pub struct Member {
-    child: Child,
+    child: Process,
     seen: Arc<Mutex<Seen>>,
     readers: Vec<JoinHandle<()>>,
 }
@@ -156,7 +157,7 @@ impl Member {
             each_line(err, &seen, on_notice),
         ];
         Ok(Self {
-            child,
+            child: Process(child),
             seen,
             readers,
         })
@@ -168,20 +169,11 @@ impl Member {
 
     /// Stops kcat with a signal, so that it commits the records that it printed.
     pub fn close(mut self) -> Result<()> {
-        let pid = Pid::from_raw(i32::try_from(self.child.id())?).context("no such process")?;
-        kill_process(pid, Signal::INT)?;
-        wait::until("kcat ends", wait::SOON, || Ok(self.child.try_wait()?))?;
+        self.child.stop(Signal::INT, wait::SOON)?;
         for reader in self.readers.drain(..) {
             let _ = reader.join();
         }
         Ok(())
-    }
-}
-
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

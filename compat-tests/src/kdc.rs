@@ -3,19 +3,19 @@
 use std::fs;
 use std::net::TcpStream;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use anyhow::{Context as _, Result, ensure};
-
-use crate::ports::free_port;
-use crate::wait;
+use anyhow::Result;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::process::{self, Process};
+use dohle_testkit::wait;
 
 pub const REALM: &str = "A.TEST";
 pub const NEEDS: &[&str] = &["krb5kdc", "kdb5_util", "kadmin.local", "kinit"];
 
 pub struct Kdc {
+    process: Option<Process>,
     dir: tempfile::TempDir,
-    process: Option<Child>,
 }
 
 impl Kdc {
@@ -35,12 +35,12 @@ impl Kdc {
         );
         fs::write(kdc.path("krb5.conf"), config)?;
         kdc.run("kdb5_util", "create -s -P master-secret")?;
-        kdc.process = Some(
+        kdc.process = Some(Process(
             kdc.command("krb5kdc")
                 .arg("-n")
                 .stderr(Stdio::null())
                 .spawn()?,
-        );
+        ));
         wait::until("the KDC listens", wait::SOON, || {
             Ok(TcpStream::connect(&address).ok())
         })?;
@@ -67,11 +67,7 @@ impl Kdc {
 
     /// `args` are separated by spaces.
     pub fn run(&self, program: &str, args: &str) -> Result<()> {
-        let output = self.command(program).args(args.split(' ')).output();
-        let output = output.with_context(|| format!("cannot run {program}"))?;
-        let error = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "{program} {args}: {error}");
-        Ok(())
+        process::run(self.command(program).args(args.split(' '))).map(drop)
     }
 
     pub fn admin(&self, args: &str) -> Result<()> {
@@ -82,14 +78,5 @@ impl Kdc {
     pub fn add(&self, principal: &str, keytab: &str) -> Result<()> {
         self.admin(&format!("addprinc -randkey {principal}"))?;
         self.admin(&format!("ktadd -k {keytab} {principal}"))
-    }
-}
-
-impl Drop for Kdc {
-    fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
     }
 }

@@ -15,10 +15,11 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::process::log_tail;
 use rustix::process::{Pid, Signal, kill_process};
 use tappers::{Interface, Tap};
 
-use crate::ensemble::{Nodes, log_tail};
+use crate::ensemble::Nodes;
 use crate::switch::Switch;
 use crate::switch::fabric::hardware_address;
 use crate::{binary, paths};

@@ -13,8 +13,9 @@ use dohle_base::config::{BrokerConfig, Origin};
 use ring::hmac;
 use tempfile::TempDir;
 
-use crate::ports::free_port;
-use crate::{prepare, wait};
+use crate::prepare;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use proxy::Proxy;
 
 /// The programs that MinIO and SeaweedFS need.

@@ -80,12 +80,13 @@ mod unfit_brokers;
 mod zones;
 
 use anyhow::{Context as _, Result};
+use dohle_testkit::wait;
 use serde_json::json;
 
 use crate::client::{CLIENTS, Client, Feature};
 use crate::driver::Driver;
 use crate::wire::{Incoming, Outgoing};
-use crate::{corpus, manual, paths, wait};
+use crate::{corpus, manual, paths};
 
 /// The context of a scenario that uses one client.
 pub struct Run<'a> {

@@ -3,9 +3,8 @@
 
 use anyhow::{Context as _, Result, ensure};
 use conformance::script::Line;
+use dohle_testkit::wait;
 use serde_json::{Value, json};
-
-use crate::wait;
 
 pub fn line(address: &str) -> Result<Line> {
     Ok(Line::to(address, wait::SOON)?)

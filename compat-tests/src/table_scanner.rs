@@ -13,9 +13,9 @@ use dohle_iceberg_format::{
     Content, DataFile, Entry, ManifestFile, Schema, Snapshot, Status, TableMetadata, Value,
     read_manifest, read_manifest_list,
 };
+use dohle_testkit::{http, wait};
 
 use crate::wire::{Blob, Incoming};
-use crate::{requests, wait};
 
 pub const TABLES_PATH: &str = "/iceberg/v1/namespaces/kafka/tables";
 
@@ -37,7 +37,7 @@ impl Catalog {
 
     /// `request` is a method and a path.
     pub fn send(&self, request: &str) -> Result<(u16, String)> {
-        requests::http(&self.address, request, &self.headers, "", wait::SOON)
+        http::call(&self.address, request, &self.headers, "", wait::SOON)
     }
 
     pub fn get(&self, path: &str) -> Result<serde_json::Value> {

@@ -1,22 +1,26 @@
 //! A single-node Apache Kafka cluster that stops when it is dropped.
 
-use std::fs::{self, File};
-use std::io::{Error, Result};
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::fs;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::Result;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::process::{self, Process};
+use rustix::process::Signal;
 
 /// Long enough for a JVM on a busy machine.
 const STARTED: Duration = Duration::from_secs(120);
 
 pub struct ApacheKafka {
     pub address: SocketAddr,
-    process: Child,
+    process: Process,
 }
 
 fn free_address() -> Result<SocketAddr> {
-    TcpListener::bind("127.0.0.1:0")?.local_addr()
+    Ok(SocketAddr::from(([127, 0, 0, 1], free_port()?)))
 }
 
 impl ApacheKafka {
@@ -34,72 +38,30 @@ impl ApacheKafka {
         );
         fs::write(dir.join("kafka.properties"), properties)?;
         let format = ["format", "-t", "4L6g3nShT-eMCtK--X86sw", "-c"];
-        let formatted = run(&java, dir, "kafka.tools.StorageTool")?
-            .args(format)
-            .arg("kafka.properties")
-            .status()?;
-        if !formatted.success() {
-            return Err(ended(dir));
-        }
-        let process = run(&java, dir, "kafka.Kafka")?
-            .arg("kafka.properties")
-            .spawn()?;
-        let mut kafka = ApacheKafka { address, process };
-        kafka.wait_until_it_listens(dir)?;
-        Ok(kafka)
+        let mut command = java();
+        command.arg("kafka.tools.StorageTool").args(format);
+        process::run(command.arg("kafka.properties").current_dir(dir))?;
+        let process = launch(java(), dir, address)?;
+        Ok(ApacheKafka { address, process })
     }
 
     /// Stops Kafka cleanly.
     pub fn stop(&mut self) -> Result<()> {
-        Command::new("kill")
-            .arg(self.process.id().to_string())
-            .status()?;
-        self.process.wait()?;
-        Ok(())
+        self.process.stop(Signal::TERM, STARTED).map(drop)
     }
 
     /// Stops Kafka cleanly, and restarts it with its data in `dir`.
     pub fn restart(&mut self, java: impl Fn() -> Command, dir: &Path) -> Result<()> {
         self.stop()?;
-        self.process = run(&java, dir, "kafka.Kafka")?
-            .arg("kafka.properties")
-            .spawn()?;
-        self.wait_until_it_listens(dir)
-    }
-
-    fn wait_until_it_listens(&mut self, dir: &Path) -> Result<()> {
-        let deadline = Instant::now() + STARTED;
-        while TcpStream::connect(self.address).is_err() {
-            if Instant::now() > deadline || self.process.try_wait()?.is_some() {
-                return Err(ended(dir));
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        self.process = launch(java(), dir, self.address)?;
         Ok(())
     }
 }
 
-const SAID: &str = "log";
-
-fn run(java: &impl Fn() -> Command, dir: &Path, class: &str) -> Result<Command> {
-    let log = File::options()
-        .create(true)
-        .append(true)
-        .open(dir.join(SAID))?;
-    let mut command = java();
-    command.arg(class).current_dir(dir).stdin(Stdio::null());
-    command.stdout(log.try_clone()?).stderr(log);
-    Ok(command)
-}
-
-fn ended(dir: &Path) -> Error {
-    Error::other(fs::read_to_string(dir.join(SAID)).unwrap_or_default())
-}
-
-impl Drop for ApacheKafka {
-    fn drop(&mut self) {
-        // The process may already have exited.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
+fn launch(mut java: Command, dir: &Path, address: SocketAddr) -> Result<Process> {
+    let log = dir.join("log");
+    java.args(["kafka.Kafka", "kafka.properties"]);
+    let mut process = Process::start(java.current_dir(dir), &log)?;
+    process.wait_until(&log, STARTED, &|| TcpStream::connect(address).is_ok())?;
+    Ok(process)
 }

@@ -12,7 +12,7 @@ use dohle_broker::Broker;
 use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, To};
 use dohle_protocol::messages::{self as k, StrBytes, TopicName};
 use dohle_security::http_login::basic;
-use rcgen::{CertificateParams, DnType, KeyPair};
+use dohle_testkit::certificates::Identity;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
@@ -198,10 +198,10 @@ async fn kafka_requests_are_recorded_without_secrets() {
         assert!(fetch(&admin, "t").await.1.contains(SECRET));
     }
     let intruder = "eve\u{1b}[2J\u{202e}\n{\"event\":\"forged\"}";
-    let mut connection = crate::login::Client::connect(site.broker()).await;
-    assert_eq!(connection.handshake(1, "PLAIN").await, Some(0));
+    let mut connection = crate::connect(site.broker().listeners[0].address);
+    assert_eq!(connection.handshake(1, "PLAIN"), Some(0));
     let token = format!("\0{intruder}\0{SECRET}");
-    assert_eq!(connection.token(token.as_bytes()).await, Some(58));
+    assert_eq!(connection.authenticate(token.as_bytes()), Some(58));
 
     let events = site.stop();
     let login = json!({"event": "login", "outcome": "success", "principal": "User:bob", "mechanism": "PLAIN", "address": "127.0.0.1"});
@@ -409,17 +409,15 @@ async fn each_broker_writes_its_own_changes_to_the_topic_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
-    let certified = |name: &str| {
-        let key = KeyPair::generate().unwrap();
-        let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
-        params.distinguished_name.push(DnType::CommonName, name);
-        (params.self_signed(&key).unwrap(), key)
-    };
-    let ((server, server_key), (alice, alice_key)) = (certified("broker"), certified("alice"));
+    let [server, alice] = ["broker", "alice"].map(|name| Identity::self_signed(name, "127.0.0.1"));
     let dir = tempfile::tempdir().unwrap();
     let (store, trusted) = (dir.path().join("own.pem"), dir.path().join("trusted.pem"));
-    std::fs::write(&store, server_key.serialize_pem() + &server.pem()).unwrap();
-    std::fs::write(&trusted, server.pem() + &alice.pem()).unwrap();
+    server.write(&store);
+    std::fs::write(
+        &trusted,
+        server.certificate.pem() + &alice.certificate.pem(),
+    )
+    .unwrap();
     let store = format!("ssl.keystore.location={}", store.display());
     let trusted = format!("ssl.truststore.location={}", trusted.display());
     let site = Site::start(&[
@@ -431,14 +429,14 @@ async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
     crate::login::request_as_broker(site.broker()).await;
 
     let mut roots = rustls::RootCertStore::empty();
-    roots.add(server.der().clone()).unwrap();
+    roots.add(server.certificate.der().clone()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let key = PrivateKeyDer::try_from(alice_key.serialize_der()).unwrap();
+    let key = PrivateKeyDer::try_from(alice.key.serialize_der()).unwrap();
     let tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
-        .with_client_auth_cert(vec![alice.der().clone()], key)
+        .with_client_auth_cert(vec![alice.certificate.der().clone()], key)
         .unwrap();
     let address = site.broker().listeners[0].address.to_string();
     let pairs = [
@@ -451,7 +449,7 @@ async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
     let events = site.stop();
     let login = json!({"outcome": "success", "mechanism": "mTLS", "principal": "User:CN=alice"});
     let logins = count(&events, &json!({"event": "login"}));
-    let id = dohle_security::Credential::with_fingerprint("", alice.der()).id;
+    let id = dohle_security::Credential::with_fingerprint("", alice.certificate.der()).id;
     assert_eq!(
         count(
             &events,

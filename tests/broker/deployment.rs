@@ -1,10 +1,9 @@
 //! The features that the Helm chart relies on: declared users and quotas, `console.password`, and its copy of the alerts.
 
-use std::time::{Duration, Instant};
-
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_security::http_login::basic;
+use dohle_testkit::wait::assert_soon;
 
 use crate::TestNode;
 use crate::http_rights::ask;
@@ -26,11 +25,7 @@ async fn declared_entries_exist_at_startup_and_are_restored() {
         credential: None,
     }]);
     broker.node.submit(Command::Security(delete)).await.unwrap();
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while credentials() != 2 {
-        assert!(Instant::now() < deadline, "the user was not restored");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    assert_soon("the user is restored", &|| credentials() == 2);
     assert!(
         *broker.node.metadata().security() != before,
         "the restored credential has a new salt"

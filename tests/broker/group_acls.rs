@@ -4,7 +4,6 @@ use dohle_security::acl::Permission;
 use serde_json::json;
 
 use crate::http_rights::ask;
-use crate::login::Client;
 use crate::single_sign_on::{MockProvider, add_acl, cookie_header, topics_over_kafka};
 
 const CLAIM: &str = "sasl.oauthbearer.groups.claim.name=realm.roles";
@@ -18,7 +17,7 @@ async fn groups_apply_to_kafka_http_and_console_sessions() {
     add_acl(&broker, "Group:dev", "*", Permission::Allow).await;
     add_acl(&broker, "Group:intern", "payroll", Permission::Deny).await;
     // One connection re-authenticates with each token.
-    let mut client = Client::connect(&broker).await;
+    let mut client = broker.connect();
     for (roles, expected) in [
         (json!(["dev"]), [true, true]),
         (json!("dev,intern"), [true, false]),
@@ -27,7 +26,7 @@ async fn groups_apply_to_kafka_http_and_console_sessions() {
     ] {
         let claims = json!({"realm": {"roles": roles}});
         let token = provider.token(&claims);
-        let over_kafka = topics_over_kafka(&mut client, &token).await.unwrap();
+        let over_kafka = topics_over_kafka(&mut client, &token).unwrap();
         let bearer = format!("Authorization: Bearer {token}\r\n");
         let (_, over_http) = ask(&broker, "GET /topics", &bearer, "").await;
         let callback = provider.authorize(&broker, "/console", claims).await;
@@ -45,7 +44,7 @@ async fn groups_apply_to_kafka_http_and_console_sessions() {
     let malformed = provider.token(&json!({"realm": {"roles": [1]}}));
     let bearer = format!("Authorization: Bearer {malformed}\r\n");
     assert_eq!(ask(&broker, "GET /topics", &bearer, "").await.0, 401);
-    assert_eq!(topics_over_kafka(&mut client, &malformed).await, None);
+    assert_eq!(topics_over_kafka(&mut client, &malformed), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,21 +63,23 @@ async fn a_delegation_token_cannot_shed_a_users_groups() {
         ("admin", 0),
         ("", 0),
     ] {
-        let mut client = Client::connect(&broker).await;
+        let mut client = broker.connect();
         let token = provider.token(&json!({"realm": {"roles": roles}}));
-        topics_over_kafka(&mut client, &token).await.unwrap();
+        topics_over_kafka(&mut client, &token).unwrap();
         // CreateDelegationToken v1, with no renewers and the default lifetime.
-        client.send(38, 1, &[0; 12]).await;
-        assert_eq!(client.code().await, Some(expected), "{roles}");
+        assert_eq!(
+            client.error_code(38, 1, &[0; 12]),
+            Some(expected),
+            "{roles}"
+        );
     }
 
-    let mut client = Client::connect(&broker).await;
+    let mut client = broker.connect();
     let token = provider.token(&json!({"realm": {"roles": "intern"}}));
-    topics_over_kafka(&mut client, &token).await.unwrap();
+    topics_over_kafka(&mut client, &token).unwrap();
     // CreateDelegationToken v3 for `User:other`. The first byte ends the flexible header.
     let body = [b"\0\x05User\x06other\x01".as_slice(), &[0; 9]].concat();
-    client.send(38, 3, &body).await;
-    let response = client.next().await.unwrap();
+    let response = client.try_raw(38, 3, &body).unwrap();
     let denied = DELEGATION_TOKEN_AUTHORIZATION_FAILED.to_be_bytes();
-    assert_eq!(response[5..7], denied);
+    assert_eq!(response[1..3], denied);
 }

@@ -4,7 +4,8 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use rcgen::{CertificateParams, DnType, KeyPair};
+use dohle_testkit::certificates::Identity;
+use dohle_testkit::http;
 use tempfile::TempDir;
 
 use crate::TestNode;
@@ -24,13 +25,10 @@ fn start(options: &[&str]) -> Setup {
     let keys = tempfile::tempdir().unwrap();
     let mut trusted = String::new();
     for name in ["admin", "guest", "unmapped", "http"] {
-        let key = KeyPair::generate().unwrap();
-        let mut parameters = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-        parameters.distinguished_name.push(DnType::CommonName, name);
-        let certificate = parameters.self_signed(&key).unwrap().pem();
-        std::fs::write(keys.path().join(name), key.serialize_pem() + &certificate).unwrap();
+        let identity = Identity::self_signed(name, "localhost");
+        identity.write(&keys.path().join(name));
         if name != "http" {
-            trusted += &certificate;
+            trusted += &identity.certificate.pem();
         }
     }
     let dir = keys.path().display();
@@ -71,10 +69,7 @@ impl Setup {
         } else {
             ""
         };
-        let request = format!(
-            "{request} HTTP/1.1\r\nHost: localhost\r\n{headers}Content-Length: {}\r\n\r\n{body}",
-            body.len()
-        );
+        let request = http::encode(request, headers, body);
         stream.write_all(request.as_bytes()).unwrap();
         let mut line = [0; "HTTP/1.1 200".len()];
         stream.read_exact(&mut line).unwrap();

@@ -13,6 +13,7 @@ use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::http_login::basic;
 use dohle_security::quota::{Limit, QuotaKey};
 use dohle_security::{Operation, Principal, ResourceType};
+use dohle_testkit::http;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -55,21 +56,11 @@ async fn start(options: &[&str]) -> TestNode {
 /// Returns the status code and the complete response.
 pub(crate) async fn ask(broker: &Broker, request: &str, head: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(broker.http.unwrap()).await.unwrap();
-    let host = match head.contains("Host:") {
-        true => "",
-        false => "Host: localhost\r\n",
-    };
-    let len = body.len();
-    let request = format!(
-        "{request} HTTP/1.1\r\n{host}{head}Connection: close\r\nContent-Length: {len}\r\n\r\n{body}"
-    );
+    let request = http::encode(request, head, body);
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
-    (
-        response.split(' ').nth(1).unwrap().parse().unwrap(),
-        response,
-    )
+    (http::status(&response).unwrap(), response)
 }
 
 /// The write form redirects, so that reloading the page does not write again.

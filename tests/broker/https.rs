@@ -4,18 +4,15 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use rcgen::{CertificateParams, KeyPair};
+use dohle_testkit::certificates::Identity;
 
 use crate::TestNode;
 
 fn store(dir: &Path, name: &str) -> String {
-    let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    let certificate = certificate.self_signed(&key).unwrap();
-    let path = dir.join(name);
-    std::fs::write(&path, key.serialize_pem() + &certificate.pem()).unwrap();
-    std::fs::write(dir.join(format!("{name}.trusted")), certificate.pem()).unwrap();
-    path.to_str().unwrap().to_owned()
+    let identity = Identity::self_signed("broker", "localhost");
+    let trusted = dir.join(format!("{name}.trusted"));
+    std::fs::write(trusted, identity.certificate.pem()).unwrap();
+    identity.write(&dir.join(name))
 }
 
 #[tokio::test(flavor = "multi_thread")]

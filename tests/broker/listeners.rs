@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use dohle_base::config::ConfigOverrides;
 use dohle_broker::Broker;
@@ -11,7 +10,8 @@ use dohle_controller::command::{
 };
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
-use rcgen::{CertificateParams, KeyPair};
+use dohle_testkit::certificates::Identity;
+use dohle_testkit::wait::until_some;
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::AsyncReadExt as _;
@@ -21,17 +21,13 @@ use tokio_rustls::client::TlsStream;
 
 use crate::TestNode;
 
-const DEADLINE: Duration = Duration::from_secs(20);
 const STORE: &str = "listener.name.ssl.ssl.keystore.location";
 
 /// A key store, and the certificate in it.
 fn store(dir: &Path, name: &str, host: &str) -> (String, CertificateDer<'static>) {
-    let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec![host.to_owned()]).unwrap();
-    let certificate = certificate.self_signed(&key).unwrap();
-    let path = dir.join(name);
-    std::fs::write(&path, key.serialize_pem() + &certificate.pem()).unwrap();
-    (path.to_str().unwrap().to_owned(), certificate.der().clone())
+    let identity = Identity::self_signed("broker", host);
+    let path = identity.write(&dir.join(name));
+    (path, identity.certificate.der().clone())
 }
 
 async fn set(broker: &Broker, options: &[(&str, &str)]) {
@@ -76,17 +72,6 @@ async fn connect(port: u16, trusted: &CertificateDer<'static>) -> Option<TlsStre
     connector.connect(name, stream).await.ok()
 }
 
-async fn until<T>(what: &str, found: impl AsyncFn() -> Option<T>) -> T {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if let Some(found) = found().await {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
     let dir = tempfile::tempdir().unwrap();
@@ -104,7 +89,7 @@ async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
     );
 
     set(&broker, &[("listeners", both), (STORE, &first)]).await;
-    let tls = until("it is told of", async || port(&broker, "SSL")).await;
+    let tls = until_some("it is told of", async || port(&broker, "SSL")).await;
     let mut client = connect(tls, &first_certificate).await.unwrap();
     assert_eq!(
         port(&broker, "PLAINTEXT"),
@@ -113,7 +98,7 @@ async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
     );
 
     set(&broker, &[(STORE, &second)]).await;
-    until("the new key is shown", async || {
+    until_some("the new key is shown", async || {
         connect(tls, &second_certificate).await
     })
     .await;
@@ -134,12 +119,12 @@ async fn a_listener_comes_gets_another_key_and_goes_while_the_node_runs() {
     std::fs::write(&second, kept).unwrap();
 
     broker.0.restart(1).unwrap();
-    let tls = until("it is there after a restart", async || port(&broker, "SSL")).await;
+    let tls = until_some("it is there after a restart", async || port(&broker, "SSL")).await;
     assert_eq!(client.read_u8().await.ok(), None, "the node has stopped");
     let mut client = connect(tls, &second_certificate).await.unwrap();
 
     set(&broker, &[("listeners", "PLAINTEXT://127.0.0.1:0")]).await;
-    until("nobody is told of it", async || {
+    until_some("nobody is told of it", async || {
         port(&broker, "SSL").is_none().then_some(())
     })
     .await;

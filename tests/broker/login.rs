@@ -16,16 +16,15 @@ use dohle_controller::records::{
 };
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller};
 use dohle_protocol::messages::ListOffsetsRequest;
-use rcgen::{CertificateParams, KeyPair};
+use dohle_testkit::certificates::Identity;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use uuid::Uuid;
 
 use crate::TestNode;
 
-const DEADLINE: Duration = Duration::from_secs(20);
 const USERS: &str =
     "org.apache.kafka.common.security.plain.PlainLoginModule required user_a=\"b\";";
 
@@ -55,91 +54,28 @@ fn start(options: &[(&str, &str)]) -> TestNode {
     TestNode::start(&[&common, options].concat())
 }
 
-pub(crate) struct Client(TcpStream);
-
-impl Client {
-    pub(crate) async fn connect(broker: &Broker) -> Self {
-        let address = broker.listeners[0].address;
-        Self(TcpStream::connect(address).await.unwrap())
-    }
-
-    pub(crate) async fn send(&mut self, key: i16, version: i16, body: &[u8]) {
-        let mut frame = Vec::new();
-        frame.extend((10 + body.len() as i32).to_be_bytes());
-        frame.extend(key.to_be_bytes());
-        frame.extend(version.to_be_bytes());
-        frame.extend(7i32.to_be_bytes());
-        frame.extend((-1i16).to_be_bytes());
-        frame.extend(body);
-        self.0.write_all(&frame).await.unwrap();
-    }
-
-    /// The next frame, or `None` if the connection has closed.
-    pub(crate) async fn next(&mut self) -> Option<Vec<u8>> {
-        let read = async {
-            let len = self.0.read_i32().await.ok()?;
-            let mut frame = vec![0; len as usize];
-            self.0.read_exact(&mut frame).await.ok()?;
-            Some(frame)
-        };
-        tokio::time::timeout(DEADLINE, read)
-            .await
-            .expect("still open")
-    }
-
-    /// The error code that follows the response's correlation id.
-    pub(crate) async fn code(&mut self) -> Option<i16> {
-        let frame = self.next().await?;
-        Some(i16::from_be_bytes(frame[4..6].try_into().unwrap()))
-    }
-
-    pub(crate) async fn handshake(&mut self, version: i16, mechanism: &str) -> Option<i16> {
-        let mut body = (mechanism.len() as i16).to_be_bytes().to_vec();
-        body.extend(mechanism.as_bytes());
-        self.send(17, version, &body).await;
-        self.code().await
-    }
-
-    pub(crate) async fn token(&mut self, token: &[u8]) -> Option<i16> {
-        let mut body = (token.len() as i32).to_be_bytes().to_vec();
-        body.extend(token);
-        self.send(36, 1, &body).await;
-        self.code().await
-    }
-
-    /// Whether a Metadata request gets a response.
-    async fn is_in(&mut self) -> bool {
-        self.send(3, 1, &0i32.to_be_bytes()).await;
-        self.next().await.is_some()
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn nothing_but_a_login_is_heard_before_one() {
+#[test]
+fn nothing_but_a_login_is_heard_before_one() {
     let limits = [
         ("sasl.server.max.receive.size", "1000"),
         ("login.timeout.ms", "700"),
     ];
     let broker = start(&limits);
-    let mut client = Client::connect(&broker).await;
-    assert!(!client.is_in().await);
-    let mut client = Client::connect(&broker).await;
-    client.send(18, 0, &[]).await;
-    assert_eq!(client.code().await, Some(0));
-    assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
-    assert!(
-        !client.is_in().await,
-        "a request between handshake and token"
-    );
-    let mut client = Client::connect(&broker).await;
-    assert_eq!(client.handshake(1, "GSSAPI").await, Some(33));
-    assert_eq!(client.next().await, None);
-    let mut client = Client::connect(&broker).await;
-    assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
-    assert_eq!(client.token(&[0; 1000]).await, None, "it is too long");
+    let mut client = broker.connect();
+    assert!(!client.is_served());
+    let mut client = broker.connect();
+    assert_eq!(client.error_code(18, 0, &[]), Some(0));
+    assert_eq!(client.handshake(1, "PLAIN"), Some(0));
+    assert!(!client.is_served(), "a request between handshake and token");
+    let mut client = broker.connect();
+    assert_eq!(client.handshake(1, "GSSAPI"), Some(33));
+    assert_eq!(client.next_frame(), None);
+    let mut client = broker.connect();
+    assert_eq!(client.handshake(1, "PLAIN"), Some(0));
+    assert_eq!(client.authenticate(&[0; 1000]), None, "it is too long");
     // A client that sends nothing is disconnected.
-    let mut client = Client::connect(&broker).await;
-    assert_eq!(client.next().await, None);
+    let mut client = broker.connect();
+    assert_eq!(client.next_frame(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,42 +86,42 @@ async fn a_client_logs_in_and_reauthenticates_as_the_same_user() {
         two.as_str(),
     );
     let broker = start(&[users, ("connections.max.reauth.ms", "1500")]);
-    let mut client = Client::connect(&broker).await;
-    assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
-    assert_eq!(client.token(b"\0a\0b").await, Some(0));
-    assert!(client.is_in().await);
+    let mut client = broker.connect();
+    assert_eq!(client.handshake(1, "PLAIN"), Some(0));
+    assert_eq!(client.authenticate(b"\0a\0b"), Some(0));
+    assert!(client.is_served());
     // Re-authenticating as the same user keeps the connection usable.
-    assert_eq!(client.handshake(1, "PLAIN").await, Some(0));
-    assert_eq!(client.token(b"\0a\0b").await, Some(0));
-    assert!(client.is_in().await);
+    assert_eq!(client.handshake(1, "PLAIN"), Some(0));
+    assert_eq!(client.authenticate(b"\0a\0b"), Some(0));
+    assert!(client.is_served());
     tokio::time::sleep(Duration::from_millis(1600)).await;
-    assert!(!client.is_in().await, "its login has ended");
+    assert!(!client.is_served(), "its login has ended");
     // Re-authenticate as a different user.
-    let mut client = Client::connect(&broker).await;
-    client.handshake(1, "PLAIN").await;
-    client.token(b"\0a\0b").await;
-    client.handshake(1, "PLAIN").await;
-    assert_eq!(client.token(b"\0c\0d").await, Some(58));
-    assert_eq!(client.next().await, None);
+    let mut client = broker.connect();
+    client.handshake(1, "PLAIN");
+    client.authenticate(b"\0a\0b");
+    client.handshake(1, "PLAIN");
+    assert_eq!(client.authenticate(b"\0c\0d"), Some(58));
+    assert_eq!(client.next_frame(), None);
     // Re-authenticate as a cluster node, which must fail regardless of the credentials.
     for mechanism in ["DOHLE-SERVER-KEY", "DOHLE-SERVER"] {
-        let mut client = Client::connect(&broker).await;
-        client.handshake(1, "PLAIN").await;
-        assert_eq!(client.token(b"\0a\0b").await, Some(0));
-        assert_eq!(client.handshake(1, mechanism).await, Some(0));
-        assert_eq!(client.token(&[0; 68]).await, None);
+        let mut client = broker.connect();
+        client.handshake(1, "PLAIN");
+        assert_eq!(client.authenticate(b"\0a\0b"), Some(0));
+        assert_eq!(client.handshake(1, mechanism), Some(0));
+        assert_eq!(client.authenticate(&[0; 68]), None);
     }
     // Use a wrong password.
-    let mut client = Client::connect(&broker).await;
-    client.handshake(1, "PLAIN").await;
-    assert_eq!(client.token(b"\0a\0x").await, Some(58));
-    assert_eq!(client.next().await, None);
+    let mut client = broker.connect();
+    client.handshake(1, "PLAIN");
+    assert_eq!(client.authenticate(b"\0a\0x"), Some(58));
+    assert_eq!(client.next_frame(), None);
     // Send bare tokens, as clients did before SaslAuthenticate.
-    let mut client = Client::connect(&broker).await;
-    assert_eq!(client.handshake(0, "PLAIN").await, Some(0));
-    client.0.write_all(b"\0\0\0\x04\0a\0b").await.unwrap();
-    assert_eq!(client.next().await, Some(Vec::new()));
-    assert!(client.is_in().await);
+    let mut client = broker.connect();
+    assert_eq!(client.handshake(0, "PLAIN"), Some(0));
+    client.send(b"\0\0\0\x04\0a\0b");
+    assert_eq!(client.next_frame(), Some(Vec::new()));
+    assert!(client.is_served());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,12 +136,12 @@ async fn users_of_plain_change_while_the_node_runs() {
         ("sasl.oauthbearer.allow.unverified.issuer", "true"),
     ];
     let broker = start(&options);
-    let logs_in = async |token: &[u8]| {
-        let mut client = Client::connect(&broker).await;
-        client.handshake(1, "PLAIN").await;
-        client.token(token).await == Some(0)
+    let logs_in = |token: &[u8]| {
+        let mut client = broker.connect();
+        client.handshake(1, "PLAIN");
+        client.authenticate(token) == Some(0)
     };
-    assert!(logs_in(b"\0a\0b").await && !logs_in(b"\0c\0d").await);
+    assert!(logs_in(b"\0a\0b") && !logs_in(b"\0c\0d"));
     let users = USERS.replace("user_a=\"b\"", "user_c=\"d\"");
     let option = "listener.name.sasl_plaintext.plain.sasl.jaas.config";
     let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
@@ -221,10 +157,11 @@ async fn users_of_plain_change_while_the_node_runs() {
     });
     broker.node.submit(command).await.unwrap();
     let deadline = Instant::now() + Duration::from_secs(5);
-    while !logs_in(b"\0c\0d").await {
+    while !logs_in(b"\0c\0d") {
         assert!(Instant::now() < deadline, "the new user is not let in");
+        tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    assert!(!logs_in(b"\0a\0b").await, "who is a user no more");
+    assert!(!logs_in(b"\0a\0b"), "who is a user no more");
 }
 
 /// Serves the same text for every HTTP request.
@@ -282,35 +219,31 @@ async fn a_token_signed_by_a_trusted_key_is_accepted() {
     // The node fetches the keys during startup, and retries after 0.1 s and 0.3 s.
     let deadline = Instant::now() + Duration::from_secs(4);
     loop {
-        let mut client = Client::connect(&broker).await;
-        assert_eq!(client.handshake(1, "OAUTHBEARER").await, Some(0));
-        assert_eq!(client.token(token("kafka").as_bytes()).await, Some(0));
-        if client.is_in().await {
+        let mut client = broker.connect();
+        assert_eq!(client.handshake(1, "OAUTHBEARER"), Some(0));
+        assert_eq!(client.authenticate(token("kafka").as_bytes()), Some(0));
+        if client.is_served() {
             break;
         }
         assert!(Instant::now() < deadline);
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let mut client = Client::connect(&broker).await;
-    client.handshake(1, "OAUTHBEARER").await;
+    let mut client = broker.connect();
+    client.handshake(1, "OAUTHBEARER");
     // The broker first sends the error details, and then fails the authentication.
-    assert_eq!(client.token(token("others").as_bytes()).await, Some(0));
-    assert_eq!(client.token(b"\x01").await, Some(58));
-    assert_eq!(client.next().await, None);
+    assert_eq!(client.authenticate(token("others").as_bytes()), Some(0));
+    assert_eq!(client.authenticate(b"\x01"), Some(58));
+    assert_eq!(client.next_frame(), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
     let dir = tempfile::tempdir().unwrap();
-    let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    let certificate = certificate.self_signed(&key).unwrap();
-    let store = dir.path().join("server.pem");
-    std::fs::write(&store, key.serialize_pem() + &certificate.pem()).unwrap();
+    let store = Identity::self_signed("broker", "localhost").write(&dir.path().join("server.pem"));
     let options = [
         ("listeners", "SASL_SSL://127.0.0.1:0"),
         ("listener.name.sasl_ssl.plain.sasl.jaas.config", USERS),
-        ("ssl.keystore.location", store.to_str().unwrap()),
+        ("ssl.keystore.location", store.as_str()),
     ];
     let broker = start(&options);
     let endpoint = BrokerEndpoint {
@@ -361,22 +294,17 @@ async fn the_key_in_the_metadata_lets_in_servers_of_earlier_releases_alone() {
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_of_the_cluster_get_in_where_clients_have_to_show_a_certificate() {
     let dir = tempfile::tempdir().unwrap();
-    let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    let certificate = certificate.self_signed(&key).unwrap();
-    let (store, trusted) = (
-        dir.path().join("server.pem"),
-        dir.path().join("trusted.pem"),
-    );
-    std::fs::write(&store, key.serialize_pem() + &certificate.pem()).unwrap();
-    std::fs::write(&trusted, certificate.pem()).unwrap();
+    let identity = Identity::self_signed("broker", "localhost");
+    let store = identity.write(&dir.path().join("server.pem"));
+    let trusted = dir.path().join("trusted.pem");
+    std::fs::write(&trusted, identity.certificate.pem()).unwrap();
     // With SASL, the client certificate does not have to map to a user.
     for (listener, rules) in [("SSL", "DEFAULT"), ("SASL_SSL", "RULE:^CN=nobody$/x/")] {
         let (listens, small) = (format!("{listener}://127.0.0.1:0"), listener.to_lowercase());
         let asks = format!("listener.name.{small}.ssl.client.auth");
         let options = [
             ("listeners", listens.as_str()),
-            ("ssl.keystore.location", store.to_str().unwrap()),
+            ("ssl.keystore.location", store.as_str()),
             ("ssl.truststore.location", trusted.to_str().unwrap()),
             ("ssl.principal.mapping.rules", rules),
             ("listener.name.sasl_ssl.plain.sasl.jaas.config", USERS),

@@ -30,6 +30,7 @@ mod listeners;
 mod login;
 mod metadata_formats;
 mod partition_capacity;
+mod process;
 mod quotas;
 mod registry;
 mod replica_sessions;
@@ -42,8 +43,17 @@ mod token_endpoint;
 mod topic_policy;
 mod wire;
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use dohle::Embedded;
 use dohle_broker::Broker;
+use dohle_testkit::kafka::Connection;
+
+/// The timeout is shorter than the long polls that tests expect the broker to interrupt.
+fn connect(address: SocketAddr) -> Connection {
+    Connection::open(&address.to_string(), Duration::from_secs(20)).unwrap()
+}
 
 /// A single embedded broker, with access to its internals.
 struct TestNode(Embedded);
@@ -55,6 +65,10 @@ impl TestNode {
             builder = builder.set(*key, value);
         }
         Self(builder.start().unwrap())
+    }
+
+    fn connect(&self) -> Connection {
+        connect(self.listeners[0].address)
     }
 }
 

@@ -23,7 +23,12 @@ pub(crate) struct BrokerProcess {
 impl BrokerProcess {
     /// Returns when the broker is ready. `options` are separated by spaces.
     pub(crate) fn start(options: &str) -> Self {
-        let mut broker = Self { kafka: free_address(), http: free_address(), process: None, dir: tempfile::tempdir().unwrap() };
+        let mut broker = Self {
+            kafka: free_address(),
+            http: free_address(),
+            process: None,
+            dir: tempfile::tempdir().unwrap(),
+        };
         broker.restart(options);
         broker.wait_for("/health/ready", " 200 ");
         broker
@@ -33,7 +38,8 @@ impl BrokerProcess {
     pub(crate) fn restart(&mut self, options: &str) {
         self.process = None;
         let (kafka, http, dir) = (&self.kafka, &self.http, self.dir.path());
-        let all = format!("listeners=PLAINTEXT://{kafka} http.listen={http} log.dirs=data {options}");
+        let all =
+            format!("listeners=PLAINTEXT://{kafka} http.listen={http} log.dirs=data {options}");
         let mut command = Command::new(BINARY);
         command.args(all.split(' ').flat_map(|option| ["--set", option]));
         self.process = Some(Process::start(command.current_dir(dir), &dir.join("log")).unwrap());

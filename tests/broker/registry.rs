@@ -159,7 +159,7 @@ async fn validating(subject: &str, schema: &str, options: &[(&str, &str)]) -> Te
     broker.node.submit(command).await.unwrap();
     // Waits for the leader with a batch that is never appended.
     for _ in 0..600 {
-        if error_of(&broker, &[&b"text"[..]]).await == INVALID_RECORD {
+        if error_of(&broker, &[&b"text"[..]]) == INVALID_RECORD {
             return broker;
         }
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -175,10 +175,8 @@ fn batch(compression: Compression, values: &[&[u8]]) -> BatchBuilder {
     batch
 }
 
-async fn error_of(broker: &TestNode, values: &[&[u8]]) -> i16 {
-    produce_batch(broker, "t", &batch(Compression::None, values))
-        .await
-        .0
+fn error_of(broker: &TestNode, values: &[&[u8]]) -> i16 {
+    produce_batch(broker, "t", &batch(Compression::None, values)).0
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -191,7 +189,7 @@ async fn compressed_batches_guids_and_payloads_are_validated() {
         Compression::Zstd,
     ] {
         for (last, code) in [(ONE, 0), (&ONE[..5], INVALID_RECORD)] {
-            let (found, _) = produce_batch(&broker, "t", &batch(compression, &[ONE, last])).await;
+            let (found, _) = produce_batch(&broker, "t", &batch(compression, &[ONE, last]));
             assert_eq!(found, code, "{compression:?}");
         }
     }
@@ -204,7 +202,7 @@ async fn compressed_batches_guids_and_payloads_are_validated() {
         };
         let mut batch = batch(Compression::None, &[]);
         batch.append(TimestampMs(1), None, Some(&ONE[5..]), &[header]);
-        assert_eq!(produce_batch(&broker, "t", &batch).await.0, code);
+        assert_eq!(produce_batch(&broker, "t", &batch).0, code);
     }
 }
 
@@ -217,10 +215,10 @@ async fn record_name_strategies_need_the_full_name_of_a_message() {
     ] {
         let options = [("confluent.value.subject.name.strategy", strategy)];
         let broker = validating(&format!("{prefix}shopping.B"), schema, &options).await;
-        assert_eq!(error_of(&broker, &[ONE]).await, INVALID_RECORD);
+        assert_eq!(error_of(&broker, &[ONE]), INVALID_RECORD);
         let register = format!("POST /subjects/{prefix}shop.B/versions");
         expect(&broker, &register, schema, r#""id":1"#).await;
-        assert_eq!(error_of(&broker, &[ONE]).await, 0);
+        assert_eq!(error_of(&broker, &[ONE]), 0);
     }
 }
 
@@ -235,7 +233,7 @@ async fn a_rejected_batch_does_not_use_its_sequence_numbers() {
     ] {
         let batch =
             batch(Compression::None, &[value]).producer(ProducerId(7), ProducerEpoch(0), sequence);
-        assert_eq!(produce_batch(&broker, "t", &batch).await, expected);
+        assert_eq!(produce_batch(&broker, "t", &batch), expected);
     }
 }
 
@@ -245,7 +243,7 @@ async fn a_batch_of_costly_values_is_rejected() {
     let broker = validating("t-value", schema, &[PAYLOADS]).await;
     // An array of 2^20 nulls.
     let value: &[u8] = b"\0\0\0\0\x01\x80\x80\x80\x01\0";
-    assert_eq!(error_of(&broker, &[value]).await, 0);
+    assert_eq!(error_of(&broker, &[value]), 0);
     assert_eq!(
         error_of(&broker, &vec![value; 40_000]).await,
         INVALID_RECORD
@@ -293,7 +291,7 @@ async fn the_log_still_checks_validated_batches() {
         let mut batch = batch(Compression::Lz4, &[]);
         batch.append(TimestampMs(1), Some(&b"first"[..]), Some(ONE), &[]);
         batch.append(TimestampMs(timestamp), key, Some(value), &[]);
-        let (code, _) = produce_batch(&broker, "t", &batch).await;
+        let (code, _) = produce_batch(&broker, "t", &batch);
         assert_eq!(code == 0, is_accepted, "{timestamp} {key:?} {value:?}");
     }
 }

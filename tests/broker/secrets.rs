@@ -3,18 +3,13 @@
 use std::process::Command;
 
 use dohle_base::config::{ConfigType, broker_options};
+use dohle_testkit::process::printed;
 
 const SECRET: &str = "xyzzy-plugh";
 
 /// Runs `dohle` and returns all its output.
 fn said(args: &[&str]) -> String {
-    let ran = Command::new(env!("CARGO_BIN_EXE_dohle"))
-        .args(args)
-        .output();
-    let ran = ran.unwrap();
-    [ran.stdout, ran.stderr]
-        .map(|bytes| String::from_utf8(bytes).unwrap())
-        .concat()
+    printed(Command::new(env!("CARGO_BIN_EXE_dohle")).args(args))
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! metrics.
 
 use std::ops::ControlFlow;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, PartitionId, TopicPartition};
@@ -12,33 +12,18 @@ use dohle_client::{
 };
 use dohle_group::share::coordinator::{Answer, ShareKey, StateOperation, Write};
 use dohle_group::share::partition::{DeliveryState, StateBatch};
-use dohle_protocol::messages::{self as m, GroupId, StrBytes, TopicName};
+use dohle_protocol::messages::{self as m, GroupId, TopicName};
+use dohle_testkit::messages::text;
+use dohle_testkit::wait::until_some;
 use kafka_protocol::messages as k;
 
 use crate::TestNode;
 
-/// A test fails if it waits this long.
-const DEADLINE: Duration = Duration::from_secs(30);
 const NODE: To = To::Broker(1);
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 const REJECTED: &str = "Offset rejected by client.";
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
-
-async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let started = Instant::now();
-    loop {
-        if let Some(found) = look().await {
-            return found;
-        }
-        assert!(started.elapsed() < DEADLINE, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-}
 
 /// A node with the topic `t`, which the group `g` reads from its beginning.
 struct Queue {
@@ -121,7 +106,7 @@ impl Queue {
             .with_group_id(GroupId(text("g")))
             .with_member_id(text("m"))
             .with_subscribed_topic_names(Some(vec![TopicName(text("t"))]));
-        until("an assignment", async || {
+        until_some("an assignment", async || {
             let response = self.client.ask(NODE, &beat).await.unwrap();
             beat.member_epoch = response.member_epoch;
             let assignment = response.assignment;
@@ -164,7 +149,7 @@ impl Queue {
     }
 
     async fn shows(&self, line: &str) {
-        until(line, async || {
+        until_some(line, async || {
             let metrics = self.broker.node.metrics.render();
             metrics.lines().any(|shown| shown == line).then_some(())
         })
@@ -195,7 +180,7 @@ impl Queue {
 
     /// Waits until the leader has loaded the share partition and stored its start offset.
     async fn load(&self, member: &mut Member) {
-        until("a stored start offset", async || {
+        until_some("a stored start offset", async || {
             assert_eq!(member.fetch(Duration::ZERO).await, []);
             let stored = self
                 .broker
@@ -489,7 +474,7 @@ async fn what_a_deleted_group_has_left_does_not_move_a_new_one() {
     queue.client.set_share_offsets("g", &start).await.unwrap();
     drop(member);
     let shares = &queue.broker.node.shares;
-    until("it is let go of", async || {
+    until_some("it is let go of", async || {
         shares.known(&queue.key).is_none().then_some(())
     })
     .await;
@@ -577,7 +562,7 @@ async fn an_empty_share_partition_reports_no_offset_but_keeps_its_start() {
         queue.load(&mut member).await;
         assert_eq!(queue.described().await, (-1, -1));
         drop(member);
-        until("the share partition is unloaded", async || {
+        until_some("the share partition is unloaded", async || {
             let loaded = queue.broker.node.shares.known(&queue.key);
             loaded.is_none().then_some(())
         })
@@ -674,7 +659,7 @@ async fn a_state_partition_without_groups_is_pruned() {
     let node = &queue.broker.node;
     let state = node.partition_by_name("__share_group_state", PartitionId(0));
     let state = state.unwrap();
-    until("an empty log", async || {
+    until_some("an empty log", async || {
         let range = state.with_leader_log(LeaderEpoch::UNKNOWN, |view| {
             (view.log.log_start_offset(), view.log.log_end_offset())
         });

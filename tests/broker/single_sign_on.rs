@@ -16,6 +16,7 @@ use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::http_login::basic;
 use dohle_security::{Operation, ResourceType};
+use dohle_testkit::kafka::Connection;
 use ring::digest::{SHA256, digest};
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
@@ -23,7 +24,6 @@ use serde_json::{Value, json};
 use crate::TestNode;
 use crate::http_names::create;
 use crate::http_rights::{AUTHORIZER, LOGINS, ask, bob};
-use crate::login::Client;
 
 const NAVIGATION: &str = "Sec-Fetch-Mode: navigate\r\n";
 const OWN_ORIGIN: &str = "Origin: http://localhost\r\n";
@@ -218,12 +218,12 @@ pub(crate) async fn add_acl(broker: &Broker, principal: &str, topic: &str, permi
 }
 
 /// Authenticates or re-authenticates with `token`. Returns the Metadata response for all topics, or `None` if the login fails.
-pub(crate) async fn topics_over_kafka(client: &mut Client, token: &str) -> Option<String> {
-    client.handshake(1, "OAUTHBEARER").await?;
+pub(crate) fn topics_over_kafka(client: &mut Connection, token: &str) -> Option<String> {
+    client.handshake(1, "OAUTHBEARER")?;
     let message = format!("n,,\x01auth=Bearer {token}\x01\x01");
-    client.token(message.as_bytes()).await?;
-    client.send(3, 1, &(-1i32).to_be_bytes()).await;
-    Some(String::from_utf8_lossy(&client.next().await?).into_owned())
+    client.authenticate(message.as_bytes())?;
+    let response = client.try_raw(3, 1, &(-1i32).to_be_bytes())?;
+    Some(String::from_utf8_lossy(&response).into_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -268,11 +268,8 @@ async fn a_session_has_the_users_acls_on_every_broker_until_logout() {
     // The two kinds of token are not interchangeable.
     let kafka_token = provider.token(&json!({}));
     for (token, is_accepted) in [(&kafka_token, true), (&callback.id_token, false)] {
-        let mut client = Client::connect(&broker).await;
-        assert_eq!(
-            topics_over_kafka(&mut client, token).await.is_some(),
-            is_accepted
-        );
+        let mut client = broker.connect();
+        assert_eq!(topics_over_kafka(&mut client, token).is_some(), is_accepted);
         let forged = format!("Cookie: dohle_session0=secret.{token}\r\n");
         assert_eq!(ask(&broker, "GET /topics", &forged, "").await.0, 401);
     }

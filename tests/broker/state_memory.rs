@@ -1,8 +1,5 @@
 //! Transactional ids, schemas and batches that fill a small memory budget. The broker is a separate process, because a process has one budget.
 
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use dohle_base::error::ErrorCode;
@@ -13,122 +10,42 @@ use dohle_protocol::compression::Compression;
 use dohle_protocol::messages::{
     FindCoordinatorRequest, InitProducerIdRequest, StrBytes, TransactionalId,
 };
+use dohle_testkit::kafka::sized;
+use dohle_testkit::wait;
 use serde_json::json;
 
-const BINARY: &str = env!("CARGO_BIN_EXE_dohle");
+use crate::process::BrokerProcess;
 
-struct SmallBroker {
-    process: Child,
-    command: Command,
-    kafka: SocketAddr,
-    http: SocketAddr,
-    _dir: tempfile::TempDir,
-}
+const OPTIONS: &str = "memory.budget.bytes=16777216 metrics.jmx.names.enable=true log.durable.acks=false transaction.state.log.num.partitions=1";
 
-impl Drop for SmallBroker {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl SmallBroker {
-    fn start() -> Self {
-        // No other test binds this address, so the ports stay free until the broker has started.
-        let [kafka, http] = [(); 2]
-            .map(|()| TcpListener::bind("127.0.0.77:0").unwrap())
-            .map(|listener| listener.local_addr().unwrap());
-        let dir = tempfile::tempdir().unwrap();
-        let mut command = Command::new(BINARY);
-        for option in [
-            &format!("listeners=PLAINTEXT://{kafka}"),
-            &format!("http.listen={http}"),
-            "log.dirs=data",
-            "memory.budget.bytes=16777216",
-            "metrics.jmx.names.enable=true",
-            "log.durable.acks=false",
-            "transaction.state.log.num.partitions=1",
-        ] {
-            command.args(["--set", option]);
-        }
-        let process = command
-            .current_dir(dir.path())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let mut broker = Self {
-            process,
-            command,
-            kafka,
-            http,
-            _dir: dir,
-        };
-        broker.wait_until_ready();
-        broker
-    }
-
-    fn wait_until_ready(&mut self) {
-        while TcpStream::connect(self.http).is_err()
-            || !self.http("GET /health/ready", "").contains(" 200 ")
-        {
-            assert!(self.process.try_wait().unwrap().is_none());
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    fn kill_and_restart(&mut self) {
-        self.process.kill().unwrap();
-        self.process.wait().unwrap();
-        self.process = self.command.spawn().unwrap();
-        self.wait_until_ready();
-    }
-
+impl BrokerProcess {
     fn client(&self, client_id: &str) -> Client {
         let options = ClientOptions {
-            bootstrap: servers(&self.kafka.to_string()).unwrap(),
+            bootstrap: servers(&self.kafka).unwrap(),
             client_id: client_id.to_owned(),
             ..ClientOptions::default()
         };
         Client::new(options, None)
     }
 
-    fn http(&self, request: &str, body: &str) -> String {
-        let (mut stream, mut response) = (TcpStream::connect(self.http).unwrap(), String::new());
-        let length = body.len();
-        write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
-        stream.read_to_string(&mut response).unwrap();
-        response
-    }
-
     fn assert_finding(&self, text: &str) {
-        let run = |arguments: &[&str]| {
-            let output = Command::new(BINARY)
-                .args(arguments)
-                .args(["-b", &self.kafka.to_string()])
-                .output();
-            String::from_utf8(output.unwrap().stdout).unwrap()
-        };
-        for output in [
-            run(&["explain"]),
-            run(&["explain", "memory"]),
-            self.http("GET /console/memory", ""),
-        ] {
-            assert!(output.contains(text), "{output}");
-        }
+        self.run("explain", text);
+        self.run("explain memory", text);
+        let page = self.http("GET /console/memory", "");
+        assert!(page.contains(text), "{page}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_state_rejects_only_new_entries_and_is_explained() {
-    let mut broker = SmallBroker::start();
+    let mut broker = BrokerProcess::start(OPTIONS);
     fill_registry(&broker);
     fill_coordinator(&mut broker).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn other_state_reduces_the_partition_capacity() {
-    let broker = SmallBroker::start();
+    let broker = BrokerProcess::start(OPTIONS);
     let client = broker.client("leaky");
     wait_for_coordinator(&client).await;
     for number in 1..200 {
@@ -141,30 +58,14 @@ async fn other_state_reduces_the_partition_capacity() {
             .find_map(|line| line.strip_prefix("dohle_partition_capacity_bytes "));
         value.unwrap().parse().unwrap()
     };
-    let reduced = async {
-        while capacity() > 10e6 {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), reduced)
-        .await
-        .unwrap();
-    let output = Command::new(BINARY)
-        .args([
-            "topics",
-            "create",
-            "wide",
-            "-p",
-            "1800",
-            "-b",
-            &broker.kafka.to_string(),
-        ])
-        .output();
-    let error = String::from_utf8(output.unwrap().stderr).unwrap();
-    assert!(error.contains("Other stored state leaves only"), "{error}");
+    wait::assert_soon("the capacity is reduced", &|| capacity() <= 10e6);
+    broker.run(
+        "topics create wide -p 1800",
+        "Other stored state leaves only",
+    );
 }
 
-fn fill_registry(broker: &SmallBroker) {
+fn fill_registry(broker: &BrokerProcess) {
     let register = |subject: usize, schema: &serde_json::Value| {
         let body = json!({"schemaType": "JSON", "schema": schema.to_string()});
         broker.http(
@@ -212,7 +113,7 @@ async fn wait_for_coordinator(client: &Client) {
         .unwrap();
 }
 
-async fn fill_coordinator(broker: &mut SmallBroker) {
+async fn fill_coordinator(broker: &mut BrokerProcess) {
     let client = broker.client("<i>leaky-1");
     wait_for_coordinator(&client).await;
     let mut count = 1;
@@ -224,7 +125,8 @@ async fn fill_coordinator(broker: &mut SmallBroker) {
     assert_eq!(init(&client, "shop").await, 0);
     broker.assert_finding("rejects new groups and transactional ids");
 
-    broker.kill_and_restart();
+    broker.restart(OPTIONS);
+    broker.wait_for("/health/ready", " 200 ");
     let client = broker.client("<i>leaky-2");
     wait_for_coordinator(&client).await;
     assert_eq!(
@@ -241,7 +143,7 @@ async fn fill_coordinator(broker: &mut SmallBroker) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batches_that_cannot_be_decompressed_or_converted_are_counted() {
-    let broker = SmallBroker::start();
+    let broker = BrokerProcess::start(OPTIONS);
     broker.client("test").topic_soon("t").await.unwrap();
     let mut builder = BatchBuilder::new(Offset::ZERO, Compression::None);
     builder.append(TimestampMs(1), None, Some(&vec![0; 500_000]), &[]);
@@ -254,13 +156,10 @@ async fn batches_that_cannot_be_decompressed_or_converted_are_counted() {
     message[11] = 14;
     // Produce v2 with acks=1, for partition 0 of t.
     let head = b"\0\0\0\x02\0\0\0\0\0\0\0\x01\0\0\xff\0\0\0\0\x01\0\x01t\0\0\0\x01\0\0\0\0";
-    let sized = |bytes: &[u8]| [&(bytes.len() as u32).to_be_bytes()[..], bytes].concat();
     for records in [&batch, &message] {
-        let mut stream = TcpStream::connect(broker.kafka).unwrap();
-        stream
-            .write_all(&sized(&[&head[..], &sized(records)[..]].concat()))
-            .unwrap();
-        stream.read_exact(&mut [0; 4]).unwrap();
+        let mut client = crate::connect(broker.kafka.parse().unwrap());
+        client.send(&sized(&[&head[..], &sized(records)[..]].concat()));
+        client.response();
     }
     let metrics = broker.http("GET /metrics", "");
     for (name, count) in [("totalproducerequests", 2), ("bytesrejected", batch.len())] {

@@ -4,15 +4,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use dohle::Embedded;
+use dohle_testkit::process;
 
 fn run(broker: &Embedded, line: &str) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_dohle"))
-        .args(line.split(' '))
-        .arg(format!("--bootstrap-server={}", broker.bootstrap_servers()))
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{line}: {output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    let server = format!("--bootstrap-server={}", broker.bootstrap_servers());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_dohle"));
+    process::run(command.args(line.split(' ')).arg(server)).unwrap()
 }
 
 /// Repeats the command until its output contains `expected`.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use rcgen::{CertificateParams, KeyPair};
+use dohle_testkit::certificates::Identity;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use crate::TestNode;
@@ -17,9 +17,7 @@ const FORM: &str = "grant_type=client_credentials";
 
 /// Starts a provider of unsigned tokens. Returns its port and its certificate.
 fn start_provider() -> (u16, String) {
-    let key = KeyPair::generate().unwrap();
-    let params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
-    let certificate = params.self_signed(&key).unwrap();
+    let Identity { certificate, key } = Identity::self_signed("provider", "localhost");
     let (chain, key) = (vec![certificate.der().clone()], key.serialize_der());
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)

@@ -1,10 +1,9 @@
 //! The topic policy and declared topics on real brokers.
 
-use std::time::{Duration, Instant};
-
 use dohle::Embedded;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::CreatableTopic;
+use dohle_testkit::wait::assert_soon;
 
 use crate::TestNode;
 
@@ -37,11 +36,9 @@ fn a_cluster_creates_a_declared_topic_once_enough_brokers_are_active() {
     let builder = Embedded::builder().brokers(3);
     let cluster = builder.set("create.topics", "orders:2:3").start().unwrap();
     let node = &cluster.broker(1).unwrap().node;
-    let deadline = Instant::now() + Duration::from_secs(120);
-    while node.metadata().topic("orders").is_none() {
-        assert!(Instant::now() < deadline, "the topic was not created");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    assert_soon("the topic exists", &|| {
+        node.metadata().topic("orders").is_some()
+    });
     let image = node.metadata();
     let topic = image.topic("orders").unwrap();
     assert_eq!(

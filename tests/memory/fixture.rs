@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use dohle::Embedded;
 use dohle_client::{Client, ClientOptions, To, servers};
 use dohle_controller::{Command, Reply};
+use dohle_testkit::http;
 use kafka_protocol::protocol::Request;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Builder, Runtime};
@@ -104,10 +105,7 @@ impl Fixture {
 
     pub fn send_http(&self, request: &str, body: &str) -> TcpStream {
         let mut stream = TcpStream::connect(self.cluster.broker(1).unwrap().http.unwrap()).unwrap();
-        let length = body.len();
-        let text = format!(
-            "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
-        );
+        let text = http::encode(request, "", body);
         stream.write_all(text.as_bytes()).unwrap();
         stream
     }

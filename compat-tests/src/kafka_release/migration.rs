@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use dohle_testkit::process::{Process, log_tail};
+use dohle_testkit::wait;
+use rustix::process::Signal;
 
 use super::{COMMON, KafkaNode, KafkaRelease, OPTIONS, PATIENCE, java};
-use crate::ensemble::log_tail;
-use crate::wait;
 
 const CONTROLLER_ID: i32 = 3000;
 const MIGRATING: &str = "zookeeper.metadata.migration.enable=true";
@@ -56,7 +56,7 @@ impl KafkaRelease {
 
     fn launch_controller(&mut self) -> Result<()> {
         let mut command = java(&self.jars, &self.controller_dir(), "kafka.Kafka")?;
-        self.controller = Some(command.arg(OPTIONS).spawn()?);
+        self.controller = Some(Process(command.arg(OPTIONS).spawn()?));
         Ok(())
     }
 
@@ -65,8 +65,7 @@ impl KafkaRelease {
         let Some(mut process) = self.controller.take() else {
             return Ok(None);
         };
-        kill_process(Pid::from_child(&process), Signal::TERM)?;
-        process.wait()?;
+        process.stop(Signal::TERM, PATIENCE)?;
         Ok(Some(self.controller_dir().join("data")))
     }
 

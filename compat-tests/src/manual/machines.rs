@@ -12,11 +12,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::wait::SOON;
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use super::page::shows;
 use crate::netns::Network;
-use crate::wait::SOON;
 
 /// Output that shows that a server is running, at which point the reader would continue in another terminal.
 const SERVES: &[&str] = &[

@@ -7,6 +7,9 @@ use bytes::Bytes;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
+use dohle_testkit::kafka::succeeded;
+use dohle_testkit::messages::{self, text};
+use dohle_testkit::wait;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -16,10 +19,10 @@ use kafka_protocol::messages::{
 
 use super::PROBE;
 use super::brokers::Brokers;
-use super::client::{batch, produce_request};
-use crate::swarm::client::{Client, succeeded, text};
+use super::client::batch;
+use crate::paths;
+use crate::swarm::client::Client;
 use crate::swarm::now_ms;
-use crate::{paths, wait};
 
 /// The topic for the application's large requests. It has one partition per broker.
 pub const BULK: &str = "bulk";
@@ -42,9 +45,11 @@ impl Application {
 
     /// Returns the offset in the first partition.
     pub fn produce(&mut self, topic: &str, partitions: &[i32], batch: &Bytes) -> Result<i64> {
-        let response =
-            self.client
-                .send(&self.address, 8, &produce_request(topic, partitions, batch))?;
+        let response = self.client.send(
+            &self.address,
+            8,
+            &messages::produce(topic, partitions, batch),
+        )?;
         let first = &response.responses[0].partition_responses[0];
         succeeded(first.error_code).map(|()| first.base_offset)
     }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
@@ -10,8 +12,6 @@ use super::Options;
 use super::cgroup::Cgroup;
 use super::client::Client;
 use crate::broker::Broker;
-use crate::ports::free_port;
-use crate::wait;
 
 /// Retention bounds the disk space of a long run. The clients do not follow leader changes.
 const OPTIONS: [&str; 5] = [

@@ -3,22 +3,18 @@
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
+use dohle_testkit::kafka::{frame, succeeded};
+use dohle_testkit::messages::{self, text};
 use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{
-    CreateTopicsRequest, FetchRequest, ProduceRequest, ProduceResponse,
-};
+use kafka_protocol::messages::{CreateTopicsRequest, ProduceResponse};
 use kafka_protocol::protocol::{Decodable, Request};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 use tokio_rustls::TlsConnector;
-
-use crate::swarm::client::{succeeded, text};
 
 const PRODUCE_VERSION: i16 = 8;
 const TIMEOUT: Duration = Duration::from_secs(600);
@@ -29,19 +25,6 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
 pub struct Client(Box<dyn Stream>);
-
-/// The version must not be a flexible one.
-pub fn frame<R: Request>(request: &R, version: i16) -> Result<Bytes> {
-    let mut frame = BytesMut::new();
-    frame.extend(u32::try_from(10 + request.compute_size(version)?)?.to_be_bytes());
-    frame.extend(
-        [R::KEY, version, 0, 0, -1]
-            .into_iter()
-            .flat_map(i16::to_be_bytes),
-    );
-    request.encode(&mut frame, version)?;
-    Ok(frame.freeze())
-}
 
 /// A batch with one record, which has about `bytes` bytes after compression.
 pub fn batch(bytes: usize, codec: Compression) -> Result<Bytes> {
@@ -62,35 +45,13 @@ pub fn batch(bytes: usize, codec: Compression) -> Result<Bytes> {
 }
 
 pub fn produce_frame(topic: &str, partitions: &[i32], batch: &Bytes) -> Result<Bytes> {
-    frame(&produce_request(topic, partitions, batch), PRODUCE_VERSION)
-}
-
-pub fn produce_request(topic: &str, partitions: &[i32], batch: &Bytes) -> ProduceRequest {
-    let data = |index: &i32| {
-        PartitionProduceData::default()
-            .with_index(*index)
-            .with_records(Some(batch.clone()))
-    };
-    let topic = TopicProduceData::default()
-        .with_name(text(topic).into())
-        .with_partition_data(partitions.iter().map(data).collect());
-    ProduceRequest::default()
-        .with_acks(-1)
-        .with_timeout_ms(600_000)
-        .with_topic_data(vec![topic])
+    let request = messages::produce(topic, partitions, batch);
+    Ok(frame(PRODUCE_VERSION, 0, &request).into())
 }
 
 /// Fetches from offset 0.
 pub fn fetch_frame(topic: &str, partitions: &[i32]) -> Result<Bytes> {
-    let partition = |index: &i32| {
-        FetchPartition::default()
-            .with_partition(*index)
-            .with_partition_max_bytes(50 << 20)
-    };
-    let topic = FetchTopic::default()
-        .with_topic(text(topic).into())
-        .with_partitions(partitions.iter().map(partition).collect());
-    frame(&FetchRequest::default().with_topics(vec![topic]), 4)
+    Ok(frame(4, 0, &messages::fetch(topic, partitions, 0, 50 << 20)).into())
 }
 
 impl Client {
@@ -118,7 +79,7 @@ impl Client {
     }
 
     pub async fn call<R: Request>(&mut self, request: &R, version: i16) -> Result<R::Response> {
-        self.send(&frame(request, version)?).await?;
+        self.send(&frame(version, 0, request)).await?;
         self.receive(version).await
     }
 

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use dohle_protocol::compression::Compression;
+use dohle_testkit::kafka::{self, succeeded};
+use dohle_testkit::messages::text;
+use dohle_testkit::wait;
 use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use serde::Serialize;
@@ -16,8 +19,8 @@ use super::application::{self, Application, BULK};
 use super::brokers::Brokers;
 use super::client::{batch, produce_frame};
 use super::{FLOOD, Options, WIDE, block_on, flood, wide_partitions};
-use crate::swarm::client::{Client, succeeded, text};
-use crate::{paths, requests, wait};
+use crate::paths;
+use crate::swarm::client::Client;
 
 /// `overload` is the first three together.
 pub const ALL: &str = "idle,stalled,producers,overload,slow-senders,producer-ids,transactional-ids,group-ids,scrapers,topics";
@@ -192,7 +195,7 @@ fn run(
 
 /// Sends all but the last byte of a request.
 fn stall(address: &str, frame: &[u8], is_needed: &AtomicBool) -> Result<()> {
-    let mut stream = requests::connect(address, wait::SOON)?;
+    let mut stream = kafka::connect(address, wait::SOON)?;
     stream.set_write_timeout(Some(RETRY_BACKOFF))?;
     let mut unsent = &frame[..frame.len() - 1];
     while is_needed.load(Ordering::Relaxed) {

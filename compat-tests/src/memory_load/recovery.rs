@@ -4,13 +4,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use dohle_protocol::compression::Compression;
+use dohle_testkit::wait;
 use rustix::process::Signal;
 
 use super::PROBE;
 use super::application::Application;
 use super::brokers::Brokers;
 use super::client::batch;
-use crate::wait;
 
 const TIMEOUT: Duration = Duration::from_secs(180);
 

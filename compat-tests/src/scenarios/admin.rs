@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::groups::{Group, fill};
 use super::{Run, wait_for_partitions};
 use crate::client::Feature;
+use crate::paths;
 use crate::wire::TopicPartition;
-use crate::{paths, wait};
 
 pub fn topics(run: &mut Run<'_>) -> Result<()> {
     let topic = paths::unique("topics");

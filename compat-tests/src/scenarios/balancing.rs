@@ -3,6 +3,8 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::{http, wait};
 use rdkafka::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use serde_json::Value;
@@ -13,8 +15,7 @@ use super::replication::create_with;
 use super::spreading::dohle;
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
-use crate::{paths, requests, wait};
+use crate::paths;
 
 const TOPIC: &str = "skewed";
 const SMALL_DISK: [&str; 4] = [
@@ -72,7 +73,7 @@ fn produce(producer: &BaseProducer, sizes: impl IntoIterator<Item = (i32, usize)
 }
 
 fn get(http: &str, path: &str) -> Result<String> {
-    Ok(requests::http(http, &format!("GET {path}"), "", "", wait::SOON)?.1)
+    Ok(http::call(http, &format!("GET {path}"), "", "", wait::SOON)?.1)
 }
 
 fn metric(http: &str, name: &str) -> Result<f64> {

@@ -1,12 +1,12 @@
 //! Clients push their metrics when a subscription requests them (KIP-714), and `/metrics` exposes them.
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 use serde_json::json;
 
 use super::Test;
 use crate::broker::Broker;
 use crate::client::{CLIENTS, Client};
-use crate::wait;
 
 const PREFIX: &str = "org.apache.kafka.consumer.";
 

@@ -5,6 +5,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::{requests, wait};
 use futures_executor::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
@@ -17,8 +19,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use super::Test;
 use super::tools::NEEDS;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
-use crate::{requests, tools, wait};
+use crate::tools;
 
 type Scenario = fn(&str) -> Result<()>;
 

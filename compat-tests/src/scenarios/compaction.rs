@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -12,7 +13,6 @@ use super::records::base_ms;
 use super::{OnBroker, Run, Test};
 use crate::broker::Broker;
 use crate::client::{CLIENTS, Client};
-use crate::wait;
 use crate::wire::{Blob, Incoming, Outgoing};
 
 pub fn listed() -> Vec<Test> {

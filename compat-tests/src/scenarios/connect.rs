@@ -2,13 +2,15 @@
 //! topic and a group's offsets between two brokers, either of which may be Apache Kafka.
 
 use std::fmt::Write as _;
-use std::fs::{self, File, OpenOptions};
-use std::io::{Read as _, Write as _};
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::process::Process;
+use dohle_testkit::{http, wait};
 use serde_json::{Value, json};
 
 use super::transactions::{Producer, read};
@@ -17,10 +19,8 @@ use crate::apache_kafka::ApacheKafka;
 use crate::broker::Broker;
 use crate::client::{CLIENTS, Client};
 use crate::driver::Driver;
-use crate::ports::free_port;
-use crate::requests::connect;
 use crate::wire::PartitionOffset;
-use crate::{paths, prepare, wait};
+use crate::{paths, prepare};
 
 type Scenario = fn(&'static Client) -> Result<()>;
 
@@ -44,27 +44,13 @@ scheduled.rebalance.max.delay.ms=0
 plugin.discovery=service_load
 ";
 
-/// A Kafka process that is killed when the test ends.
-struct Worker(Child);
-
-impl Worker {
-    fn start(class: &str, dir: &Path, properties: &str) -> Result<Self> {
-        let jars = prepare::java("connect-4.3.1", "connect", KAFKA)?;
-        let file = dir.join("worker.properties");
-        fs::write(&file, properties)?;
-        let log = File::create(dir.join("log"))?;
-        let mut command = prepare::jvm(&jars, "256m");
-        command.arg(class).arg(&file).current_dir(dir);
-        command.stdout(log.try_clone()?).stderr(log);
-        Ok(Self(command.spawn()?))
-    }
-}
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+fn start_worker(class: &str, dir: &Path, properties: &str) -> Result<Process> {
+    let jars = prepare::java("connect-4.3.1", "connect", KAFKA)?;
+    let file = dir.join("worker.properties");
+    fs::write(&file, properties)?;
+    let mut command = prepare::jvm(&jars, "256m");
+    command.arg(class).arg(&file).current_dir(dir);
+    Process::start(&mut command, &dir.join("log"))
 }
 
 fn work_dir() -> Result<PathBuf> {
@@ -75,21 +61,12 @@ fn work_dir() -> Result<PathBuf> {
 
 /// Returns whether the worker accepted the connector, which it does only when it is ready.
 fn put_connector(port: u16, name: &str, config: &Value) -> Result<bool> {
-    let Ok(mut stream) = connect(&format!("127.0.0.1:{port}"), Duration::from_secs(1)) else {
-        return Ok(false);
-    };
-    stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-    let body = config.to_string();
-    write!(
-        stream,
-        "PUT /connectors/{name}/config HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        body.len()
-    )?;
-    let mut reply = String::new();
-    let _ = stream.read_to_string(&mut reply);
-    let status = reply.split(' ').nth(1).unwrap_or_default();
-    ensure!(status != "400", "{reply}");
-    Ok(status.starts_with('2'))
+    let (address, body) = (format!("127.0.0.1:{port}"), config.to_string());
+    let request = format!("PUT /connectors/{name}/config");
+    let (status, body) =
+        http::call(&address, &request, "", &body, wait::SOON / 2).unwrap_or_default();
+    ensure!(status != 400, "{body}");
+    Ok(status / 100 == 2)
 }
 
 fn write_lines(file: &Path, from: usize) -> Result<Vec<String>> {
@@ -151,7 +128,7 @@ fn file_source(client: &'static Client) -> Result<()> {
             write_lines(&file, 2 * LINES)?;
         }
         let class = "org.apache.kafka.connect.cli.ConnectDistributed";
-        let _worker = Worker::start(class, &dir, &properties)?;
+        let _worker = start_worker(class, &dir, &properties)?;
         if life == 0 {
             wait::until("the connector is taken", STARTED, || {
                 Ok(put_connector(port, "lines", &connector)?.then_some(()))
@@ -228,7 +205,7 @@ fn mirror_between(client: &'static Client, one: &str, two: &str) -> Result<()> {
     for life in 0..2 {
         all.extend(feed(&mut source, life * LINES)?);
         let class = "org.apache.kafka.connect.mirror.MirrorMaker";
-        let _worker = Worker::start(class, &dir, &properties)?;
+        let _worker = start_worker(class, &dir, &properties)?;
         let wanted = if life == 0 { LINES / 4 } else { all.len() };
         wait_for(&mut target, "one.mirrored", wanted)?;
         if life == 1 {

@@ -1,33 +1,25 @@
 //! dohle's `kafka-console-consumer` shares a group's partitions with a librdkafka consumer, whichever of them is the group leader.
 
 use std::fs::{self, File};
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::process::Process;
+use dohle_testkit::wait;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::Test;
 use super::explain::Asker;
-use crate::{binary, paths, wait};
+use crate::{binary, paths};
 
 pub fn listed() -> Vec<Test> {
     vec![Test::new(
         "dohle::our_console_consumer_shares_its_group",
         shares,
     )]
-}
-
-/// Kills the process if the test fails.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 fn shares(address: &str) -> Result<()> {
@@ -41,7 +33,7 @@ fn shares(address: &str) -> Result<()> {
         dir.path().join("out"),
     );
     std::os::unix::fs::symlink(binary::dohle()?, &tool)?;
-    let start = || -> Result<Running> {
+    let start = || -> Result<Process> {
         let mut command = Command::new(&tool);
         command.args([
             "--bootstrap-server",
@@ -52,7 +44,7 @@ fn shares(address: &str) -> Result<()> {
             &name,
             "--from-beginning",
         ]);
-        Ok(Running(command.stdout(File::create(&out)?).spawn()?))
+        Ok(Process(command.stdout(File::create(&out)?).spawn()?))
     };
     let write = |value: &str| {
         let mut both =
@@ -85,7 +77,7 @@ fn shares(address: &str) -> Result<()> {
     has_read(3)?;
 
     // On SIGTERM the consumer commits and leaves the group, so the next one reads no duplicates.
-    kill_process(Pid::from_child(&ours.0), Signal::TERM)?;
+    ours.signal(Signal::TERM)?;
     ensure!(ours.0.wait()?.code() == Some(143), "not as a shell has it");
     ensure!(fs::read_to_string(&out)? == "alone\nalone\nshared\n");
     let described = asker.types(&format!("groups describe {name} --json"))?;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::{requests, wait};
 use serde_json::json;
 
 use super::groups::{self, Group, fill};
@@ -13,7 +14,7 @@ use super::{Run, Test, of_client, only_when_long};
 use crate::client::{CLIENTS, Feature, NODE_CONFLUENT};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::workers::{Protocol, Workers, feed};
-use crate::{paths, requests, tools, wait};
+use crate::{paths, tools};
 
 const PARTITIONS: i32 = 6;
 

@@ -4,16 +4,18 @@ use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::{requests, wait};
 use serde_json::json;
 
 use super::Test;
 use super::transactions::{Producer, read};
-use crate::broker::{Broker, answers};
+use crate::broker::Broker;
 use crate::client::{CLIENTS, Client};
 use crate::driver::Driver;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
-use crate::{binary, requests, tools, wait};
+use crate::{binary, tools};
 
 const OPTIONS: [&str; 3] = [
     "transaction.state.log.num.partitions=1",
@@ -49,7 +51,7 @@ fn at_its_port(_shared: &str) -> Result<()> {
         ])?);
     }
     wait::until("both answer", wait::SOON, || {
-        Ok(ports.iter().all(|port| answers(port)).then_some(()))
+        Ok(ports.iter().all(|port| responds(port)).then_some(()))
     })?;
     let theirs = |tool, port: &str, args: &str| {
         let args = ["--bootstrap-controller", port]

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 
 use anyhow::{Context as _, Result};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::wait;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 
 use super::Test;
@@ -13,7 +14,6 @@ use super::damage::{Fault, Outcome, files, flip_text, log_command, metric, outco
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, settled};
-use crate::wait;
 
 const NO_SCRUBBER: &str = "log.scrub.max.bytes.per.second=0";
 const RECORDS: usize = 60;

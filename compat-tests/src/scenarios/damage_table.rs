@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer as _, ThreadedProducer};
@@ -20,7 +21,6 @@ use super::damage::{Fault, Outcome, files, log_command, metric, stop};
 use super::{Test, only_when_long};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, each, number, settled};
-use crate::wait;
 
 const VICTIM: u16 = 1;
 const HEALED: &str = "clients noticed nothing, healed without help";

@@ -10,6 +10,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::wait;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rdkafka::client::ClientContext;
 use rdkafka::config::ClientConfig;
@@ -25,7 +27,7 @@ use super::{OnBroker, Run, Test};
 use crate::broker::{self, Broker};
 use crate::client::{CLIENTS, Client};
 use crate::wire::{Blob, Outgoing};
-use crate::{binary, paths, tools, wait};
+use crate::{binary, paths, tools};
 
 pub fn listed() -> Vec<Test> {
     let scenarios: &[(&str, OnBroker, &[&str])] = &[
@@ -621,7 +623,7 @@ fn port_zero(_shared: &str) -> Result<()> {
             .split(|c: char| c.is_whitespace() || "/(),".contains(c))
             .filter(|word| word.starts_with("127.0.0.1:"));
         let mut real = addresses.filter(|address| !address.ends_with(":0"));
-        Ok(real.any(broker::answers).then_some(()))
+        Ok(real.any(responds).then_some(()))
     });
     let _ = child.kill();
     let _ = child.wait();

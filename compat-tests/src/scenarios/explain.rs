@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -14,7 +15,7 @@ use super::log_dirs::Mount;
 use super::{Test, explain_stages};
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::{binary, paths, wait};
+use crate::{binary, paths};
 
 pub fn listed() -> Vec<Test> {
     let mut disk = Test::new("dohle::explain_names_what_fills_a_disk", |_| disk());

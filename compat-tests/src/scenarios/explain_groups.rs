@@ -6,13 +6,13 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 
 use super::explain::{Asker, dated, first_sentence};
 use crate::broker::Broker;
-use crate::wait;
 
 const STEP: Duration = Duration::from_millis(100);
 

@@ -9,13 +9,15 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use rustix::process::Signal;
 
 use super::{OnBroker, Test};
-use crate::broker::{Broker, answers};
+use crate::binary;
+use crate::broker::Broker;
 use crate::ensemble::Cluster;
-use crate::ports::free_port;
-use crate::{binary, wait};
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 8] = [
@@ -72,7 +74,7 @@ fn wrong_address(_shared: &str) -> Result<()> {
     let ensemble = format!("127.0.0.1:{}", free_port()?);
     let voters = format!("ensemble.voters=1@{ensemble}");
     let mut broker = Broker::start(&[&voters, "ensemble.secret=only servers know this"])?;
-    ensure!(!answers(&ensemble), "the ensemble's port serves clients");
+    ensure!(!responds(&ensemble), "the ensemble's port serves clients");
     wait::until("the log explains it", wait::SOON, || {
         let log = fs::read_to_string(broker.log())?;
         Ok(log
@@ -133,7 +135,7 @@ fn closed_terminal(_shared: &str) -> Result<()> {
     }
     let mut cluster = Cluster::start(1, &[])?;
     cluster.hang_up()?;
-    ensure!(!answers(&cluster.bootstrap()), "its node still runs");
+    ensure!(!responds(&cluster.bootstrap()), "its node still runs");
     Ok(())
 }
 

@@ -6,14 +6,16 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 use serde_json::Value;
 
 use super::{OnBroker, Test};
-use crate::broker::{Broker, answers};
+use crate::binary;
+use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
-use crate::{binary, requests, wait};
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 4] = [
@@ -140,7 +142,7 @@ fn two_emptied(_shared: &str) -> Result<()> {
     std::thread::sleep(Duration::from_secs(1));
     for node in [2, 3] {
         ensure!(
-            !answers(&cluster.address(node)),
+            !responds(&cluster.address(node)),
             "node {node} serves clients"
         );
     }

@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::kafka::Header;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::dohle::rdkafka;
@@ -33,18 +34,7 @@ fn spoiled(_shared: &str) -> Result<()> {
 
 /// A request frame with a correct length prefix.
 pub(super) fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
-    let mut payload = Vec::new();
-    payload.extend(api.to_be_bytes());
-    payload.extend(version.to_be_bytes());
-    payload.extend(7_i32.to_be_bytes());
-    payload.extend((-1_i16).to_be_bytes());
-    payload.extend(body);
-    let mut out = i32::try_from(payload.len())
-        .unwrap_or(0)
-        .to_be_bytes()
-        .to_vec();
-    out.extend(payload);
-    out
+    Header::new(api, version).frame(body)
 }
 
 /// Malformed inputs, each with a description.

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use super::Run;
 use super::groups::{Group, fill};
-use crate::wait;
 
 fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()

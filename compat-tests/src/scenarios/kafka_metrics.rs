@@ -3,9 +3,10 @@
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::ports;
 
 use super::Test;
-use crate::{binary, paths, ports, prepare};
+use crate::{binary, paths, prepare};
 
 fn compare() -> Result<()> {
     let mut command = Command::new(prepare::python(

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde_json::json;
 
 use super::records::{expected, varied};
@@ -12,7 +13,7 @@ use super::{Run, Test};
 use crate::client::CLIENTS;
 use crate::kcat::{self, Member};
 use crate::wire::Blob;
-use crate::{binary, paths, wait};
+use crate::{binary, paths};
 
 const CODECS: [&str; 5] = ["none", "gzip", "snappy", "lz4", "zstd"];
 

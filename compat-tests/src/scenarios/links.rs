@@ -6,17 +6,19 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::links_in_trouble::{share_at, shared};
 use super::links_of_clusters::is_failing;
 use super::{Test, only_when_long};
-use crate::broker::{Broker, answers};
+use crate::broker::Broker;
 use crate::driver::LineProcess;
 use crate::kafka_release::KafkaRelease;
-use crate::ports::free_port;
-use crate::{paths, prepare, wait};
+use crate::{paths, prepare};
 
 /// A Kafka release, and the number of nodes in the Kafka or dohle cluster.
 type Case = (&'static str, usize);
@@ -145,7 +147,7 @@ pub(super) fn servers(count: usize) -> Result<Vec<Broker>> {
 pub(super) fn launch(servers: &mut [Broker]) -> Result<()> {
     servers.iter_mut().try_for_each(Broker::spawn)?;
     wait::until("all servers answer", wait::SOON * 2, || {
-        let response = servers.iter().all(|server| answers(&server.address));
+        let response = servers.iter().all(|server| responds(&server.address));
         Ok(response.then_some(()))
     })
 }

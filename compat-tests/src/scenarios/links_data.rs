@@ -4,6 +4,9 @@
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::requests::{init_producer, set_topic_config};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -11,10 +14,7 @@ use super::Test;
 use super::links::{launch, servers};
 use super::links_in_trouble::{link, shows};
 use crate::broker::Broker;
-use crate::ports::free_port;
-use crate::requests::{init_producer, set_topic_config};
 use crate::spoken::{self, ask, create, each, read, settled, shown, values, write};
-use crate::wait;
 
 type Scenario = fn() -> Result<()>;
 

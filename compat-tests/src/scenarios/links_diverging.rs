@@ -1,6 +1,7 @@
 //! Cluster links whose logs differ although their offsets agree, because of compaction or an unclean election.
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -11,7 +12,6 @@ use super::{OnBroker, Test};
 use crate::broker::Broker;
 use crate::ensemble::Nodes as _;
 use crate::spoken::{self, create, settled, shown, values, write};
-use crate::wait;
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 2] = [

@@ -5,14 +5,15 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::Test;
 use super::security::certificates;
 use crate::broker::{Broker, run_dohle};
+use crate::paths;
 use crate::spoken::{self, each, number, settled};
-use crate::{paths, wait};
 
 pub fn listed() -> Vec<Test> {
     let tests = [

@@ -1,13 +1,15 @@
 //! Cluster links with several brokers on either side, where leaders change, replicas lag, or a replaced leader's write arrives late.
 //! The source cluster is another dohle.
 
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::{io, thread};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::kafka::{read_frame, sized};
+use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -18,7 +20,6 @@ use super::{OnBroker, Test};
 use crate::broker::Broker;
 use crate::ensemble::Nodes as _;
 use crate::spoken::{self, create, read, shown, values, write};
-use crate::wait;
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 4] = [
@@ -66,7 +67,7 @@ fn changing_leaders(_shared: &str) -> Result<()> {
     shows(&ours, "t-0 has no leader on the source cluster")?;
     ours.end(Signal::TERM)?;
     let allow = ("unclean.leader.election.enable", "true");
-    crate::requests::set_topic_config(&first, "t", allow.0, allow.1, wait::SOON)?;
+    requests::set_topic_config(&first, "t", allow.0, allow.1, wait::SOON)?;
     shown(&first, "t", |t| t.leader == Some(1))?;
     write(&first, "t", -1, &values("third", 5))?;
     ours.launch()?;
@@ -162,11 +163,7 @@ impl Line {
 }
 
 fn frame(from: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut length = [0; 4];
-    from.read_exact(&mut length)?;
-    let mut rest = vec![0; u32::from_be_bytes(length) as usize];
-    from.read_exact(&mut rest)?;
-    Ok([&length[..], &rest].concat())
+    Ok(sized(&read_frame(from)?))
 }
 
 fn pass(

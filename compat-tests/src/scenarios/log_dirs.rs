@@ -6,6 +6,9 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::kafka::Connection;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::KafkaError;
@@ -16,15 +19,13 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::dohle::{Acks, rdkafka};
-use super::hostile::frame;
 use super::{OnBroker, Run, Test, tools};
 use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
 use crate::tools::{LOG_DIRS, ok};
-use crate::{paths, spoken, wait};
+use crate::{paths, spoken};
 
 pub fn listed() -> Vec<Test> {
     let scenarios: &[(&str, OnBroker)] = &[
@@ -424,15 +425,8 @@ fn alter(address: &str, dir: &Path, topic: &str, partitions: &[i32]) -> Result<V
     for partition in partitions {
         body.extend(partition.to_be_bytes());
     }
-    use std::io::{Read as _, Write as _};
-    let mut stream = std::net::TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(wait::SOON))?;
-    stream.write_all(&frame(34, 1, &body))?;
-    let mut size = [0; 4];
-    stream.read_exact(&mut size)?;
-    let mut reply = vec![0; usize::try_from(i32::from_be_bytes(size))?];
-    stream.read_exact(&mut reply)?;
-    Ok(reply)
+    let response = Connection::open(address, wait::SOON)?.call_raw(34, 1, &body)?;
+    Ok(response.to_vec())
 }
 
 fn moves(_shared: &str) -> Result<()> {

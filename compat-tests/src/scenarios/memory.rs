@@ -6,16 +6,18 @@ use anyhow::{Result, ensure};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
+use dohle_testkit::kafka::frame;
+use dohle_testkit::messages::text;
+use dohle_testkit::{requests, wait};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, MetadataResponse};
 use rustix::process::Signal;
 
 use super::Test;
 use crate::memory_load::brokers::Brokers;
-use crate::memory_load::client::{batch, fetch_frame, frame, produce_frame};
+use crate::memory_load::client::{batch, fetch_frame, produce_frame};
 use crate::memory_load::{self, Options, block_on};
-use crate::swarm::client::{Client, text};
-use crate::{requests, wait};
+use crate::swarm::client::Client;
 
 const SMALLEST_BUDGET: &str = "memory.budget.bytes=16777216";
 
@@ -130,9 +132,10 @@ async fn stalled_consumer() -> Result<()> {
 async fn unread_responses() -> Result<()> {
     let brokers = Brokers::start(&options(1, &[SMALLEST_BUDGET]))?;
     let large = frame(
-        &metadata_of((0..100).map(|number| format!("{number:08000}"))),
         4,
-    )?;
+        0,
+        &metadata_of((0..100).map(|number| format!("{number:08000}"))),
+    );
     let mut stalled = [brokers.connect(0).await?, brokers.connect(0).await?];
     for client in &mut stalled {
         client.send(&large).await?;

@@ -9,6 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use dohle_base::disk::storage::RealStorage;
 use dohle_controller::records::Record;
 use dohle_controller::snapshot::{decode_records, encode_records};
+use dohle_testkit::{requests, wait};
 use dohle_zab::{ProposalKind, Write};
 use dohle_zab_log::ZabLog;
 use rustix::process::Signal;
@@ -17,7 +18,6 @@ use super::founding::spawn;
 use super::{OnBroker, Test};
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::{requests, wait};
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 5] = [

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 
 use super::{OnBroker, Test};
 use crate::broker::Broker;
-use crate::wait;
 
 const AUTHORIZER: [&str; 2] = [
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",

@@ -5,14 +5,15 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use conformance::script::Line;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use super::Test;
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
+use crate::paths;
 use crate::prepare::{self, run};
-use crate::{paths, wait};
 
 fn create_topic(line: &mut Line, partitions: i32) -> Result<()> {
     let topic = json!({"name": "t", "num_partitions": partitions, "replication_factor": 1});

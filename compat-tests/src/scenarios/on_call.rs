@@ -5,6 +5,7 @@ use std::fs;
 use std::mem::discriminant;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -12,7 +13,6 @@ use super::Test;
 use super::explain::Asker;
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::wait;
 
 pub fn listed() -> Vec<Test> {
     vec![Test::new("cluster::who_is_on_call_hears_of_trouble", |_| trouble()).ours_only()]

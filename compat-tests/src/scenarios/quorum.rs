@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -15,7 +16,6 @@ use crate::ensemble::{Cluster, Nodes};
 use crate::netns::{self, NetworkCluster};
 use crate::spoken::{self, ask, create, read, settled, shown, values, write};
 use crate::switch::Policy;
-use crate::{requests, wait};
 
 const OPTIONS: [&str; 5] = [
     "replica.lag.time.max.ms=600000",

@@ -9,12 +9,12 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use dohle_testkit::{http, ports, requests, wait};
 use serde_json::{Value, json};
 
 use super::{OnBroker, Test};
 use crate::broker::Broker;
-use crate::requests;
-use crate::{paths, prepare, wait};
+use crate::{paths, prepare};
 
 const BIRD: &str = r#"{"name":"jackdaw","weight":220}"#;
 const BIRD_SCHEMA: &str = r#"{"type":"record","name":"Bird","fields":[{"name":"name","type":"string"},{"name":"weight","type":"int"}]}"#;
@@ -43,7 +43,7 @@ pub fn listed() -> Vec<Test> {
 
 /// Returns the status and the body.
 fn http(address: &str, request: &str, body: &str) -> Result<(u16, String)> {
-    requests::http(address, request, "", body, wait::SOON)
+    http::call(address, request, "", body, wait::SOON)
 }
 
 /// A request that must succeed.
@@ -162,7 +162,7 @@ fn growth(_: &str) -> Result<()> {
     let rebalance =
         |is_on| requests::set_broker_config(&at, 1, "auto.rebalance.enable", is_on, wait::SOON);
     ensure!(rebalance("false")? == 0, "rebalancing is still enabled");
-    let second = cluster.join(2, crate::ports::free_port()?, &[])?;
+    let second = cluster.join(2, ports::free_port()?, &[])?;
     let explain = || dohle(&second, "explain").unwrap_or_else(|error| format!("{error:#}"));
     wait::until("the missing replica is reported", wait::SOON, || {
         Ok(explain()

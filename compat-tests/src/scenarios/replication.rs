@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::{requests, wait};
 use futures_executor::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
@@ -20,8 +22,6 @@ use super::load::PARTITIONS;
 use super::{Test, load};
 use crate::client::CLIENTS;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
-use crate::wait;
 use crate::wire::{Blob, Outgoing};
 
 pub fn listed() -> Vec<Test> {
@@ -173,7 +173,7 @@ fn lagging_follower(_shared: &str) -> Result<()> {
     follower.end(Signal::TERM)?;
     shown(&leader, "t", |partition| partition.in_sync == 1)?;
     spoken::write(&leader, "t", -1, &vec!["x".repeat(2000); 30])?;
-    crate::requests::set_broker_config(&leader, 1, THROTTLE, "1", wait::SOON)?;
+    requests::set_broker_config(&leader, 1, THROTTLE, "1", wait::SOON)?;
     follower.launch()?;
     wait::until("the follower has the first record", wait::SOON, || {
         Ok(fetch(&at_follower, "")?["records"].is_array().then_some(()))
@@ -185,7 +185,7 @@ fn lagging_follower(_shared: &str) -> Result<()> {
     );
     let result = fetch(&at_follower, "far")?;
     ensure!(result["error_code"] == "NOT_LEADER_OR_FOLLOWER", "{result}");
-    crate::requests::set_broker_config(&leader, 1, THROTTLE, "1000000000", wait::SOON)?;
+    requests::set_broker_config(&leader, 1, THROTTLE, "1000000000", wait::SOON)?;
     wait::until("the follower serves its rack", wait::SOON, || {
         let is_preferred = fetch(&leader, "far")?["preferred_read_replica"] == 2;
         Ok((is_preferred && fetch(&at_follower, "far")?["records"].is_array()).then_some(()))

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -13,7 +14,6 @@ use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
 use crate::object_stores::Store;
-use crate::{requests, wait};
 
 const SECRET: &str = "swordfish-in-the-bucket";
 const PLAIN_RECORDS: usize = 6;

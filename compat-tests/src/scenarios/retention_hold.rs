@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 
 use super::damage::{Outcome, outcome};
@@ -12,7 +13,6 @@ use super::{OnBroker, Test};
 use crate::broker::{Broker, run_dohle};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::object_stores::Store;
-use crate::wait;
 
 const RECORDS: usize = 3;
 
@@ -163,7 +163,7 @@ fn survivor(_shared: &str) -> Result<()> {
     dohle("standalone --config dohle.toml --yes")?;
     cluster.restart(1)?;
     let leaders = wait::until("the survivor responds", wait::SOON, || {
-        Ok(crate::requests::leaders(&address, "t", wait::SOON).ok())
+        Ok(requests::leaders(&address, "t", wait::SOON).ok())
     })?;
     ensure!(
         leaders.iter().all(|(leader, _)| *leader != 2),

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::{requests, wait};
 use rdkafka::producer::{BaseProducer, Producer as _};
 
 use super::Test;
 use super::load::{self, Acknowledged, PARTITIONS, TOPIC};
 use super::replication::{create, create_with, partitions, wait_until_in_sync};
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::{requests, wait};
 
 /// The binary of an older release.
 pub(super) const OLDER: &str = "DOHLE_OLDER_BIN";

@@ -1,14 +1,11 @@
 //! Clients in four languages authenticate over TLS, and get the same errors as from Kafka when they are denied access.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
-};
+use dohle_testkit::certificates::Authority;
 use serde_json::{Value, json};
 
 use super::Test;
@@ -39,26 +36,9 @@ pub(super) fn certificates(dir: &Path) -> Result<(PathBuf, PathBuf)> {
 
 /// Writes `ca.pem`, and `server.pem` with a key and a certificate for these hosts.
 pub(crate) fn certificates_for(dir: &Path, hosts: &[&str]) -> Result<(PathBuf, PathBuf)> {
-    let mut authority = CertificateParams::new(Vec::new())?;
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    // Give the CA its own name. With the server's name, the CA would be mistaken for the server's certificate.
-    let mut name = DistinguishedName::new();
-    name.push(DnType::CommonName, "an authority");
-    authority.distinguished_name = name;
-    let key = KeyPair::generate()?;
-    let root = authority.self_signed(&key)?;
-    let issuer = Issuer::new(authority, key);
-    let key = KeyPair::generate()?;
-    let server = CertificateParams::new(
-        hosts
-            .iter()
-            .map(|&host| host.to_owned())
-            .collect::<Vec<_>>(),
-    )?;
-    let server = server.signed_by(&key, &issuer)?;
     let (ca, store) = (dir.join("ca.pem"), dir.join("server.pem"));
-    fs::write(&ca, root.pem())?;
-    fs::write(&store, key.serialize_pem() + &server.pem())?;
+    let authority = Authority::create(&ca);
+    authority.issue("broker", hosts, 4000).write(&store);
     Ok((ca, store))
 }
 

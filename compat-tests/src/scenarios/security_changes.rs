@@ -1,15 +1,12 @@
 //! Changes certificates, users and ACLs while clients are connected. For example, `kafka-configs` gives a running broker certificates
 //! that clients must reject.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::thread;
 
 use anyhow::{Context as _, Result, anyhow};
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, Issuer, KeyPair,
-    date_time_ymd,
-};
+use dohle_testkit::certificates::Authority;
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use super::Test;
@@ -17,7 +14,7 @@ use super::security::{ACLS, refused};
 use super::security_tokens::{client, list_topics};
 use crate::broker::Broker;
 use crate::driver::Driver;
-use crate::{paths, tools, wait};
+use crate::{paths, tools};
 
 pub(super) const LANGUAGES: [&str; 4] =
     ["java-4.4.0", "python-confluent", "go-franz", "node-kafkajs"];
@@ -36,31 +33,9 @@ pub fn listed() -> Vec<Test> {
     ]
 }
 
-struct Authority(Issuer<'static, KeyPair>);
-
-impl Authority {
-    /// Creates a CA and writes its certificate to `published`.
-    fn new(published: &Path) -> Result<Self> {
-        let mut authority = CertificateParams::new(Vec::new())?;
-        authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let mut name = DistinguishedName::new();
-        name.push(DnType::CommonName, published.display().to_string());
-        authority.distinguished_name = name;
-        let key = KeyPair::generate()?;
-        fs::write(published, authority.self_signed(&key)?.pem())?;
-        Ok(Self(Issuer::new(authority, key)))
-    }
-
-    /// Writes a key store for `host`, with a certificate that expires in the year `until`.
-    fn store(&self, path: PathBuf, host: &str, until: i32) -> Result<PathBuf> {
-        let mut server = CertificateParams::new(vec![host.to_owned()])?;
-        server.not_before = date_time_ymd(2020, 1, 1);
-        server.not_after = date_time_ymd(until, 12, 31);
-        let key = KeyPair::generate()?;
-        let server = server.signed_by(&key, &self.0)?;
-        fs::write(&path, key.serialize_pem() + &server.pem())?;
-        Ok(path)
-    }
+fn write_store(by: &Authority, path: PathBuf, host: &str, last_year: i32) -> PathBuf {
+    by.issue("broker", &[host], last_year).write(&path);
+    path
 }
 
 /// Runs `check` for all clients concurrently.
@@ -89,8 +64,11 @@ fn certificates() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let file = |name: &str| dir.path().join(name);
     let ca = file("ca.pem");
-    let (known, stranger) = (Authority::new(&ca)?, Authority::new(&file("stranger.pem"))?);
-    let good = known.store(file("good.pem"), "127.0.0.1", LATE)?;
+    let (known, stranger) = (
+        Authority::create(&ca),
+        Authority::create(&file("stranger.pem")),
+    );
+    let good = write_store(&known, file("good.pem"), "127.0.0.1", LATE);
     let (broker, secured) = Broker::start_secured(&[
         &format!(
             "listener.name.sasl_ssl.ssl.keystore.location={}",
@@ -127,8 +105,8 @@ fn certificates() -> Result<()> {
         list_topics(&mut inside)?;
     }
     let bad = [
-        known.store(file("elsewhere.pem"), "elsewhere.example", LATE)?,
-        stranger.store(file("strangers.pem"), "127.0.0.1", LATE)?,
+        write_store(&known, file("elsewhere.pem"), "elsewhere.example", LATE),
+        write_store(&stranger, file("strangers.pem"), "127.0.0.1", LATE),
     ];
     for store in bad {
         show(&store)?;
@@ -153,7 +131,7 @@ fn certificates() -> Result<()> {
         Ok(log_in("go-franz").ok())
     })?;
     each(all(), |name, ()| log_in(name).map(drop))?;
-    let expired = known.store(file("expired.pem"), "127.0.0.1", 2021)?;
+    let expired = write_store(&known, file("expired.pem"), "127.0.0.1", 2021);
     for (store, reason) in [
         (expired, "has expired"),
         (file("missing.pem"), "missing.pem"),

@@ -5,11 +5,12 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_security::kerberos::ShortNameRules;
+use dohle_testkit::{ports, wait};
 
 use super::Test;
 use crate::broker::Broker;
 use crate::kdc::{self, Kdc, REALM};
-use crate::{binary, tools, wait};
+use crate::{binary, tools};
 
 const MODULE: &str =
     "com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true";
@@ -269,7 +270,7 @@ fn own_command() -> Result<()> {
 fn own_link() -> Result<()> {
     let site = Site::start(&[], "")?;
     let path = |file| site.kdc.path(file).display().to_string();
-    let (down, included) = (crate::ports::free_port()?, path("krb5.conf"));
+    let (down, included) = (ports::free_port()?, path("krb5.conf"));
     fs::write(
         path("link.conf"),
         format!("[realms]\n{REALM} = {{\nkdc = 127.0.0.1:{down}\n}}\ninclude {included}\n"),

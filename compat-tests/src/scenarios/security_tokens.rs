@@ -6,6 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dohle_testkit::wait;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use serde_json::{Value, json};
@@ -16,7 +17,7 @@ use super::security_changes::{LANGUAGES, each};
 use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
-use crate::{paths, tools, wait};
+use crate::{paths, tools};
 
 const TOKENS: &str = "org.apache.kafka.tools.DelegationTokenCommand";
 const AUTHORIZER: &str =

@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
@@ -19,7 +20,7 @@ use crate::broker::Broker;
 use crate::client::{CLIENTS, Client, Feature};
 use crate::driver::Driver;
 use crate::wire::{Incoming, Outgoing};
-use crate::{paths, tools, wait};
+use crate::{paths, tools};
 
 /// Half of the 30-second record lock. The margin allows for the delay before the test learns of a delivery.
 const SURELY_HELD: Duration = Duration::from_secs(15);

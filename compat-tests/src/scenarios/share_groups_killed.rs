@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use crate::client::{CLIENTS, Client, Feature};
 use crate::driver::Driver;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, each};
-use crate::{wait, workers};
+use crate::workers;
 
 const RECORDS: usize = 100_000;
 const PARTITIONS: i32 = 4;

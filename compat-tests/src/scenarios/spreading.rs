@@ -2,6 +2,8 @@
 //! unaffected.
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use futures_executor::block_on;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, ResourceSpecifier};
@@ -12,8 +14,6 @@ use super::Test;
 use super::replication::{create, create_with, partitions};
 use crate::broker::run_dohle;
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::ports::free_port;
-use crate::wait;
 use crate::workers::{Protocol, Workers, feed};
 
 const PARTITIONS: i32 = 12;

@@ -7,15 +7,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
+use dohle_testkit::kafka::responds;
+use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::replication::replicas_are_equal;
 use super::{OnBroker, Test, only_when_long};
-use crate::broker::{Broker, answers};
+use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, create, is_fine, read, settled, shown, values, write};
-use crate::{requests, wait};
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 13] = [
@@ -239,7 +240,7 @@ fn founded_again(_shared: &str) -> Result<()> {
     cluster.restart(2)?;
     super::founding::spawn(&cluster, 1)?;
     wait::until("the broker is refused", wait::SOON, || {
-        ensure!(!answers(&at), "it has gone over to the new cluster");
+        ensure!(!responds(&at), "it has gone over to the new cluster");
         let said = fs::read_to_string(cluster.node_dir(1).join("log"))?;
         Ok(said.contains("with the same cluster.id").then_some(()))
     })?;

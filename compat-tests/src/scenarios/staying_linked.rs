@@ -7,6 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 
 use super::staying::brokers;
@@ -14,7 +15,6 @@ use super::{OnBroker, Test};
 use crate::broker::{Broker, run_dohle};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::spoken::{self, commit, create, read, settled, shown, values, write};
-use crate::wait;
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 4] = [

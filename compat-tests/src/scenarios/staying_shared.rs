@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use conformance::script::Line;
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -13,7 +14,6 @@ use super::{OnBroker, Test};
 use crate::broker::Broker;
 use crate::ensemble::Nodes as _;
 use crate::spoken::{self, create, each, is_fine, number, settled, shown, values, write};
-use crate::wait;
 
 pub fn listed() -> Vec<Test> {
     let scenarios: [(&str, OnBroker); 3] = [

@@ -2,13 +2,13 @@
 //! restores it from the changelogs. With a streams group, the application is also scaled out and in.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use dohle_testkit::process::Process;
+use dohle_testkit::wait;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::tools::at;
@@ -19,7 +19,7 @@ use crate::client::CLIENTS;
 use crate::driver::Driver;
 use crate::tools::{STREAMS_GROUPS, ok};
 use crate::wire::{Incoming, Outgoing};
-use crate::{paths, prepare, wait};
+use crate::{paths, prepare};
 
 /// Releases of Kafka Streams. Only the newer one reports its progress, and therefore gets warm-up tasks.
 const OLDER: &str = "4.3.1";
@@ -157,32 +157,12 @@ fn application(version: &str) -> Result<PathBuf> {
     prepare::java(&format!("streams-{version}"), "streams", version)
 }
 
-/// A process of the application; it is killed when it is dropped.
-struct Running(Child);
-
-impl Running {
-    fn stop_in_good_order(mut self) -> Result<()> {
-        kill_process(Pid::from_child(&self.0), Signal::TERM)?;
-        wait::until("the application's end", LIVED, || Ok(self.0.try_wait()?))?;
-        Ok(())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn start(dir: &Path, address: &str, state: &Path, options: &[&str]) -> Result<Running> {
+fn start(dir: &Path, address: &str, state: &Path, options: &[&str]) -> Result<Process> {
     let mut command = prepare::jvm(dir, "256m");
     command.arg("dohle.compat.Streams").arg(address).arg(state);
     command.args(options);
     let name = format!("{}.log", paths::unique("streams"));
-    let log = File::create(paths::work_dir().join("log").join(name))?;
-    command.stdout(log.try_clone()?).stderr(log);
-    Ok(Running(command.spawn()?))
+    Process::start(&mut command, &paths::work_dir().join("log").join(name))
 }
 
 /// Sends more lines to all partitions. With `is_awaited`, waits until the application has counted all words sent so far.
@@ -233,7 +213,7 @@ fn in_a_streams_group(version: &str) -> Result<()> {
     let first = start("first")?;
     count_on(&mut driver, &mut sent, true).context("alone")?;
 
-    let second = start("second")?;
+    let mut second = start("second")?;
     count_on(&mut driver, &mut sent, false)?;
     is_stable_with("2")?;
     // The stores of the join are empty, so the second instance cannot report their lag.
@@ -257,11 +237,11 @@ fn in_a_streams_group(version: &str) -> Result<()> {
     drop(first);
     count_on(&mut driver, &mut sent, true).context("after a kill")?;
 
-    let third = start("first")?;
+    let mut third = start("first")?;
     count_on(&mut driver, &mut sent, false)?;
-    second.stop_in_good_order()?;
+    second.stop(Signal::TERM, LIVED)?;
     count_on(&mut driver, &mut sent, true).context("after a restart")?;
-    third.stop_in_good_order()?;
+    third.stop(Signal::TERM, LIVED)?;
 
     let counts = read(&mut driver, "counts", sent)?;
     let all = counts.iter().rfind(|(word, _)| word == "all");

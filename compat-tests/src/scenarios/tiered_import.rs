@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::wait;
 use futures_executor::block_on;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
@@ -19,7 +20,7 @@ use rustix::process::Signal;
 use super::{Test, only_when_long};
 use crate::broker::Broker;
 use crate::kafka_release::KafkaRelease;
-use crate::{prepare, wait};
+use crate::prepare;
 
 const TOPIC: &str = "history";
 const TIMEOUT: Duration = Duration::from_secs(180);

@@ -4,15 +4,16 @@ use std::io::Write as _;
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use super::tools_groups::rows;
 use super::{OnBroker, Test, tools_configs, tools_groups, tools_transactions};
+use crate::paths;
 use crate::tools::{
     API_VERSIONS, CONFIGS, CONSOLE_CONSUMER, CONSOLE_PRODUCER, CONSUMER_GROUPS, CONSUMER_PERF,
     DELETE_RECORDS, GET_OFFSETS, LOG_DIRS, PRODUCER_PERF, TOPICS, ok, run, start,
 };
-use crate::{paths, wait};
 
 pub const NEEDS: &[&str] = &["java", "javac", "mvn"];
 

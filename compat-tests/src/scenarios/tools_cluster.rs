@@ -4,6 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -15,7 +16,6 @@ use crate::tools::{
     CLUSTER, CONFIGS, LEADER_ELECTION, REASSIGN_PARTITIONS, REPLICA_VERIFICATION, TOPICS, command,
     ok, run,
 };
-use crate::wait;
 
 pub fn listed() -> Vec<Test> {
     vec![

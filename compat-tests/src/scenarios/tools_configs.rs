@@ -1,11 +1,11 @@
 //! Tests with `kafka-configs` and `kafka-features`.
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde_json::Value;
 
 use super::tools::{at, create};
 use crate::tools::{CONFIGS, FEATURES, LOG_DIRS, ok, run};
-use crate::wait;
 
 pub(super) fn topic_configs(address: &str) -> Result<()> {
     let topic = create(address, "tool-configs", "1")?;

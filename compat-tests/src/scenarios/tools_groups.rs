@@ -6,12 +6,13 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 
 use super::tools::{at, consume, create, produce};
+use crate::paths;
 use crate::tools::{CONSUMER_GROUPS, ok, run};
-use crate::{paths, wait};
 
 /// A member that stays in its group while a tool inspects the group.
 struct Staying {

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -13,7 +14,6 @@ use super::replication::{create_with, partitions, replicas_are_equal};
 use super::tools::{NEEDS, at};
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::tools::{CONFIGS, PRODUCER_PERF, REASSIGN_PARTITIONS, TOPICS, ok, run};
-use crate::wait;
 use crate::workers::{Protocol, Workers, feed};
 
 /// The size of the topic, in records of 1,000 bytes.

@@ -1,13 +1,14 @@
 //! Tests with `kafka-transactions`: finding open transactions and ending them.
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use serde_json::json;
 
 use super::tools::{at, create};
 use crate::client::CLIENTS;
 use crate::driver::Driver;
+use crate::paths;
 use crate::tools::{TRANSACTIONS, ok};
-use crate::{paths, wait};
 
 fn begin(driver: &mut Driver, id: &str, topic: &str) -> Result<()> {
     let producer = json!({"producer": id, "id": id});

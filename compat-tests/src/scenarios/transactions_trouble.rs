@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::wait;
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -16,7 +17,6 @@ use serde_json::json;
 use super::{OnBroker, Test};
 use crate::broker::Broker;
 use crate::client::CLIENTS;
-use crate::wait;
 
 fn producer(address: &str, id: &str) -> Result<BaseProducer> {
     let producer: BaseProducer<DefaultProducerContext> = ClientConfig::new()

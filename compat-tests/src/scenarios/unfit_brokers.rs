@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::{requests, wait};
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rustix::process::Signal;
@@ -17,7 +18,6 @@ use super::{Test, replication};
 use crate::ensemble::{Cluster, Nodes};
 use crate::netns::{self, NetworkCluster};
 use crate::switch::Policy;
-use crate::{requests, wait};
 
 /// Disables the lag limit for the duration of a test, so that a replica leaves the ISR only if its disk is reported as unhealthy.
 const NO_LAG_LIMIT: &str = "replica.lag.time.max.ms=600000";

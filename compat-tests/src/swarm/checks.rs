@@ -5,6 +5,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rand::{SeedableRng as _, rngs::StdRng};
 use serde_json::{Value, json};
 
@@ -21,7 +22,6 @@ use super::workloads::{GROUPS, Producer, Shared, churn, tables, zones};
 use crate::ensemble::Nodes as _;
 use crate::spoken::each;
 use crate::swarm::workloads::neighbors::LEAK_TOPIC;
-use crate::wait;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const MAX_RESIDENT_KIB: u64 = 400 << 10;

@@ -2,28 +2,22 @@
 //! read from a chosen replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use dohle_base::error::ErrorCode;
 use dohle_protocol::record_batch::{Batches, Records, verify_crc};
-use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use dohle_testkit::kafka::{Connection, succeeded};
+use dohle_testkit::messages::{self, text};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::{
-    FetchRequest, FindCoordinatorRequest, ListOffsetsRequest, MetadataRequest, RequestHeader,
-    ResponseHeader, TopicName,
+    FindCoordinatorRequest, ListOffsetsRequest, MetadataRequest, TopicName,
 };
-use kafka_protocol::protocol::{
-    Decodable as _, Encodable as _, HeaderVersion as _, Request, StrBytes,
-};
+use kafka_protocol::protocol::Request;
 
 use super::model::{Contents, Place, Violation};
 use super::topics::{ID_HEADER, PLAIN, Topic};
-use crate::requests::connect;
 
 pub const TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -60,21 +54,8 @@ impl Metadata {
 pub struct Client {
     pub id: String,
     bootstrap: Vec<String>,
-    connections: BTreeMap<String, TcpStream>,
+    connections: BTreeMap<String, Connection>,
     metadata: Option<Metadata>,
-}
-
-pub fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
-
-/// Turns a Kafka error code into an error.
-pub fn succeeded(code: i16) -> Result<()> {
-    match ErrorCode::ALL.iter().find(|known| known.code() == code) {
-        Some(ErrorCode::None) => Ok(()),
-        Some(known) => bail!("{}", known.name()),
-        None => bail!("error code {code}"),
-    }
 }
 
 impl Client {
@@ -98,35 +79,34 @@ impl Client {
         version: i16,
         request: &R,
     ) -> Result<R::Response> {
-        let mut frame = Vec::new();
-        let header = RequestHeader::default()
-            .with_request_api_key(R::KEY)
-            .with_request_api_version(version);
-        header
-            .with_client_id(Some(text(&self.id)))
-            .encode(&mut frame, R::header_version(version))?;
-        request.encode(&mut frame, version)?;
-        let mut response = self
-            .exchange(address, &frame)
-            .with_context(|| format!("API {} at {address}", R::KEY))?;
-        ResponseHeader::decode(&mut response, R::Response::header_version(version))?;
-        R::Response::decode(&mut response, version)
+        let mut connection = self.take_connection(address)?;
+        let response = connection.call(version, request);
+        let response = response.with_context(|| format!("API {} at {address}", R::KEY))?;
+        self.connections.insert(address.to_owned(), connection);
+        Ok(response)
     }
 
-    pub fn exchange(&mut self, address: &str, frame: &[u8]) -> Result<Bytes> {
-        let mut stream = match self.connections.remove(address) {
-            Some(stream) => stream,
-            None => connect(address, TIMEOUT)?,
+    pub fn send_raw(
+        &mut self,
+        address: &str,
+        key: i16,
+        version: i16,
+        body: &[u8],
+    ) -> Result<Bytes> {
+        let mut connection = self.take_connection(address)?;
+        let response = connection.call_raw(key, version, body)?;
+        self.connections.insert(address.to_owned(), connection);
+        Ok(response)
+    }
+
+    /// A connection returns to the pool only after a response.
+    fn take_connection(&mut self, address: &str) -> Result<Connection> {
+        let mut connection = match self.connections.remove(address) {
+            Some(connection) => connection,
+            None => Connection::open(address, TIMEOUT).context(address.to_owned())?,
         };
-        stream.set_read_timeout(Some(TIMEOUT))?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        stream.write_all(&[&u32::try_from(frame.len())?.to_be_bytes(), frame].concat())?;
-        let mut length = [0; 4];
-        stream.read_exact(&mut length)?;
-        let mut response = vec![0; u32::from_be_bytes(length) as usize];
-        stream.read_exact(&mut response)?;
-        self.connections.insert(address.to_owned(), stream);
-        Ok(response.into())
+        connection.client_id = Some(self.id.clone());
+        Ok(connection)
     }
 
     /// One node's view of all topics.
@@ -226,19 +206,11 @@ impl Client {
         offset: i64,
         rack: &str,
     ) -> Result<PartitionData> {
-        let partition = FetchPartition::default()
-            .with_partition(place.1)
-            .with_fetch_offset(offset)
-            .with_partition_max_bytes(1 << 20);
-        let topic = FetchTopic::default()
-            .with_topic(TopicName(text(place.0)))
-            .with_partitions(vec![partition]);
-        let request = FetchRequest::default()
+        let request = messages::fetch(place.0, &[place.1], offset, 1 << 20)
             .with_isolation_level(1)
             .with_max_wait_ms(100)
             .with_min_bytes(1)
-            .with_rack_id(text(rack))
-            .with_topics(vec![topic]);
+            .with_rack_id(text(rack));
         let response = self.send(address, 12, &request)?;
         succeeded(response.error_code)?;
         let partition = response

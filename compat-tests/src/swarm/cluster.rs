@@ -13,6 +13,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use dohle_testkit::process::log_tail;
+use dohle_testkit::wait;
 use rand::{RngExt as _, rngs::StdRng};
 use rustix::process::Signal;
 
@@ -24,11 +26,11 @@ use super::store::ObjectStore;
 use super::volume::{self, Volume};
 use super::workloads::{tables, zones};
 use super::{declared_access, lock, now_ms};
-use crate::ensemble::{Nodes, log_tail};
+use crate::ensemble::Nodes;
 use crate::memory_load::cgroup::Cgroup;
 use crate::scenarios::security::certificates_for;
 use crate::switch::Switch;
-use crate::{binary, netns, wait};
+use crate::{binary, netns};
 
 /// A slot identifies one process of a run. A cluster node's slot is its id, and these slots are for standalone nodes outside the cluster.
 pub const LINK_SOURCE: u16 = 21;

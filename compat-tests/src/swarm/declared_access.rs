@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 
 use super::cluster::Cluster;
 use super::topics::PLAIN;
 use crate::ensemble::Nodes as _;
-use crate::wait;
 
 const PREFIX: &str = "declared-";
 

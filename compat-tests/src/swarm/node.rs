@@ -5,18 +5,18 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::{Result, ensure};
+use dohle_testkit::process::{Process, log_tail};
+use dohle_testkit::wait;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::model::Violation;
 use super::volume::Volume;
-use crate::ensemble::log_tail;
 use crate::memory_load::cgroup::Cgroup;
-use crate::wait;
 
 /// The first port of each kind. A node's port is this number plus its slot.
 #[derive(Clone, Copy)]
@@ -52,7 +52,8 @@ pub struct Node {
     pub dir: PathBuf,
     pub binary: PathBuf,
     options: BTreeMap<String, String>,
-    process: Option<Child>,
+    /// Declared before the volume and the cgroup, so that it is killed before they are removed.
+    process: Option<Process>,
     /// Whether the current process has a reason to exit by itself, such as a failed write.
     pub may_exit: bool,
     pub volume: Option<Volume>,
@@ -106,15 +107,10 @@ impl Node {
             self.dir.display()
         );
         self.write_options()?;
-        let log = File::options().create(true).append(true).open(self.log())?;
         self.may_exit = false;
         let mut command = command(&self.binary);
         command.arg("dohle.toml").current_dir(&self.dir);
-        let process = command
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()?;
+        let process = Process::start(&mut command, &self.log())?;
         if let Some(cgroup) = &self.cgroup {
             // This fails if the process has already exited, which `check` reports.
             let _ = cgroup.add(process.id());
@@ -123,14 +119,14 @@ impl Node {
     }
 
     pub fn process_id(&self) -> Option<u32> {
-        self.process.as_ref().map(Child::id)
+        self.process.as_ref().map(|process| process.id())
     }
 
     pub fn signal(&self, signal: Signal) -> Result<()> {
         let Some(process) = &self.process else {
             return Ok(());
         };
-        kill_process(Pid::from_child(process), signal)?;
+        process.signal(signal)?;
         // Each thread keeps running until it has received the signal.
         wait::until("all threads are paused", wait::SOON, || {
             let threads = fs::read_dir(format!("/proc/{}/task", process.id()))
@@ -150,7 +146,7 @@ impl Node {
         self.check()?;
         self.signal(signal)?;
         if let Some(process) = &mut self.process {
-            let status = wait::until("the node exits", wait::SOON, || Ok(process.try_wait()?))?;
+            let status = process.wait_for_exit(wait::SOON)?;
             ensure!(
                 self.may_exit || status.code().is_none_or(|code| code == 0),
                 Violation::new("clean shutdown failed", log_tail(&self.log()))
@@ -165,7 +161,7 @@ impl Node {
         match self
             .process
             .as_mut()
-            .map(Child::try_wait)
+            .map(|process| process.try_wait())
             .transpose()?
             .flatten()
         {
@@ -199,34 +195,12 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
-            let _ = process.kill();
-            let _ = process.wait();
-        }
-    }
-}
-
 /// Runs a command line whose arguments contain no spaces, and appends it and its output to `commands.log` in `dir`.
 pub fn run(binary: &Path, dir: &Path, line: &str, within: Duration) -> Result<Output> {
     let (file, started) = (tempfile::NamedTempFile::new_in(dir)?, Instant::now());
     let mut command = Command::new(binary);
-    command
-        .args(line.split_whitespace())
-        .current_dir(dir)
-        .stdin(Stdio::null());
-    let output = File::options().append(true).open(file.path())?;
-    let mut process = command
-        .stdout(output.try_clone()?)
-        .stderr(output)
-        .spawn()
-        .context("failed to run dohle")?;
-    let status = wait::until("the command exits", within, || Ok(process.try_wait()?));
-    if status.is_err() {
-        process.kill()?;
-        process.wait()?;
-    }
+    command.args(line.split_whitespace()).current_dir(dir);
+    let status = Process::start(&mut command, file.path())?.wait_for_exit(within);
     let printed = String::from_utf8_lossy(&fs::read(file.path())?).into_owned();
     let text = format!("$ dohle {line}\n{printed}");
     let mut log = File::options()

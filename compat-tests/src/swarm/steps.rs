@@ -33,7 +33,7 @@ use super::traffic;
 use super::workloads::registers::register_schema;
 use super::workloads::{Shared, fill_bulk_topic, neighbors};
 use crate::ensemble::Nodes as _;
-use crate::wait;
+use dohle_testkit::wait;
 
 /// Whether a step was applicable to the cluster in its current state. For example, a disk cannot be replaced in a single-node cluster.
 type Applied = bool;

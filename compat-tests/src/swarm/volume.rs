@@ -11,9 +11,10 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, major, minor, statvfs, syncfs};
 
-use crate::{paths, prepare, wait};
+use crate::{paths, prepare};
 
 const BYTES: u64 = 768 << 20;
 /// Room for the image and a copy.

@@ -1,20 +1,18 @@
 //! A minimal client that sends a case and reads the response.
 
-use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::messages::produce_response::PartitionProduceResponse;
 use dohle_protocol::messages::{
-    CreateTopicsRequest, CreateTopicsResponse, FetchRequest, FetchResponse, MetadataRequest,
-    MetadataResponse, ProduceRequest, ProduceResponse, StrBytes, TopicName, create_topics_request,
-    fetch_request, metadata_request, produce_request,
+    CreateTopicsRequest, ProduceRequest, StrBytes, create_topics_request, produce_request,
 };
 use dohle_protocol::record_batch::BatchBuilder;
-use kafka_protocol::protocol::{Decodable, Encodable};
+use dohle_testkit::kafka::Connection;
+use dohle_testkit::messages::{self, topic_name};
 
 use super::{Answer, Case};
 
@@ -27,11 +25,6 @@ const NOW_MS: u64 = 600_000;
 const BEFORE_MAX_MS: i64 = i64::MAX;
 const AFTER_MAX_MS: i64 = 3_600_000;
 
-const PRODUCE: i16 = 0;
-const FETCH: i16 = 1;
-const METADATA: i16 = 3;
-const CREATE_TOPICS: i16 = 19;
-
 fn other(error: impl ToString) -> io::Error {
     io::Error::other(error.to_string())
 }
@@ -40,20 +33,14 @@ fn other(error: impl ToString) -> io::Error {
 #[derive(Debug)]
 pub struct Client {
     address: String,
-    stream: TcpStream,
-}
-
-fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(TIMEOUT))?;
-    Ok(stream)
+    connection: Connection,
 }
 
 impl Client {
     pub fn connect(address: &str) -> io::Result<Client> {
         Ok(Client {
             address: address.to_owned(),
-            stream: connect(address)?,
+            connection: Connection::open(address, TIMEOUT)?,
         })
     }
 
@@ -68,7 +55,7 @@ impl Client {
         let partition = match self.produce(&topic, id, case.version, case.records.clone()) {
             Ok(partition) => partition,
             Err(_) => {
-                self.stream = connect(&self.address)?;
+                self.connection = Connection::open(&self.address, TIMEOUT)?;
                 PartitionProduceResponse::default()
                     .with_error_code(UNANSWERED)
                     .with_base_offset(-1)
@@ -104,14 +91,14 @@ impl Client {
                 .with_value(Some(StrBytes::from_string(value.clone())))
         });
         let creatable = create_topics_request::CreatableTopic::default()
-            .with_name(name_of(topic))
+            .with_name(topic_name(topic))
             .with_num_partitions(1)
             .with_replication_factor(1)
             .with_configs(configs.collect());
         let request = CreateTopicsRequest::default()
             .with_timeout_ms(30_000)
             .with_topics(vec![creatable]);
-        let reply: CreateTopicsResponse = self.call(CREATE_TOPICS, 7, &request)?;
+        let reply = self.connection.call(7, &request).map_err(other)?;
         match reply.topics.first() {
             Some(made) if made.error_code == 0 => Ok(()),
             made => Err(other(format!("{topic} was not made: {made:?}"))),
@@ -120,11 +107,9 @@ impl Client {
 
     /// Retries until the topic has a leader.
     fn topic_id(&mut self, topic: &str) -> io::Result<uuid::Uuid> {
-        let asked =
-            metadata_request::MetadataRequestTopic::default().with_name(Some(name_of(topic)));
-        let request = MetadataRequest::default().with_topics(Some(vec![asked]));
+        let request = messages::metadata(&[topic]);
         for _ in 0..1000 {
-            let reply: MetadataResponse = self.call(METADATA, 12, &request)?;
+            let reply = self.connection.call(12, &request).map_err(other)?;
             let found = reply.topics.first().ok_or_else(|| other("no topic"))?;
             let led = found.partitions.first().is_some_and(|p| p.leader_id.0 >= 0);
             if found.error_code == 0 && led {
@@ -149,14 +134,14 @@ impl Client {
         let data = if version >= 13 {
             data.with_topic_id(id)
         } else {
-            data.with_name(name_of(topic))
+            data.with_name(topic_name(topic))
         };
         let request = ProduceRequest::default()
             .with_acks(-1)
             .with_timeout_ms(30_000)
             .with_topic_data(vec![data]);
         for _ in 0..1000 {
-            let mut reply: ProduceResponse = self.call(PRODUCE, version, &request)?;
+            let mut reply = self.connection.call(version, &request).map_err(other)?;
             let mut topic = reply.responses.pop().ok_or_else(|| other("no topic"))?;
             let partition = topic.partition_responses.pop();
             let partition = partition.ok_or_else(|| other("no partition"))?;
@@ -169,58 +154,12 @@ impl Client {
     }
 
     fn stored(&mut self, topic: &str) -> io::Result<Bytes> {
-        let partition = fetch_request::FetchPartition::default()
-            .with_partition(0)
-            .with_fetch_offset(1)
-            .with_partition_max_bytes(1 << 20);
-        let asked = fetch_request::FetchTopic::default()
-            .with_topic(name_of(topic))
-            .with_partitions(vec![partition]);
-        let request = FetchRequest::default()
-            .with_replica_id((-1).into())
-            .with_max_bytes(1 << 20)
-            .with_topics(vec![asked]);
-        let reply: FetchResponse = self.call(FETCH, 11, &request)?;
+        let request = messages::fetch(topic, &[0], 1, 1 << 20).with_max_bytes(1 << 20);
+        let reply = self.connection.call(11, &request).map_err(other)?;
         let topic = reply.responses.first().ok_or_else(|| other("no topic"))?;
         let found = topic.partitions.first();
         Ok(found.and_then(|p| p.records.clone()).unwrap_or_default())
     }
-
-    fn call<Q: Encodable, A: Decodable>(
-        &mut self,
-        key: i16,
-        version: i16,
-        request: &Q,
-    ) -> io::Result<A> {
-        let flexible = match key {
-            PRODUCE | METADATA => version >= 9,
-            CREATE_TOPICS => version >= 5,
-            _ => version >= 12,
-        };
-        let mut frame = BytesMut::new();
-        frame.extend(key.to_be_bytes());
-        frame.extend(version.to_be_bytes());
-        frame.extend(7i32.to_be_bytes());
-        frame.extend((-1i16).to_be_bytes());
-        if flexible {
-            frame.extend([0]);
-        }
-        request.encode(&mut frame, version).map_err(other)?;
-        let mut sent = BytesMut::from(&(frame.len() as i32).to_be_bytes()[..]);
-        sent.extend(frame);
-        self.stream.write_all(&sent)?;
-        let mut length = [0; 4];
-        self.stream.read_exact(&mut length)?;
-        let mut reply = BytesMut::zeroed(u32::from_be_bytes(length) as usize);
-        self.stream.read_exact(&mut reply)?;
-        let mut body = reply.freeze();
-        let _ = body.split_to(if flexible { 5 } else { 4 });
-        A::decode(&mut body, version).map_err(other)
-    }
-}
-
-fn name_of(topic: &str) -> TopicName {
-    StrBytes::from_string(topic.to_owned()).into()
 }
 
 fn now_ms() -> i64 {

@@ -9,6 +9,7 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dohle_protocol::schema::{self, Api};
+use dohle_testkit::kafka::connect;
 use serde_json::Value;
 
 use super::names::Names;
@@ -32,14 +33,10 @@ pub struct Line {
 impl Line {
     /// Connects to a broker. `within` is the timeout for each response.
     pub fn to(address: &str, within: Duration) -> Result<Line, ScriptError> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_read_timeout(Some(within))?;
-        stream.set_nodelay(true)?;
-        let waiting = VecDeque::new();
         Ok(Line {
-            stream,
+            stream: connect(address, within)?,
             client_id: CLIENT_ID,
-            waiting,
+            waiting: VecDeque::new(),
         })
     }
 

@@ -1,12 +1,13 @@
 //! Runs a script against a broker and collects the response to each step.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use dohle_base::error::ErrorCode;
 use dohle_protocol::schema::{self, Api};
+use dohle_testkit::kafka::{self, Header};
 
 use super::ScriptError;
 use super::file::{Action, Answer, Answers, Body, How, Request, Script, Step};
@@ -70,12 +71,7 @@ struct Runner<'s> {
 
 /// Reads a frame. The inner error means that the connection closed or timed out.
 pub(super) fn read_frame(stream: &mut TcpStream) -> io::Result<Result<Vec<u8>, Answer>> {
-    let mut length = [0; 4];
-    let read = stream.read_exact(&mut length).and_then(|()| {
-        let mut frame = vec![0; u32::from_be_bytes(length) as usize];
-        stream.read_exact(&mut frame).map(|()| frame)
-    });
-    match read {
+    match kafka::read_frame(stream) {
         Ok(frame) => Ok(Ok(frame)),
         Err(error) => match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => {
@@ -96,18 +92,14 @@ pub(super) fn write_frame(
     version: i16,
     body: &[u8],
 ) -> io::Result<()> {
-    let mut frame = Vec::new();
-    frame.extend(api.key.to_be_bytes());
-    frame.extend(version.to_be_bytes());
-    frame.extend(correlation.to_be_bytes());
-    frame.extend((client_id.len() as i16).to_be_bytes());
-    frame.extend(client_id.as_bytes());
-    if api.request_header_version(version) == 2 {
-        frame.push(0);
-    }
-    frame.extend(body);
-    stream.write_all(&(frame.len() as u32).to_be_bytes())?;
-    stream.write_all(&frame)
+    let header = Header {
+        key: api.key,
+        version,
+        correlation_id: correlation,
+        client_id: Some(client_id),
+        is_flexible: api.request_header_version(version) == 2,
+    };
+    stream.write_all(&header.frame(body))
 }
 
 impl Runner<'_> {
@@ -205,9 +197,7 @@ impl Runner<'_> {
 
     fn connection(&mut self, name: &str) -> io::Result<&mut Connection> {
         if !self.connections.contains_key(name) {
-            let stream = TcpStream::connect(self.address)?;
-            stream.set_read_timeout(Some(ANSWER))?;
-            stream.set_nodelay(true)?;
+            let stream = kafka::connect(&self.address.to_string(), ANSWER)?;
             let connection = Connection {
                 stream,
                 next_correlation: 1,

@@ -25,6 +25,8 @@ pub mod silent_followers;
 pub mod storage;
 pub mod stub_resolver;
 mod table_wait;
+#[cfg(any(test, feature = "test-hooks"))]
+pub mod testing;
 
 pub use handle::Replicas;
 

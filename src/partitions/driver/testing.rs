@@ -31,7 +31,11 @@ pub struct TestNode<T = ()> {
 
 impl TestNode {
     /// Claims the log directories, and recovers their logs with the default topic config.
-    pub fn open(storage: Arc<dyn Storage>, dirs: &[&str], image: MetadataImage) -> Result<Self, OpenError> {
+    pub fn open(
+        storage: Arc<dyn Storage>,
+        dirs: &[&str],
+        image: MetadataImage,
+    ) -> Result<Self, OpenError> {
         let logs = LogManager::open(storage, dirs.iter().map(PathBuf::from).collect())?;
         let claimed = logs.claim(ME, Some(image.cluster_id()))?;
         let defaults = config::topic::resolve(&BrokerConfig::default(), &Default::default());
@@ -66,7 +70,13 @@ impl TestNode {
     }
 
     pub fn with<T>(self, parts: T) -> TestNode<T> {
-        TestNode { image: self.image, config: self.config, partitions: self.partitions, parts, directories: self.directories }
+        TestNode {
+            image: self.image,
+            config: self.config,
+            partitions: self.partitions,
+            parts,
+            directories: self.directories,
+        }
     }
 }
 
@@ -90,6 +100,9 @@ impl<T> TestNode<T> {
     pub fn create_topic(&mut self, name: &str, partitions: i32) {
         make(&mut self.image, vec![topic(name, partitions, 1)]);
         let id = self.image.topic_id(name).unwrap();
-        self.apply(&MetadataDelta { topics: [(id, TopicDelta::Created)].into(), ..MetadataDelta::default() });
+        self.apply(&MetadataDelta {
+            topics: [(id, TopicDelta::Created)].into(),
+            ..MetadataDelta::default()
+        });
     }
 }

@@ -30,14 +30,24 @@ pub fn status(response: &str) -> Result<u16> {
 
 /// Sends an encoded request, and returns the complete response.
 pub fn exchange(address: &str, encoded: &str, within: Duration) -> Result<String> {
-    let (mut stream, mut response) = (connect(address, within)?, String::new());
+    // An unreachable node fails sooner than a slow one.
+    let mut stream = connect(address, (within / 5).max(Duration::from_secs(2)))?;
+    stream.set_read_timeout(Some(within))?;
+    stream.set_write_timeout(Some(within))?;
+    let mut response = String::new();
     stream.write_all(encoded.as_bytes())?;
     stream.read_to_string(&mut response)?;
     Ok(response)
 }
 
 /// Sends a JSON body, and returns the status and the response's body. It uses HTTP/1.0, which has no chunked responses.
-pub fn call(address: &str, request: &str, headers: &str, body: &str, within: Duration) -> Result<(u16, String)> {
+pub fn call(
+    address: &str,
+    request: &str,
+    headers: &str,
+    body: &str,
+    within: Duration,
+) -> Result<(u16, String)> {
     let headers = format!("Host: {address}\r\n{headers}Content-Type: application/json\r\n");
     let encoded = encode_line(&format!("{request} HTTP/1.0"), &headers, body);
     let response = exchange(address, &encoded, within)?;

@@ -59,7 +59,13 @@ pub struct Header<'a> {
 impl Header<'_> {
     /// A header without a client id or tagged fields.
     pub fn new(key: i16, version: i16) -> Self {
-        Self { key, version, correlation_id: CORRELATION_ID, client_id: None, is_flexible: false }
+        Self {
+            key,
+            version,
+            correlation_id: CORRELATION_ID,
+            client_id: None,
+            is_flexible: false,
+        }
     }
 
     /// The length prefix, this header and `body`.
@@ -98,7 +104,10 @@ pub struct Connection {
 
 impl Connection {
     pub fn open(address: &str, timeout: Duration) -> io::Result<Self> {
-        Ok(Self { stream: connect(address, timeout)?, client_id: None })
+        Ok(Self {
+            stream: connect(address, timeout)?,
+            client_id: None,
+        })
     }
 
     pub fn call<R: Request>(&mut self, version: i16, request: &R) -> Result<R::Response> {
@@ -114,7 +123,10 @@ impl Connection {
     }
 
     fn header(&self, key: i16, version: i16) -> Header<'_> {
-        Header { client_id: self.client_id.as_deref(), ..Header::new(key, version) }
+        Header {
+            client_id: self.client_id.as_deref(),
+            ..Header::new(key, version)
+        }
     }
 
     fn exchange(&mut self, frame: &[u8], header_version: i16) -> Result<Bytes> {

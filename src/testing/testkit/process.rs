@@ -20,11 +20,18 @@ impl Process {
     pub fn start(command: &mut Command, log: &Path) -> Result<Self> {
         log_to(command, log)?;
         let child = command.spawn();
-        Ok(Self(child.with_context(|| format!("cannot run {command:?}"))?))
+        Ok(Self(
+            child.with_context(|| format!("cannot run {command:?}"))?,
+        ))
     }
 
     /// Polls `is_ready`. Fails with the end of `log` if the process exits first.
-    pub fn wait_until(&mut self, log: &Path, within: Duration, is_ready: &dyn Fn() -> bool) -> Result<()> {
+    pub fn wait_until(
+        &mut self,
+        log: &Path,
+        within: Duration,
+        is_ready: &dyn Fn() -> bool,
+    ) -> Result<()> {
         let ready = wait::until("the process is ready", within, || {
             if let Some(status) = self.0.try_wait()? {
                 bail!("the process exited ({status}):\n{}", log_tail(log));
@@ -104,7 +111,10 @@ pub fn run(command: &mut Command) -> Result<String> {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
         let args: Vec<_> = command.get_args().collect();
-        bail!("{args:?}: {text}{}", String::from_utf8_lossy(&output.stderr));
+        bail!(
+            "{args:?}: {text}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
     }
     Ok(text)
 }

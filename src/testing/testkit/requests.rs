@@ -8,7 +8,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::{
-    CreateTopicsRequest, DeleteTopicsRequest, FindCoordinatorRequest, InitProducerIdRequest, MetadataRequest,
+    CreateTopicsRequest, DeleteTopicsRequest, FindCoordinatorRequest, InitProducerIdRequest,
+    MetadataRequest,
 };
 
 use crate::kafka::Connection;
@@ -28,13 +29,20 @@ fn first<T>(results: Vec<T>) -> Result<T> {
 
 /// The topic has one partition and one replica.
 pub fn create_topic(address: &str, name: &str, within: Duration) -> Result<i16> {
-    let topic = CreatableTopic::default().with_name(topic_name(name)).with_num_partitions(1).with_replication_factor(1);
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(i32::try_from(within.as_millis())?);
+    let topic = CreatableTopic::default()
+        .with_name(topic_name(name))
+        .with_num_partitions(1)
+        .with_replication_factor(1);
+    let request = CreateTopicsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(i32::try_from(within.as_millis())?);
     Ok(first(open(address, within)?.call(2, &request)?.topics)?.error_code)
 }
 
 pub fn delete_topic(address: &str, name: &str, within: Duration) -> Result<i16> {
-    let request = DeleteTopicsRequest::default().with_topic_names(vec![topic_name(name)]).with_timeout_ms(i32::try_from(within.as_millis())?);
+    let request = DeleteTopicsRequest::default()
+        .with_topic_names(vec![topic_name(name)])
+        .with_timeout_ms(i32::try_from(within.as_millis())?);
     Ok(first(open(address, within)?.call(1, &request)?.responses)?.error_code)
 }
 
@@ -81,8 +89,14 @@ pub fn new_producer_id(address: &str, within: Duration) -> Result<(i16, i64)> {
 }
 
 /// Returns the error code, the producer id and the epoch.
-pub fn init_producer(address: &str, transactional_id: Option<&str>, within: Duration) -> Result<(i16, i64, i16)> {
-    let request = InitProducerIdRequest::default().with_transactional_id(transactional_id.map(|id| text(id).into())).with_transaction_timeout_ms(60_000);
+pub fn init_producer(
+    address: &str,
+    transactional_id: Option<&str>,
+    within: Duration,
+) -> Result<(i16, i64, i16)> {
+    let request = InitProducerIdRequest::default()
+        .with_transactional_id(transactional_id.map(|id| text(id).into()))
+        .with_transaction_timeout_ms(60_000);
     let found = open(address, within)?.call(0, &request)?;
     Ok((found.error_code, found.producer_id.0, found.producer_epoch))
 }
@@ -95,24 +109,47 @@ pub fn group_coordinator(address: &str, group: &str, within: Duration) -> Result
 }
 
 /// Returns the error code and its message.
-pub fn set_topic_option(address: &str, topic: &str, option: &str, value: &str, within: Duration) -> Result<(i16, Option<String>)> {
+pub fn set_topic_option(
+    address: &str,
+    topic: &str,
+    option: &str,
+    value: &str,
+    within: Duration,
+) -> Result<(i16, Option<String>)> {
     let request = messages::set_config(TOPIC, topic, option, value);
     let result = first(open(address, within)?.call(0, &request)?.responses)?;
     let message = result.error_message.map(|message| message.to_string());
     Ok((result.error_code, message))
 }
 
-pub fn set_topic_config(address: &str, topic: &str, option: &str, value: &str, within: Duration) -> Result<i16> {
+pub fn set_topic_config(
+    address: &str,
+    topic: &str,
+    option: &str,
+    value: &str,
+    within: Duration,
+) -> Result<i16> {
     Ok(set_topic_option(address, topic, option, value, within)?.0)
 }
 
-pub fn set_broker_config(address: &str, broker: u16, option: &str, value: &str, within: Duration) -> Result<i16> {
+pub fn set_broker_config(
+    address: &str,
+    broker: u16,
+    option: &str,
+    value: &str,
+    within: Duration,
+) -> Result<i16> {
     let request = messages::set_config(BROKER, &broker.to_string(), option, value);
     Ok(first(open(address, within)?.call(0, &request)?.responses)?.error_code)
 }
 
 /// Each topic's value of one option.
-pub fn topic_configs(address: &str, topics: &[&str], option: &str, within: Duration) -> Result<BTreeMap<String, Option<String>>> {
+pub fn topic_configs(
+    address: &str,
+    topics: &[&str],
+    option: &str,
+    within: Duration,
+) -> Result<BTreeMap<String, Option<String>>> {
     let request = messages::describe_config(topics, option);
     let mut values = BTreeMap::new();
     for result in open(address, within)?.call(1, &request)?.results {

@@ -7,21 +7,64 @@ use anyhow::{Context as _, Result, bail};
 /// The timeout for anything that should happen promptly. It is generous, because CI machines are slow.
 pub const SOON: Duration = Duration::from_secs(60);
 
+const PAUSE: Duration = Duration::from_millis(50);
+const MAX_EXTRA_PAUSE: Duration = Duration::from_millis(400);
+
 /// Polls until the result is `Some`, or fails after `within`.
 pub fn until<T>(
     what: &str,
     within: Duration,
-    mut ask: impl FnMut() -> Result<Option<T>>,
+    mut attempt: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
     let deadline = Instant::now() + within;
     loop {
-        if let Some(response) = ask()? {
-            return Ok(response);
+        if let Some(value) = attempt()? {
+            return Ok(value);
         }
-        if Instant::now() >= deadline {
-            bail!("not within {within:?}: {what}");
+        pause(what, within, deadline)?;
+    }
+}
+
+fn pause(what: &str, within: Duration, deadline: Instant) -> Result<()> {
+    if Instant::now() >= deadline {
+        bail!("not within {within:?}: {what}");
+    }
+    std::thread::sleep(PAUSE);
+    Ok(())
+}
+
+/// Retries until `attempt` succeeds, or fails with its last error. A slow attempt is repeated less often, which leaves the CPU to the broker.
+pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    let deadline = Instant::now() + SOON;
+    loop {
+        let started = Instant::now();
+        match attempt() {
+            Ok(value) => return Ok(value),
+            Err(error) => back_off(what, started, deadline, &error)?,
         }
-        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+fn back_off(what: &str, started: Instant, deadline: Instant, error: &anyhow::Error) -> Result<()> {
+    std::thread::sleep((started.elapsed() * 3).min(MAX_EXTRA_PAUSE));
+    pause(what, SOON, deadline).with_context(|| format!("{error:#}"))
+}
+
+/// Panics unless `condition` becomes true.
+#[track_caller]
+pub fn assert_soon(what: &str, condition: &dyn Fn() -> bool) {
+    until(what, 2 * SOON, || Ok(condition().then_some(()))).unwrap();
+}
+
+/// Like `until`, for an asynchronous attempt. Panics on a timeout.
+pub async fn until_some<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + SOON / 2;
+    loop {
+        if let Some(value) = attempt().await {
+            return value;
+        }
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }
 

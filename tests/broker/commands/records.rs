@@ -2,13 +2,14 @@
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
 use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, servers};
+use dohle_testkit::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -28,7 +29,7 @@ fn error(user: &User, line: &str, input: &[u8]) -> String {
 
 /// A running command whose output is read line by line.
 struct Follower {
-    child: Child,
+    child: Process,
     lines: mpsc::Receiver<String>,
 }
 
@@ -42,18 +43,12 @@ impl Follower {
                 let _ = sender.send(line);
             }
         });
+        let child = Process(child);
         Self { child, lines }
     }
 
     fn line(&self) -> String {
         self.lines.recv_timeout(DEADLINE).unwrap()
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -6,11 +6,12 @@ use std::net::TcpListener;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use super::{BIRD, BIRD_SCHEMA, call, contains, dohle, produce, register};
 use crate::broker::{Broker, run_dohle};
+use crate::scenarios::security::certificates_for;
 
 fn avro(field: Value) -> Value {
     let record = json!({"type": "record", "name": "R", "namespace": "zoo", "fields": [{"name": "v", "type": field}]});
@@ -77,18 +78,7 @@ pub fn values(_: &str) -> Result<()> {
 
 pub fn addresses(_: &str) -> Result<()> {
     let dir = tempfile::tempdir()?;
-    let mut ca = CertificateParams::new(Vec::<String>::new())?;
-    ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    ca.distinguished_name.push(DnType::CommonName, "test CA");
-    let (ca_key, key) = (KeyPair::generate()?, KeyPair::generate()?);
-    let (ca_file, key_file) = (dir.path().join("ca.pem"), dir.path().join("key.pem"));
-    fs::write(&ca_file, ca.self_signed(&ca_key)?.pem())?;
-    let certificate = CertificateParams::new(vec!["127.0.0.1".to_owned()])?;
-    let certificate = certificate.signed_by(&key, &Issuer::new(ca, ca_key))?;
-    fs::write(
-        &key_file,
-        format!("{}{}", key.serialize_pem(), certificate.pem()),
-    )?;
+    let (ca_file, key_file) = certificates_for(dir.path(), &["127.0.0.1"])?;
 
     let mut registry = Broker::start(&[])?;
     let id = register(registry.http_address()?, "birds-value", BIRD_SCHEMA)?;
@@ -111,7 +101,7 @@ pub fn addresses(_: &str) -> Result<()> {
     ])?;
     let value = [&[0, 0, 0, 0, id as u8][..], &b"\x0ejackdaw\xb8\x03"[..]].concat();
     produce(&broker, "birds", &value)?;
-    crate::wait::until("the console decodes the value", crate::wait::SOON, || {
+    wait::until("the console decodes the value", wait::SOON, || {
         Ok(page(&broker, "birds")?.contains(BIRD).then_some(()))
     })?;
     let undecoded = dohle(

@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 
 use super::{call, register};
 use crate::ensemble::{Cluster, Nodes as _};
-use crate::wait;
 
 /// Each acknowledged registration: the id and the schema.
 type Acknowledged = Mutex<Vec<(i64, String)>>;

@@ -1,9 +1,10 @@
 //! Keys that move between partitions, Debezium's events, and the sources of schemas. `change_capture.py` runs the real connector.
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait::eventually;
 use serde_json::json;
 
-use super::fixture::{COMPACT, ENABLE, OPTIONS, Topic, avro, eventually, record, wait_for_text};
+use super::fixture::{COMPACT, ENABLE, OPTIONS, Topic, avro, record, wait_for_text};
 use crate::broker::Broker;
 use crate::wire::{Blob, Outgoing};
 use crate::{change_event, spoken};

@@ -1,10 +1,11 @@
 //! Each committed record reaches the table or the dead-letter table exactly once.
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait::eventually;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::fixture::{COMPACT, ENABLE, OPTIONS, Topic, avro, eventually, record};
+use super::fixture::{COMPACT, ENABLE, OPTIONS, Topic, avro, record};
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::scenarios::replication::wait_until_in_sync;

@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait::{self, eventually};
+use dohle_testkit::{http, requests};
 use serde_json::{Value, json};
 
 use crate::broker::Broker;
@@ -14,7 +16,7 @@ use crate::ensemble::{Cluster, Nodes as _};
 use crate::scenarios::tiered::fixture::{Resource, TOPIC, alter};
 use crate::table_scanner::{Catalog, Row, Table};
 use crate::wire::{Blob, Incoming, Outgoing};
-use crate::{paths, requests, spoken, wait};
+use crate::{paths, spoken};
 
 pub const ENABLE: (&str, &str) = ("iceberg.enable", "true");
 pub const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
@@ -27,17 +29,6 @@ pub const OPTIONS: &[&str] = &[
     "offsets.topic.num.partitions=1",
     "transaction.state.log.num.partitions=1",
 ];
-
-/// Retries until `attempt` succeeds. Fails with its last error.
-pub fn eventually<T>(what: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
-    let mut last = String::new();
-    let outcome = wait::until(what, wait::SOON, || {
-        Ok(attempt()
-            .inspect_err(|error| last = format!("{error:#}"))
-            .ok())
-    });
-    outcome.context(last)
-}
 
 pub fn wait_for_text(part: &str, text: impl Fn() -> Result<String>) -> Result<()> {
     eventually(&format!("the output contains {part:?}"), || {
@@ -175,7 +166,7 @@ impl Topic {
         let request = format!("POST /subjects/{}-value/versions", self.name);
         let body = json!({"schema": schema.to_string()}).to_string();
         eventually("the registry accepts the schema", || {
-            let (_, response) = requests::http(
+            let (_, response) = http::call(
                 &self.catalog.address,
                 &request,
                 &self.catalog.headers,

@@ -3,9 +3,10 @@
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use dohle_testkit::wait::eventually;
 use serde_json::Value;
 
-use super::fixture::{ENABLE, OPTIONS, Topic, avro, eventually, record, wait_for_text};
+use super::fixture::{ENABLE, OPTIONS, Topic, avro, record, wait_for_text};
 use crate::broker::Broker;
 use crate::scenarios::security::certificates;
 use crate::scenarios::tiered::fixture::{metric, wait_for};

@@ -1,9 +1,10 @@
 //! A table belongs to one topic of one cluster, until an operator takes it over or drops it.
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait::eventually;
 use rustix::process::Signal;
 
-use super::fixture::{ENABLE, OPTIONS, Topic, eventually, wait_for_text};
+use super::fixture::{ENABLE, OPTIONS, Topic, wait_for_text};
 use crate::broker::Broker;
 use crate::object_stores::Store;
 use crate::scenarios::tiered::copies::{copy_files, unstarted, wait_until_read_only};

@@ -1,13 +1,14 @@
 //! Tables together with tiered storage, retention, compaction and topic deletion.
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 
 use super::fixture::{COMPACT, ENABLE, OPTIONS, Topic, record, wait_for_text};
 use crate::broker::Broker;
 use crate::scenarios::tiered::fixture::{
     self as tiered, EARLIEST_LOCAL, RELEASE_LOCAL, Single, wait_for,
 };
-use crate::{spoken, wait};
+use crate::spoken;
 
 const SMALL_SEGMENTS: (&str, &str) = ("internal.segment.bytes", "1024");
 const EXPIRE: (&str, &str) = ("retention.ms", "1");

@@ -7,14 +7,15 @@ use std::ops::Range;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
 use crate::object_stores::Store;
+use crate::paths;
 use crate::spoken::{self, ask, each, is_fine, number, settled};
-use crate::{paths, wait};
 
 /// The special timestamps of ListOffsets.
 pub const LATEST: i64 = -1;

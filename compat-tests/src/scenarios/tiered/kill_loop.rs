@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use dohle_testkit::wait;
 
 use super::fixture::{
     ALL_BROKERS, COPY_QUOTA, EARLIEST, EARLIEST_LOCAL, LARGE_SEGMENT_RECORDS, LATEST, Topic, alter,
@@ -14,7 +15,6 @@ use super::fixture::{
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::object_stores::Store;
 use crate::spoken::{is_fine, shown};
-use crate::wait;
 
 const REPLICAS: [u16; 3] = [1, 2, 3];
 const SEGMENT: (&str, &str) = ("internal.segment.bytes", "3000");

@@ -5,6 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -15,7 +17,6 @@ use super::fixture::{EARLIEST, EARLIEST_LOCAL, LATEST, Single, Topic, wait_for, 
 use crate::broker::Broker;
 use crate::ensemble::{Cluster, Nodes as _};
 use crate::object_stores::Store;
-use crate::ports::free_port;
 use crate::scenarios::metadata_recovery::{expect, run};
 use crate::scenarios::restore::wait_for_backup;
 use crate::spoken::{self, number};
@@ -486,7 +487,7 @@ pub fn lost_log() -> Result<()> {
     let mut store = Store::folder()?;
     let mut node = unstarted(&store)?;
     let finding = |node: &Broker, text: &str| {
-        crate::wait::until(text, crate::wait::SOON, || {
+        wait::until(text, wait::SOON, || {
             let findings = run(node, "explain").unwrap_or_else(|error| error.to_string());
             Ok(findings.contains(text).then_some(findings))
         })

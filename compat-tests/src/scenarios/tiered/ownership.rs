@@ -3,13 +3,13 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 use rustix::process::Signal;
 
 use super::fixture::{EARLIEST_LOCAL, LATEST, Single, Topic, with_options};
 use crate::broker::Broker;
 use crate::object_stores::Store;
 use crate::scenarios::restore::wait_for_backup;
-use crate::wait;
 
 fn unstarted(store: &Store) -> Result<Broker> {
     let mut broker = with_options(store, Broker::unstarted)?;

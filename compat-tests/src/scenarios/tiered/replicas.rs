@@ -3,6 +3,7 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use super::fixture::{EARLIEST, LATEST, Topic, is_stored_at, new_producer, wait_for, with_options};
@@ -10,7 +11,6 @@ use crate::ensemble::{Cluster, Nodes as _};
 use crate::object_stores::Store;
 use crate::scenarios::staying::brokers;
 use crate::spoken::{ask, is_fine, settled, shown};
-use crate::wait;
 
 /// Writes twelve records. The returned producer wrote only the first two, which are no longer local.
 fn fill(cluster: &Cluster, on: &[u16]) -> Result<(Topic, Value)> {

@@ -3,11 +3,13 @@
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Stdio};
+use std::process::{ChildStdout, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use dohle_testkit::process::Process;
+use dohle_testkit::wait;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::fixture::{COPY_QUOTA, EARLIEST, LATEST, Topic, with_options};
@@ -15,7 +17,7 @@ use crate::broker::Broker;
 use crate::object_stores::Store;
 use crate::object_stores::proxy::Mode;
 use crate::scenarios::restore::wait_for_backup;
-use crate::{spoken, wait};
+use crate::spoken;
 
 fn unstarted(store: &Store) -> Result<Broker> {
     let mut broker = with_options(store, Broker::unstarted)?;
@@ -35,7 +37,7 @@ fn run(broker: &Broker, line: &str) -> Result<String> {
 
 /// A running `dohle restore`, which is killed when it is dropped.
 struct Restore {
-    child: Child,
+    child: Process,
     output: BufReader<ChildStdout>,
     errors: PathBuf,
 }
@@ -50,7 +52,7 @@ impl Restore {
             .spawn()?;
         let output = BufReader::new(child.stdout.take().context("no output")?);
         Ok(Self {
-            child,
+            child: Process(child),
             output,
             errors,
         })
@@ -72,7 +74,7 @@ impl Restore {
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
-        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+        self.child.signal(signal)
     }
 
     fn finish(mut self) -> Result<()> {
@@ -84,13 +86,6 @@ impl Restore {
             fs::read_to_string(&self.errors)?
         );
         Ok(())
-    }
-}
-
-impl Drop for Restore {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

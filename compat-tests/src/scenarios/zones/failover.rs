@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::{requests, wait};
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, Producer as _};
 use rustix::process::Signal;
@@ -16,7 +17,6 @@ use crate::object_stores::Store;
 use crate::scenarios::load::{self, Acknowledged, PARTITIONS, TOPIC};
 use crate::scenarios::tiered::fixture::wait_for;
 use crate::spoken::{self, settled};
-use crate::{requests, wait};
 
 const NEW_LEADER: usize = 3;
 

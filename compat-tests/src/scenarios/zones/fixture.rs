@@ -4,15 +4,16 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use conformance::script::Line;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use crate::broker::Broker;
 use crate::object_stores::Store;
 use crate::object_stores::proxy::Proxy;
-use crate::ports::free_port;
+use crate::our_log;
 use crate::scenarios::tiered::fixture::{ALL_BROKERS, alter, is_stored_at, metric, wait_for};
 use crate::spoken::{self, each, number, settled};
-use crate::{our_log, wait};
 
 pub const LEADER: usize = 1;
 pub const PROXY: usize = 2;

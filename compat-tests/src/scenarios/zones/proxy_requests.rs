@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::{http, wait};
 use serde_json::{Value, json};
 
 use super::fixture::{
@@ -15,7 +16,6 @@ use crate::scenarios::tiered::fixture::{
     EARLIEST, LATEST, Resource, TOPIC, alter, is_stored_at, new_producer, wait_for,
 };
 use crate::spoken::{self, is_fine, number, settled};
-use crate::{requests, wait};
 
 const HTTP_TOKEN: &str = "a-token-for-the-zone-tests";
 
@@ -238,7 +238,7 @@ fn schema_validation(zones: &Zones) -> Result<()> {
     let login = format!("Authorization: Bearer {HTTP_TOKEN}\r\n");
     let mut body = String::new();
     wait_for("the status of the registration", 200, || {
-        let response = requests::http(
+        let response = http::call(
             http,
             "POST /subjects/typed-value/versions",
             &login,

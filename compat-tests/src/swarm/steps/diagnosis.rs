@@ -1,6 +1,7 @@
 //! Checks that `dohle explain` reports a fault that lasts. `checks::liveness` checks that it is silent otherwise.
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 
 use super::Operator;
 use crate::ensemble::Nodes as _;
@@ -8,7 +9,6 @@ use crate::swarm::checks::{eventually, problems};
 use crate::swarm::plan::{Action, Feature};
 use crate::swarm::topics::PLAIN;
 use crate::swarm::volume::Volume;
-use crate::wait;
 
 pub const UNREACHABLE: &[&str] = &["is down", "not responding", "lost the quorum"];
 

@@ -6,12 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::{Applied, Operator};
+use crate::binary;
 use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{self, eventually};
 use crate::swarm::client::{LATEST, TIMEOUT};
@@ -22,7 +24,6 @@ use crate::swarm::plan::Feature;
 use crate::swarm::topics::{MIRRORED, PLAIN};
 use crate::swarm::workloads::registers::request;
 use crate::swarm::workloads::tables;
-use crate::{binary, wait};
 
 const CONFIG_CHANGES: [&str; 7] = [
     "segment.ms=400",

@@ -5,10 +5,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use dohle_testkit::wait;
 use rand::RngExt as _;
 use serde_json::json;
 
 use super::{Applied, Operator};
+use crate::binary;
 use crate::ensemble::Nodes as _;
 use crate::object_stores::proxy::Mode;
 use crate::swarm::checks::eventually;
@@ -16,7 +18,6 @@ use crate::swarm::cluster::REHEARSAL;
 use crate::swarm::node;
 use crate::swarm::plan::{Action, Feature};
 use crate::swarm::workloads::registers::request;
-use crate::{binary, wait};
 
 impl Operator<'_> {
     fn is_interrupted(&mut self) -> bool {

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::wait;
 use rand::RngExt as _;
 use rustix::process::Signal;
 
@@ -19,7 +20,6 @@ use crate::swarm::node::copy_dir;
 use crate::swarm::plan::Feature;
 use crate::swarm::topics::TIERED;
 use crate::swarm::workloads::{Shared, tables};
-use crate::wait;
 
 /// Commands that an operator who ignores the manual might run on a cloned cluster.
 const CLONE_COMMANDS: [&str; 5] = [

@@ -8,11 +8,13 @@ use dohle_base::types::TimestampMs;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::legacy::message_set::Message;
 use dohle_protocol::legacy::partitions;
+use dohle_testkit::kafka::succeeded;
+use dohle_testkit::messages::text;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{Shared, Workload};
-use crate::swarm::client::{Client, EARLIEST, LATEST, id_in_value, succeeded, text};
+use crate::swarm::client::{Client, EARLIEST, LATEST, id_in_value};
 use crate::swarm::model::{Place, Violation, Write};
 use crate::swarm::now_ms;
 use crate::swarm::topics::{PLAIN, Topic};
@@ -23,22 +25,18 @@ pub struct OldClient;
 fn send(
     client: &mut Client,
     place: Place,
-    api_version: [i16; 2],
+    [key, version]: [i16; 2],
     head: &[u8],
     fields: &[u8],
 ) -> Result<Bytes> {
-    let mut frame = api_version.map(i16::to_be_bytes).concat();
-    frame.put_i32(0);
-    frame.put_i16(client.id.len() as i16);
-    frame.put_slice(client.id.as_bytes());
-    frame.put_slice(head);
+    let mut body = head.to_vec();
     partitions::write(
-        &mut frame,
+        &mut body,
         [(&(text(place.0), place.1), fields)],
         |out, fields| out.put_slice(fields),
     );
     let leader = client.leader(place)?;
-    Ok(client.exchange(&leader, &frame)?.split_off(4))
+    client.send_raw(&leader, key, version, &body)
 }
 
 fn produce(shared: &Shared, client: &mut Client, random: &mut StdRng) -> Result<()> {

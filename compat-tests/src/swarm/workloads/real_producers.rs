@@ -10,6 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::wait;
 use rand::{RngExt as _, rngs::StdRng};
 use rdkafka::client::ClientContext;
 use rdkafka::config::ClientConfig;
@@ -27,7 +28,7 @@ use crate::swarm::plan::Feature;
 use crate::swarm::topics::{ID_HEADER, PLAIN};
 use crate::swarm::{lock, now_ms};
 use crate::wire::Blob;
-use crate::{paths, prepare, wait};
+use crate::{paths, prepare};
 
 pub const FEATURES: [Feature; 4] = [
     Feature::Librdkafka,

@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use conformance::script::Line;
+use dohle_testkit::http;
 use rand::{RngExt as _, rngs::StdRng};
 use serde_json::{Value, json};
 
 use super::{Shared, Workload};
 use crate::ensemble::Nodes as _;
-use crate::requests::http;
 use crate::spoken::{each, is_fine, offset_fetch};
 use crate::swarm::client::{Client, TIMEOUT};
 use crate::swarm::cluster::HTTP_TOKEN;
@@ -30,7 +30,7 @@ pub fn request(address: &str, api: &str, version: i16, fields: &Value) -> Result
 
 fn registry(address: &str, request: &str, schema: &str) -> Result<Option<i64>> {
     let authorization = format!("Authorization: Bearer {HTTP_TOKEN}\r\n");
-    match http(
+    match http::call(
         address,
         request,
         &authorization,

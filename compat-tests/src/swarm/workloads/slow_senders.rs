@@ -6,12 +6,12 @@ use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use dohle_testkit::kafka::connect;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{Client, Shared, Workload};
 use crate::memory_load::client::fetch_frame;
-use crate::requests::connect;
 use crate::swarm::topics::PLAIN;
 
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,16 +6,17 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use dohle_testkit::kafka::succeeded;
+use dohle_testkit::requests::set_topic_option;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, rngs::StdRng};
 use serde_json::Value;
 
 use super::{Shared, Workload};
 use crate::ensemble::Nodes as _;
-use crate::requests::set_topic_option;
 use crate::spoken::{each, number};
 use crate::swarm::checks::eventually;
-use crate::swarm::client::{Client, EARLIEST, LATEST, TIMEOUT, record_id, succeeded};
+use crate::swarm::client::{Client, EARLIEST, LATEST, TIMEOUT, record_id};
 use crate::swarm::cluster::{Cluster, HTTP_TOKEN};
 use crate::swarm::model::{Contents, Model, Place, Violation};
 use crate::swarm::now_ms;

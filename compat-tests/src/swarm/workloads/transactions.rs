@@ -4,6 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use dohle_testkit::kafka::succeeded;
+use dohle_testkit::messages::text;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::{
     AddPartitionsToTxnRequest, EndTxnRequest, TopicName, TransactionalId,
@@ -12,7 +14,7 @@ use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, rngs::StdRng};
 
 use super::{Producer, Shared, Workload};
-use crate::swarm::client::{Client, succeeded, text};
+use crate::swarm::client::Client;
 use crate::swarm::model::{Outcome, Place};
 use crate::swarm::topics::{MIRRORED, Topic};
 

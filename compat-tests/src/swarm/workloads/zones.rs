@@ -9,14 +9,15 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::kafka::succeeded;
+use dohle_testkit::requests::set_topic_option;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::{Producer, Shared, Workload};
 use crate::ensemble::Nodes as _;
-use crate::requests::set_topic_option;
 use crate::swarm::checks::eventually;
-use crate::swarm::client::{Client, TIMEOUT, succeeded};
+use crate::swarm::client::{Client, TIMEOUT};
 use crate::swarm::cluster::Cluster;
 use crate::swarm::node::files;
 use crate::swarm::topics::{MIRRORED, PLAIN};

@@ -1,18 +1,14 @@
 //! Tests a node's coordinators over real in-memory partitions: elections, loading and topic deletion.
 
-use std::path::PathBuf;
-
 use super::*;
 use dohle_base::config::broker::Origin;
 use dohle_base::disk::memory::MemStorage;
-use dohle_base::types::{TimestampMs, TopicId};
+use dohle_base::types::TopicId;
 use dohle_controller::command::Command as ControllerCommand;
 use dohle_controller::records::{PartitionChangeRecord, Record};
 use dohle_controller::testing::{cluster_of, commit as commit_metadata, make, run, topic};
 use dohle_group::command::{OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, OffsetFetch};
-use dohle_log::LogManager;
-
-const ME: NodeId = NodeId(1);
+use dohle_partition_driver::testing::{ME, TestNode};
 
 fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
@@ -24,55 +20,46 @@ fn config() -> BrokerConfig {
     config
 }
 
-struct TestNode {
-    image: MetadataImage,
-    config: Arc<ArcSwap<BrokerConfig>>,
-    partitions: Arc<Partitions>,
+struct Coordinators {
+    broker: TestNode,
     groups: Arc<GroupCoordinators>,
 }
 
-impl TestNode {
+impl Coordinators {
     /// A node that leads both partitions of `__consumer_offsets`.
-    async fn start() -> TestNode {
-        let storage = Arc::new(MemStorage::default());
-        let logs = LogManager::open(storage, vec![PathBuf::from("/data")]).unwrap();
-        let partitions = Arc::new(Partitions::new(ME, Arc::new(logs), Vec::new(), 0));
-        let config = Arc::new(ArcSwap::from_pointee(config()));
-        let groups = GroupCoordinators::new(ME, Arc::clone(&config), Arc::clone(&partitions));
-        let mut node = TestNode {
-            image: cluster_of(&[(1, None), (2, None)]),
-            config,
-            partitions,
-            groups,
-        };
+    async fn start() -> Coordinators {
+        let image = cluster_of(&[(1, None), (2, None)]);
+        let broker = TestNode::empty(Arc::new(MemStorage::default()), image);
+        broker.config.store(Arc::new(config()));
+        let groups = GroupCoordinators::new(ME, broker.config.clone(), broker.partitions.clone());
+        let mut node = Coordinators { broker, groups };
         assert_eq!(
             fetch_error(node.fetch("a").await),
             ErrorCode::NotCoordinator
         );
-        make(&mut node.image, vec![topic(CONSUMER_OFFSETS, 2, 1)]);
+        make(&mut node.broker.image, vec![topic(CONSUMER_OFFSETS, 2, 1)]);
         node.elect(ME);
         node.loaded().await;
         node
     }
 
     fn apply(&self, delta: &MetadataDelta) {
-        let config = self.config.load();
-        self.partitions
-            .apply(&self.image, delta, &config, TimestampMs(0));
-        self.groups.apply(&Arc::new(self.image.clone()), delta);
+        self.broker.apply(delta);
+        self.groups
+            .apply(&Arc::new(self.broker.image.clone()), delta);
     }
 
     /// Makes `leader` the leader of both partitions, in a new epoch.
     fn elect(&mut self, leader: NodeId) {
-        let topic_id = self.image.topic_id(CONSUMER_OFFSETS).unwrap();
+        let topic_id = self.broker.image.topic_id(CONSUMER_OFFSETS).unwrap();
         for index in 0..2 {
             let mut change = PartitionChangeRecord::new(topic_id, PartitionId(index));
             change.replicas = Some([NodeId(1), NodeId(2)].into_iter().collect());
             change.isr = Some([leader].into_iter().collect());
             change.leader = Some(leader);
-            commit_metadata(&mut self.image, &[Record::PartitionChange(change)]);
+            commit_metadata(&mut self.broker.image, &[Record::PartitionChange(change)]);
         }
-        self.apply(&MetadataDelta::whole(&self.image));
+        self.apply(&MetadataDelta::whole(&self.broker.image));
     }
 
     /// Waits until every shard is loaded.
@@ -89,7 +76,7 @@ impl TestNode {
         let (groups, group) = (Arc::clone(&self.groups), group.to_owned());
         let task = tokio::spawn(async move { groups.request(&group, request).await });
         while !task.is_finished() {
-            for partition in self.partitions.all() {
+            for partition in self.broker.partitions.all() {
                 partition.flush();
             }
             tokio::task::yield_now().await;
@@ -163,7 +150,7 @@ fn names(listed: Result<Vec<ListedGroup>, ErrorCode>) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn groups_are_spread_and_gathered() {
-    let node = TestNode::start().await;
+    let node = Coordinators::start().await;
     for (group, offset) in [("a", 1), ("b", 2), ("c", 3)] {
         assert_eq!(
             node.commit(group, TopicId::ZERO, offset).await,
@@ -193,7 +180,7 @@ async fn groups_are_spread_and_gathered() {
     let ids = ["a", "b"].map(Arc::from).to_vec();
     let deleting = tokio::spawn(async move { groups.delete(ids).await });
     while !deleting.is_finished() {
-        for partition in node.partitions.all() {
+        for partition in node.broker.partitions.all() {
             partition.flush();
         }
         tokio::task::yield_now().await;
@@ -207,7 +194,7 @@ async fn groups_are_spread_and_gathered() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_leader_knows_what_was_committed() {
-    let mut node = TestNode::start().await;
+    let mut node = Coordinators::start().await;
     for offset in 1..=200 {
         node.commit("a", TopicId::ZERO, offset).await;
     }
@@ -234,13 +221,13 @@ async fn a_new_leader_knows_what_was_committed() {
 /// A leader gets a new epoch when a follower is replaced, for example.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_epoch_of_the_same_leader_loads_nothing_again() {
-    let mut node = TestNode::start().await;
-    let id = node.image.topic_id(CONSUMER_OFFSETS).unwrap();
+    let mut node = Coordinators::start().await;
+    let id = node.broker.image.topic_id(CONSUMER_OFFSETS).unwrap();
     let mut begins = |continues| {
         let mut change = PartitionChangeRecord::new(id, PartitionId(0));
         (change.leader, change.reign_goes_on) = (Some(ME), continues);
-        commit_metadata(&mut node.image, &[Record::PartitionChange(change)]);
-        let topic = node.image.topic(CONSUMER_OFFSETS).unwrap();
+        commit_metadata(&mut node.broker.image, &[Record::PartitionChange(change)]);
+        let topic = node.broker.image.topic(CONSUMER_OFFSETS).unwrap();
         node.groups.shards.lead(topic)
     };
     assert!(!begins(Some(true)));
@@ -249,17 +236,20 @@ async fn a_new_epoch_of_the_same_leader_loads_nothing_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offsets_go_with_their_topic_and_everything_with_the_offsets_topic() {
-    let mut node = TestNode::start().await;
-    let made = make(&mut node.image, vec![topic("t", 1, 1)]);
+    let mut node = Coordinators::start().await;
+    let made = make(&mut node.broker.image, vec![topic("t", 1, 1)]);
     node.commit("a", made[0].id, 5).await;
-    let t = Arc::clone(node.image.topic("t").unwrap());
-    run(&mut node.image, ControllerCommand::DeleteTopics(vec![t.id]));
+    let t = Arc::clone(node.broker.image.topic("t").unwrap());
+    run(
+        &mut node.broker.image,
+        ControllerCommand::DeleteTopics(vec![t.id]),
+    );
     let mut delta = MetadataDelta::default();
     delta.topics.insert(t.id, TopicDelta::Deleted(t));
     node.apply(&delta);
     assert_eq!(node.offsets("a").await, [0i64; 0]);
 
-    let offsets = Arc::clone(node.image.topic(CONSUMER_OFFSETS).unwrap());
+    let offsets = Arc::clone(node.broker.image.topic(CONSUMER_OFFSETS).unwrap());
     let mut delta = MetadataDelta::default();
     delta
         .topics
@@ -273,11 +263,14 @@ async fn offsets_go_with_their_topic_and_everything_with_the_offsets_topic() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offsets_of_deleted_topics_are_hidden_immediately_and_removed_in_the_background() {
-    let mut node = TestNode::start().await;
-    let made = make(&mut node.image, vec![topic("t", 1, 1)]);
+    let mut node = Coordinators::start().await;
+    let made = make(&mut node.broker.image, vec![topic("t", 1, 1)]);
     node.commit("a", made[0].id, 5).await;
-    let t = Arc::clone(node.image.topic("t").unwrap());
-    run(&mut node.image, ControllerCommand::DeleteTopics(vec![t.id]));
+    let t = Arc::clone(node.broker.image.topic("t").unwrap());
+    run(
+        &mut node.broker.image,
+        ControllerCommand::DeleteTopics(vec![t.id]),
+    );
     let stored = || {
         let mut count = 0;
         node.groups.for_each_offset(|_, _, _, _| count += 1);
@@ -286,10 +279,14 @@ async fn offsets_of_deleted_topics_are_hidden_immediately_and_removed_in_the_bac
 
     // The metadata commit is applied even while the log cannot accept tombstones.
     let log = node
+        .broker
         .partitions
         .by_name(CONSUMER_OFFSETS, node.groups.partition_of("a"))
         .unwrap();
-    let (groups, image) = (Arc::clone(&node.groups), Arc::new(node.image.clone()));
+    let (groups, image) = (
+        Arc::clone(&node.groups),
+        Arc::new(node.broker.image.clone()),
+    );
     let mut delta = MetadataDelta::default();
     delta.topics.insert(t.id, TopicDelta::Deleted(t));
     let (applied, is_applied) = std::sync::mpsc::channel();

@@ -1,9 +1,10 @@
 //! Tests the log cleaner on a node's partitions: log selection, reporting, and starting and stopping threads.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::*;
-use dohle_base::config::{CleanupPolicy, Origin, TopicConfig};
+use crate::testing::{ME, NOW, TestNode};
+use dohle_base::config::{CleanupPolicy, TopicConfig};
 use dohle_base::disk::fault::{EIO, ENOSPC, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
@@ -16,54 +17,29 @@ use dohle_controller::records::services::ServiceRecord as _;
 use dohle_controller::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_controller::table_offsets::TableOffsets;
 use dohle_controller::testing::{cluster_of, commit, make, run, topic};
-use dohle_log::{LogConfig, LogManager, PartitionLog, RecoveryProgress};
+use dohle_log::PartitionLog;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 
-const ME: NodeId = NodeId(1);
-const NOW: TimestampMs = TimestampMs(1000);
+type Node = TestNode<Parts>;
 
-struct TestNode {
+struct Parts {
     disk: FaultStorage,
-    image: MetadataImage,
-    partitions: Arc<Partitions>,
-    config: Arc<ArcSwap<BrokerConfig>>,
     cleaner: Arc<LogCleaner>,
 }
 
-fn start(disk: &FaultStorage, image: MetadataImage, dirs: &[&str]) -> TestNode {
-    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
-    let logs = LogManager::open(storage, dirs.iter().map(PathBuf::from).collect()).unwrap();
-    logs.claim(ME, Some(image.cluster_id())).unwrap();
-    let mut config = BrokerConfig::default();
-    for (name, value) in [
-        ("log.cleaner.io.buffer.size", "2000"),
-        ("log.cleaner.dedupe.buffer.size", "100000"),
-        ("log.cleaner.backoff.ms", "9223372036854775807"),
-    ] {
-        config.set_static(name, value, Origin::File).unwrap();
-    }
-    // Use a config other than the topics' own, so that recovery's handling of gaps depends only on the recovery points.
-    let other = LogConfig::from(&dohle_base::config::topic::resolve(
-        &config,
-        &Default::default(),
-    ));
-    let found = logs
-        .load(&|_| other.clone(), 1, &RecoveryProgress::default())
-        .unwrap();
-    let partitions = Arc::new(Partitions::new(ME, Arc::new(logs), found, 0));
-    let config = Arc::new(ArcSwap::from_pointee(config));
-    let mut cleaner = LogCleaner::new(Arc::clone(&partitions), Arc::clone(&config));
+fn start(disk: &FaultStorage, image: MetadataImage, dirs: &[&str]) -> Node {
+    // Recovery does not use the topics' own config, so its handling of gaps depends only on the recovery points.
+    let node = TestNode::open(Arc::new(disk.clone()), dirs, image).unwrap();
+    node.set_option("log.cleaner.io.buffer.size", "2000");
+    node.set_option("log.cleaner.dedupe.buffer.size", "100000");
+    node.set_option("log.cleaner.backoff.ms", "9223372036854775807");
+    let mut cleaner = LogCleaner::new(Arc::clone(&node.partitions), Arc::clone(&node.config));
     // Enough elapsed time for the throttle to check the rate.
     cleaner.started -= Duration::from_secs(10);
-    let node = TestNode {
-        disk: disk.clone(),
-        image,
-        partitions,
-        config,
-        cleaner: Arc::new(cleaner),
-    };
-    node.apply(&MetadataDelta::whole(&node.image));
+    let (disk, cleaner) = (disk.clone(), Arc::new(cleaner));
+    let node = node.with(Parts { disk, cleaner });
+    node.apply_all();
     for partition in node.partitions.all() {
         partition.configure(compacted());
         partition.flush();
@@ -71,7 +47,7 @@ fn start(disk: &FaultStorage, image: MetadataImage, dirs: &[&str]) -> TestNode {
     node
 }
 
-fn new_node(dirs: &[&str]) -> TestNode {
+fn new_node(dirs: &[&str]) -> Node {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
     start(&disk, cluster_of(&[(1, None)]), dirs)
 }
@@ -89,19 +65,9 @@ fn compacted() -> Arc<TopicConfig> {
     })
 }
 
-impl TestNode {
-    fn apply(&self, delta: &MetadataDelta) {
-        let config = self.config.load();
-        self.partitions.apply(&self.image, delta, &config, NOW);
-    }
-
+impl Node {
     fn create(&mut self, name: &str) -> Arc<Partition> {
-        make(&mut self.image, vec![topic(name, 1, 1)]);
-        let id = self.image.topic_id(name).unwrap();
-        self.apply(&MetadataDelta {
-            topics: [(id, TopicDelta::Created)].into(),
-            ..MetadataDelta::default()
-        });
+        self.create_topic(name, 1);
         let partition = self.partition(name);
         partition.configure(compacted());
         partition
@@ -112,7 +78,11 @@ impl TestNode {
     }
 
     fn text(&self, path: &str) -> String {
-        let file = self.disk.open(Path::new(path), OpenMode::Read).unwrap();
+        let file = self
+            .parts
+            .disk
+            .open(Path::new(path), OpenMode::Read)
+            .unwrap();
         let mut bytes = vec![0; file.len().unwrap() as usize];
         read_exact_at(&*file, &mut bytes, 0).unwrap();
         String::from_utf8(bytes).unwrap()
@@ -120,7 +90,7 @@ impl TestNode {
 
     fn metric(&self, name: &str) -> f64 {
         let metrics = dohle_base::metrics::Metrics::new([]).unwrap();
-        metrics.register_collector(Arc::clone(&self.cleaner) as Arc<dyn Collect>);
+        metrics.register_collector(Arc::clone(&self.parts.cleaner) as Arc<dyn Collect>);
         let text = metrics.render();
         let line = text.lines().find(|line| line.starts_with(name)).unwrap();
         line.rsplit(' ').next().unwrap().parse().unwrap()
@@ -128,7 +98,7 @@ impl TestNode {
 
     fn clean_all(&self) -> usize {
         (0..50)
-            .take_while(|_| self.cleaner.clean_filthiest(0))
+            .take_while(|_| self.parts.cleaner.clean_filthiest(0))
             .count()
     }
 }
@@ -193,10 +163,10 @@ fn the_dirtiest_log_is_cleaned_first_and_progress_is_checkpointed() {
     let mut node = new_node(&["/a"]);
     let (small, large) = (node.create("small"), node.create("large"));
     fill(&small, 30);
-    assert!(node.cleaner.clean_filthiest(0));
+    assert!(node.parts.cleaner.clean_filthiest(0));
     fill(&small, 10);
     fill(&large, 60);
-    let (_, plan, _) = node.cleaner.take_filthiest(NOW).unwrap();
+    let (_, plan, _) = node.parts.cleaner.take_filthiest(NOW).unwrap();
     assert_eq!(plan.directory(), Path::new("/a/large-0"));
     large.with_log(|log| log.end_cleaning(None));
     assert_eq!(node.clean_all(), 2);
@@ -211,11 +181,11 @@ fn the_dirtiest_log_is_cleaned_first_and_progress_is_checkpointed() {
     let lines = format!("\nlarge 0 {at_large}\nsmall 0 {at_small}\n");
     assert!(checkpoint.ends_with(&lines), "{checkpoint}");
     // After a crash, both logs are unchanged and still clean.
-    let node = start(&node.disk, node.image, &["/a"]);
+    let node = start(&node.parts.disk, node.image, &["/a"]);
     assert_eq!(records(&node.partition("large")), left);
     assert_eq!(node.clean_all(), 0);
     node.partitions.logs().remove_doomed(TimestampMs(i64::MAX));
-    let names = node.disk.list(Path::new("/a/large-0")).unwrap();
+    let names = node.parts.disk.list(Path::new("/a/large-0")).unwrap();
     assert!(names.iter().all(|e| !e.name.ends_with(".deleted")));
 }
 
@@ -231,8 +201,8 @@ fn old_files_are_deleted_after_the_delay_and_stay_readable_while_open() {
         (slice, bytes)
     });
     assert_eq!(node.clean_all(), 1);
-    let deleted = |node: &TestNode| {
-        let names = node.disk.list(Path::new("/a/t-0")).unwrap();
+    let deleted = |node: &Node| {
+        let names = node.parts.disk.list(Path::new("/a/t-0")).unwrap();
         names
             .iter()
             .filter(|e| e.name.ends_with(".deleted"))
@@ -264,7 +234,7 @@ fn a_topic_made_again_by_the_same_name_is_not_clean() {
         ..MetadataDelta::default()
     });
     fill(&node.create("t"), 60);
-    let node = start(&node.disk, node.image, &["/a"]);
+    let node = start(&node.parts.disk, node.image, &["/a"]);
     let checkpoint = |log: &mut PartitionLog| log.cleaner_checkpoint();
     assert_eq!(node.partition("t").with_log(checkpoint), None);
     assert_eq!(node.clean_all(), 1);
@@ -278,13 +248,13 @@ fn an_uncleanable_log_is_marked_and_the_others_are_cleaned() {
     fill(&good, 60);
     let segments = bad.with_log(|log| log.segment_count());
     let path = Path::new("/a/bad-0/00000000000000000000.log");
-    let file = node.disk.open(path, OpenMode::Write).unwrap();
+    let file = node.parts.disk.open(path, OpenMode::Write).unwrap();
     let mut byte = [0];
     read_exact_at(&*file, &mut byte, 65).unwrap();
     file.write_at(&mut [std::io::IoSlice::new(&[byte[0] ^ 1])], 65)
         .unwrap();
     for _ in 0..4 {
-        node.cleaner.clean_filthiest(0);
+        node.parts.cleaner.clean_filthiest(0);
     }
     assert!(records(&good).len() < 20);
     assert_eq!(bad.with_log(|log| log.segment_count()), segments);
@@ -308,10 +278,11 @@ fn a_full_disk_is_tried_again_and_a_broken_one_takes_its_directory() {
         let (here, elsewhere) = (&partitions[0], &partitions[1]);
         let dir = here.dir();
         let before = records(here);
-        node.disk.fail(dir.path(), Op::Write, errno);
-        while node.cleaner.clean_filthiest(0) || here.with_log(|log| log.is_being_cleaned()) {}
-        node.cleaner.clean_filthiest(0);
-        node.disk.heal();
+        node.parts.disk.fail(dir.path(), Op::Write, errno);
+        while node.parts.cleaner.clean_filthiest(0) || here.with_log(|log| log.is_being_cleaned()) {
+        }
+        node.parts.cleaner.clean_filthiest(0);
+        node.parts.disk.heal();
         assert_eq!(dir.is_online(), errno == ENOSPC);
         assert!(!here.with_log(|log| log.is_uncleanable()));
         if errno == ENOSPC {
@@ -331,18 +302,18 @@ fn retention_applies_to_what_is_compacted_too() {
     fill(&partition, 60);
     node.clean_all();
     partition.with_log(|log| log.delete_records_before(Offset(58)).unwrap());
-    node.cleaner.delete_old_segments();
+    node.parts.cleaner.delete_old_segments();
     assert_eq!(partition.with_log(|log| log.log_start_offset()), Offset(58));
     assert_eq!(partition.with_log(|log| log.segment_count()), 1);
     let mut config = TopicConfig::clone(&compacted());
     config.cleanup_policy.delete = true;
     config.retention_ms = 1;
     partition.configure(Arc::new(config));
-    node.cleaner.delete_old_segments();
+    node.parts.cleaner.delete_old_segments();
     assert_eq!(partition.with_log(|log| log.log_start_offset()), Offset(60));
 }
 
-impl TestNode {
+impl Node {
     fn set(&self, name: &str, value: &str) {
         let changed = [(name.to_owned(), value.to_owned())].into();
         let config = self
@@ -350,11 +321,11 @@ impl TestNode {
             .load()
             .with_dynamic(&changed, &Default::default());
         self.config.store(Arc::new(config));
-        self.cleaner.options_changed();
+        self.parts.cleaner.options_changed();
     }
 
     fn wait_for(&self, is_so: impl Fn(&State) -> bool) {
-        while !is_so(&self.cleaner.state.lock()) {
+        while !is_so(&self.parts.cleaner.state.lock()) {
             std::thread::yield_now();
         }
     }
@@ -365,7 +336,7 @@ fn workers_come_and_go_with_the_options() {
     let mut node = new_node(&["/a"]);
     let partition = node.create("t");
     let supervisor = {
-        let cleaner = Arc::clone(&node.cleaner);
+        let cleaner = Arc::clone(&node.parts.cleaner);
         std::thread::spawn(move || cleaner.run())
     };
     node.set("log.cleaner.threads", "3");
@@ -378,9 +349,9 @@ fn workers_come_and_go_with_the_options() {
     while partition.with_log(|log| log.cleaner_checkpoint()).is_none() {
         std::thread::yield_now();
     }
-    node.cleaner.stop();
+    node.parts.cleaner.stop();
     supervisor.join().unwrap();
-    assert!(node.cleaner.state.lock().running.is_empty());
+    assert!(node.parts.cleaner.state.lock().running.is_empty());
     assert_eq!(node.metric("dohle_log_cleaner_dead_threads"), 0.0);
 }
 
@@ -391,26 +362,26 @@ fn a_stop_ends_a_cleaning_that_waits_for_its_rate() {
     let partition = node.create("t");
     fill(&partition, 60);
     let before = records(&partition);
-    let (_, plan, _) = node.cleaner.take_filthiest(NOW).unwrap();
+    let (_, plan, _) = node.parts.cleaner.take_filthiest(NOW).unwrap();
     node.set("log.cleaner.io.max.bytes.per.second", "1");
     let run = Run {
-        cleaner: &node.cleaner,
+        cleaner: &node.parts.cleaner,
         partition: &partition,
         plan: &plan,
         now: NOW,
     };
     // Wait for the throttle's first rate check, which then finds the limit far exceeded.
-    while node.cleaner.started.elapsed() < Duration::from_millis(300) {
+    while node.parts.cleaner.started.elapsed() < Duration::from_millis(300) {
         std::thread::yield_now();
     }
-    *node.cleaner.throttle.lock() = {
+    *node.parts.cleaner.throttle.lock() = {
         let mut throttle = Throttle::default();
         let _ = throttle.observe(Duration::ZERO, 1 << 40, 1.0);
         throttle
     };
     std::thread::scope(|scope| {
         let cleaning = scope.spawn(|| run.clean());
-        node.cleaner.stop();
+        node.parts.cleaner.stop();
         let ended = cleaning.join().unwrap();
         assert!(matches!(ended, Err(CleanError::Aborted)), "{ended:?}");
     });
@@ -422,8 +393,8 @@ fn a_worker_that_panics_is_counted_and_its_log_left() {
     let mut node = new_node(&["/a"]);
     let partition = node.create("t");
     fill(&partition, 60);
-    node.cleaner.take_filthiest(NOW).unwrap();
-    let cleaner = Arc::clone(&node.cleaner);
+    node.parts.cleaner.take_filthiest(NOW).unwrap();
+    let cleaner = Arc::clone(&node.parts.cleaner);
     let held = Arc::clone(&partition);
     let died = std::thread::spawn(move || {
         let _life = WorkerGuard {
@@ -436,7 +407,7 @@ fn a_worker_that_panics_is_counted_and_its_log_left() {
     assert!(died.join().is_err());
     assert_eq!(node.metric("dohle_log_cleaner_dead_threads"), 1.0);
     assert!(partition.with_log(|log| log.is_uncleanable() && !log.is_being_cleaned()));
-    node.cleaner.options_changed();
+    node.parts.cleaner.options_changed();
     assert_eq!(node.metric("dohle_log_cleaner_dead_threads"), 0.0);
 }
 
@@ -463,7 +434,7 @@ fn compaction_waits_for_the_published_offset_of_a_table() {
         partition.roll_for_upload().unwrap();
     }
     partition.flush();
-    assert!(!node.cleaner.clean_filthiest(0));
+    assert!(!node.parts.cleaner.clean_filthiest(0));
     for (table, cleaned_to) in [("other", None), ("t", Some(Offset(4)))] {
         let published = TableOffsets {
             table: table.into(),
@@ -478,7 +449,7 @@ fn compaction_waits_for_the_published_offset_of_a_table() {
             )],
         );
         node.apply(&delta);
-        node.cleaner.clean_filthiest(0);
+        node.parts.cleaner.clean_filthiest(0);
         assert_eq!(
             partition.with_log(|log| log.cleaner_checkpoint()),
             cleaned_to

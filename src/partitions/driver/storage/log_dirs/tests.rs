@@ -6,16 +6,16 @@ use std::time::Duration;
 use super::*;
 use crate::fetch::{FetchParams, FetchTarget, fetch};
 use crate::partition::{Appended, Isolation, Partition, ReadRequest};
-use crate::partitions::Partitions;
 use crate::storage::cold_reads::ColdReads;
 use crate::storage::directory_failures::handle_failures;
+use crate::testing::{ME, NOW, TestNode};
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::fault::{EIO, ENOSPC, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{
-    AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition,
+    AppendOrigin, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicPartition,
 };
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::{
@@ -26,47 +26,23 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::node_list::NodeList;
 use dohle_controller::records::{PartitionChangeRecord, Record};
 use dohle_controller::testing::{
-    cluster_of, commit, fence, lies_in, make, partition_of, registration, restarted, run, topic,
+    cluster_of, commit, fence, lies_in, make, partition_of, registration, run, topic,
 };
+use dohle_log::OpenError;
 use dohle_log::test_log::batch;
-use dohle_log::{LogConfig, OpenError, RecoveryProgress};
 use dohle_partition_logic::fetch_session::{FetchPartition, FetchTopic};
 
-const ME: NodeId = NodeId(1);
-const NOW: TimestampMs = TimestampMs(1000);
+type Node = TestNode<Parts>;
 
-struct TestNode {
+struct Parts {
     disk: FaultStorage,
-    image: MetadataImage,
-    partitions: Arc<Partitions>,
 }
 
-fn try_start(
-    disk: &FaultStorage,
-    mut image: MetadataImage,
-    dirs: &[&str],
-) -> Result<TestNode, OpenError> {
-    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
-    let logs = LogManager::open(storage, dirs.iter().map(PathBuf::from).collect())?;
-    let claimed = logs.claim(ME, Some(image.cluster_id()))?;
-    let config = BrokerConfig::default();
-    let defaults = LogConfig::from(&dohle_base::config::topic::resolve(
-        &config,
-        &Default::default(),
-    ));
-    let found = logs.load(&|_| defaults.clone(), 1, &RecoveryProgress::default())?;
-    let partitions = Arc::new(Partitions::new(ME, Arc::new(logs), found, 0));
-    partitions.compare_disks(&image);
-    let claimed = claimed.into_iter().map(|id| DirectoryId(id.0));
-    restarted(&mut image, ME.0, claimed.collect());
-    let config = BrokerConfig::default();
-    partitions.apply(&image, &MetadataDelta::whole(&image), &config, NOW);
-    partitions.put_strays_aside(NOW);
-    let mut node = TestNode {
-        disk: disk.clone(),
-        image,
-        partitions,
-    };
+fn try_start(disk: &FaultStorage, image: MetadataImage, dirs: &[&str]) -> Result<Node, OpenError> {
+    let mut node = TestNode::open(Arc::new(disk.clone()), dirs, image)?;
+    node.partitions.compare_disks(&node.image);
+    node.register();
+    let mut node = node.with(Parts { disk: disk.clone() });
     node.report();
     for partition in node.partitions.all() {
         partition.flush();
@@ -74,15 +50,14 @@ fn try_start(
     Ok(node)
 }
 
-fn start(dirs: &[&str]) -> TestNode {
+fn start(dirs: &[&str]) -> Node {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
     try_start(&disk, cluster_of(&[(1, None)]), dirs).unwrap()
 }
 
-impl TestNode {
-    fn apply(&mut self, delta: &MetadataDelta) {
-        let config = BrokerConfig::default();
-        self.partitions.apply(&self.image, delta, &config, NOW);
+impl Node {
+    fn apply_and_report(&mut self, delta: &MetadataDelta) {
+        self.apply(delta);
         self.report();
     }
 
@@ -103,9 +78,7 @@ impl TestNode {
             };
             let reply = run(&mut self.image, Command::AssignReplicasToDirs(command));
             assert_eq!(reply, Reply::AssignReplicasToDirs(Ok(())));
-            let whole = MetadataDelta::whole(&self.image);
-            let config = BrokerConfig::default();
-            self.partitions.apply(&self.image, &whole, &config, NOW);
+            self.apply_all();
         }
         assert!(
             assignments.take_batch().is_empty(),
@@ -128,13 +101,8 @@ impl TestNode {
     }
 
     fn create(&mut self, name: &str, partitions: i32) {
-        make(&mut self.image, vec![topic(name, partitions, 1)]);
-        let id = self.image.topic_id(name).unwrap();
-        let delta = MetadataDelta {
-            topics: [(id, dohle_controller::delta::TopicDelta::Created)].into(),
-            ..MetadataDelta::default()
-        };
-        self.apply(&delta);
+        self.create_topic(name, partitions);
+        self.report();
     }
 
     fn grow(&mut self, name: &str, count: i32, new: &[i32]) {
@@ -154,7 +122,7 @@ impl TestNode {
             topics: [(id, dohle_controller::delta::TopicDelta::Changed(new))].into(),
             ..MetadataDelta::default()
         };
-        self.apply(&delta);
+        self.apply_and_report(&delta);
     }
 
     fn partition(&self, name: &str, index: i32) -> Arc<Partition> {
@@ -187,8 +155,8 @@ impl TestNode {
     }
 
     /// Simulates a crash, and a restart on the same disk.
-    fn restart(self, dirs: &[&str]) -> TestNode {
-        try_start(&self.disk, self.image, dirs).unwrap()
+    fn restart(self, dirs: &[&str]) -> Node {
+        try_start(&self.parts.disk, self.image, dirs).unwrap()
     }
 }
 
@@ -272,7 +240,7 @@ async fn a_failed_flush_takes_its_directory_offline_and_fails_its_waiters_immedi
         tokio::task::yield_now().await;
     }
 
-    node.disk.fail("/b", Op::Sync, EIO);
+    node.parts.disk.fail("/b", Op::Sync, EIO);
     t.flush();
     assert_eq!(failing.await.unwrap(), Err(ErrorCode::KafkaStorageError));
     // The directory's offline flag takes effect immediately, even for operations that touch no file.
@@ -288,12 +256,12 @@ async fn a_failed_flush_takes_its_directory_offline_and_fails_its_waiters_immedi
     assert_eq!(node.partitions.log_dirs().offline(), 1);
 
     // The disk works again, but stays offline.
-    node.disk.heal();
-    node.disk.take_calls();
+    node.parts.disk.heal();
+    node.parts.disk.take_calls();
     u.flush();
     t.flush();
     assert_eq!(append(&t, false).unwrap_err(), ErrorCode::KafkaStorageError);
-    let calls = node.disk.take_calls();
+    let calls = node.parts.disk.take_calls();
     assert!(
         !calls.iter().any(|(_, path)| path.starts_with("/b")),
         "{calls:?}"
@@ -329,7 +297,7 @@ async fn the_node_stops_with_the_metadatas_directory_and_not_before() {
     node.create("t", 2);
     for (dir, fatal) in [("/b", false), ("/a", true)] {
         let failed = node.in_dir("t", dir);
-        node.disk.fail(dir, Op::Write, EIO);
+        node.parts.disk.fail(dir, Op::Write, EIO);
         assert_eq!(
             append(&failed, false).unwrap_err(),
             ErrorCode::KafkaStorageError
@@ -355,12 +323,12 @@ fn a_full_disk_or_a_limit_is_no_failure() {
         let mut node = start(&["/a", "/b"]);
         node.create("t", 2);
         let partition = node.in_dir("t", "/b");
-        node.disk.fail("/b", Op::Write, errno);
+        node.parts.disk.fail("/b", Op::Write, errno);
         assert_eq!(
             append(&partition, false).unwrap_err(),
             ErrorCode::KafkaStorageError
         );
-        node.disk.heal();
+        node.parts.disk.heal();
         assert!(partition.is_online());
         assert_eq!(
             append(&partition, false).unwrap().info.first_offset,
@@ -370,7 +338,7 @@ fn a_full_disk_or_a_limit_is_no_failure() {
 }
 
 /// A node with one partition of flushed records in each directory.
-fn filled(dirs: &[&str]) -> TestNode {
+fn filled(dirs: &[&str]) -> Node {
     let mut node = start(dirs);
     node.create("t", dirs.len() as i32);
     for partition in node.partitions.all() {
@@ -392,7 +360,7 @@ fn logs_of_a_directory_that_is_offline_at_startup_are_not_recreated_elsewhere() 
     for (op, path) in faults {
         let node = filled(&["/a", "/b"]);
         assert_eq!(node.dir_of("t", 1), Path::new("/b"));
-        node.disk.fail(path, op, EIO);
+        node.parts.disk.fail(path, op, EIO);
         let mut node = node.restart(&["/a", "/b"]);
         assert!(read(&node.partition("t", 0)).unwrap() > 0, "{op:?}");
         assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError, "{op:?}");
@@ -406,15 +374,15 @@ fn logs_of_a_directory_that_is_offline_at_startup_are_not_recreated_elsewhere() 
         );
         // The partition stays offline when the metadata is reapplied and new partitions are created.
         let whole = MetadataDelta::whole(&node.image);
-        node.apply(&whole);
+        node.apply_and_report(&whole);
         node.grow("t", 3, &[1, 2]);
         assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError, "{op:?}");
         assert_eq!(node.dir_of("t", 2), Path::new("/a"));
-        let inner = node.disk.clone();
+        let inner = node.parts.disk.clone();
         assert!(!inner.exists(Path::new("/a/t-1")), "{op:?}");
 
         // After a restart with a healthy disk, the partition is back.
-        node.disk.heal();
+        node.parts.disk.heal();
         let node = node.restart(&["/a", "/b"]);
         assert!(read(&node.partition("t", 1)).unwrap() > 0, "{op:?}");
         assert_eq!(node.partitions.offline_count(), 0);
@@ -429,7 +397,7 @@ fn partitions_of_a_removed_or_replaced_directory_stay_offline() {
     assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError);
     assert_eq!((node.leader("t", 0), node.leader("t", 1)), (1, -1));
     // An empty replacement disk has a different directory id.
-    node.disk.remove_dir_all(Path::new("/b")).unwrap();
+    node.parts.disk.remove_dir_all(Path::new("/b")).unwrap();
     let node = node.restart(&["/a", "/b"]);
     assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError);
     assert_eq!(node.leader("t", 1), -1);
@@ -445,7 +413,7 @@ fn what_a_replaced_disk_held_is_copied_again_where_another_replica_leads() {
         partition_of(&mut node.image, &[1, 2], &[isr], leader);
         lies_in(&mut node.image, 0, DirectoryId(uuid::Uuid::from_u128(4711)));
         let whole = MetadataDelta::whole(&node.image);
-        node.apply(&whole);
+        node.apply_and_report(&whole);
         let state = node.image.partition("t", PartitionId(0)).unwrap();
         assert_eq!(
             node.image.is_in_online_dir(state, ME),
@@ -456,7 +424,7 @@ fn what_a_replaced_disk_held_is_copied_again_where_another_replica_leads() {
     }
 }
 
-fn elect_uncleanly(node: &mut TestNode, index: i32) {
+fn elect_uncleanly(node: &mut Node, index: i32) {
     let command = Command::ElectLeaders(ElectLeaders {
         kind: ElectionType::Unclean,
         partitions: Some(vec![("t".to_owned(), PartitionId(index))]),
@@ -466,7 +434,7 @@ fn elect_uncleanly(node: &mut TestNode, index: i32) {
         other => panic!("{other:?}"),
     }
     let whole = MetadataDelta::whole(&node.image);
-    node.apply(&whole);
+    node.apply_and_report(&whole);
 }
 
 #[test]
@@ -496,7 +464,7 @@ fn a_log_that_comes_back_counts_more_than_the_empty_one_in_its_place() {
     change.emptied = Some([ME].into_iter().collect());
     commit(&mut node.image, &[Record::PartitionChange(change)]);
     let whole = MetadataDelta::whole(&node.image);
-    node.apply(&whole);
+    node.apply_and_report(&whole);
     assert_eq!(node.dir_of("t", 1), Path::new("/a"));
     node.partition("t", 1).create_log();
     let node = node.restart(&["/a", "/b"]);
@@ -544,7 +512,7 @@ fn recreated_partitions_are_reported_by_their_leader() {
     // One of two directories was replaced. Its partition stays leaderless until an unclean election.
     let text = logged(|| {
         let node = filled(&["/a", "/b"]);
-        node.disk.remove_dir_all(Path::new("/b")).unwrap();
+        node.parts.disk.remove_dir_all(Path::new("/b")).unwrap();
         let mut node = node.restart(&["/a", "/b"]);
         assert_eq!(node.leader("t", 1), -1);
         elect_uncleanly(&mut node, 1);
@@ -562,12 +530,12 @@ fn recreated_partitions_are_reported_by_their_leader() {
 #[test]
 fn no_log_is_recreated_while_a_directory_is_offline() {
     let node = filled(&["/a", "/b"]);
-    node.disk.fail("/b", Op::Lock, EIO);
+    node.parts.disk.fail("/b", Op::Lock, EIO);
     let mut node = node.restart(&["/a", "/b"]);
     elect_uncleanly(&mut node, 1);
     assert_eq!(node.leader("t", 1), -1);
     assert_eq!(node.why_not("t", 1), ErrorCode::KafkaStorageError);
-    node.disk.heal();
+    node.parts.disk.heal();
     let node = node.restart(&["/a", "/b"]);
     assert_eq!(node.leader("t", 1), 1);
     assert!(read(&node.partition("t", 1)).unwrap() > 0);
@@ -577,7 +545,8 @@ fn no_log_is_recreated_while_a_directory_is_offline() {
 fn a_log_that_was_carried_into_the_only_directory_is_led_again() {
     let node = filled(&["/a", "/b"]);
     node.partition("t", 1).close_clean().unwrap();
-    node.disk
+    node.parts
+        .disk
         .rename(Path::new("/b/t-1"), Path::new("/a/t-1"))
         .unwrap();
     let node = node.restart(&["/a"]);
@@ -597,7 +566,7 @@ fn a_partition_in_an_unknown_directory_is_not_recreated_while_one_is_offline() {
     let node = try_start(&disk, image, &["/a", "/b"]).unwrap();
     assert_eq!(node.why_not("t", 0), ErrorCode::KafkaStorageError);
     assert_eq!(node.leader("t", 0), -1, "it is said to be lost");
-    node.disk.heal();
+    node.parts.disk.heal();
     let node = node.restart(&["/a", "/b"]);
     assert_eq!(node.partitions.offline_count(), 0);
     assert_eq!(node.leader("t", 0), 1);
@@ -617,7 +586,7 @@ fn a_log_is_made_again_in_its_own_directory() {
     let before: Vec<PathBuf> = (0..2).map(|n| node.dir_of("t", n)).collect();
     (0..2).for_each(|n| node.partition("t", n).create_log());
     for dir in ["/a/t-0", "/b/t-1"] {
-        node.disk.remove_dir_all(Path::new(dir)).unwrap();
+        node.parts.disk.remove_dir_all(Path::new(dir)).unwrap();
     }
     node.create("u", 1);
     let node = node.restart(&["/a", "/b"]);
@@ -628,9 +597,9 @@ fn a_log_is_made_again_in_its_own_directory() {
 #[test]
 fn without_the_first_directory_nothing_starts_and_another_clusters_disk_stops_it() {
     let node = filled(&["/a", "/b"]);
-    node.disk.fail("/a", Op::Lock, EIO);
-    let refused = |node: &TestNode| {
-        let started = try_start(&node.disk, node.image.clone(), &["/a", "/b"]);
+    node.parts.disk.fail("/a", Op::Lock, EIO);
+    let refused = |node: &Node| {
+        let started = try_start(&node.parts.disk, node.image.clone(), &["/a", "/b"]);
         started.map(drop).unwrap_err().to_string()
     };
     assert!(
@@ -638,26 +607,31 @@ fn without_the_first_directory_nothing_starts_and_another_clusters_disk_stops_it
         "{}",
         refused(&node)
     );
-    node.disk.heal();
+    node.parts.disk.heal();
     let path = Path::new("/b/meta.properties");
-    let meta = node.disk.open(path, OpenMode::Write).unwrap();
+    let meta = node.parts.disk.open(path, OpenMode::Write).unwrap();
     let mut text = vec![0; meta.len().unwrap() as usize];
     meta.read_at(&mut text, 0).unwrap();
     let foreign = String::from_utf8(text.clone())
         .unwrap()
         .replace("node.id=1", "node.id=2");
-    dohle_base::disk::storage::write_atomically(&node.disk, path, foreign.as_bytes()).unwrap();
+    dohle_base::disk::storage::write_atomically(&node.parts.disk, path, foreign.as_bytes())
+        .unwrap();
     assert_eq!(
         refused(&node),
         "log.dirs: /b belongs to node 2, not to node 1"
     );
     // A copy of the first directory.
     let path = Path::new("/a/meta.properties");
-    let first = node.disk.open(path, OpenMode::Read).unwrap();
+    let first = node.parts.disk.open(path, OpenMode::Read).unwrap();
     let mut text = vec![0; first.len().unwrap() as usize];
     first.read_at(&mut text, 0).unwrap();
-    dohle_base::disk::storage::write_atomically(&node.disk, Path::new("/b/meta.properties"), &text)
-        .unwrap();
+    dohle_base::disk::storage::write_atomically(
+        &node.parts.disk,
+        Path::new("/b/meta.properties"),
+        &text,
+    )
+    .unwrap();
     assert!(
         refused(&node).starts_with("log.dirs: /a and /b have the same directory.id "),
         "{}",
@@ -668,7 +642,7 @@ fn without_the_first_directory_nothing_starts_and_another_clusters_disk_stops_it
 #[test]
 fn a_deleted_topics_offline_log_is_put_aside_when_its_directory_is_back() {
     let node = filled(&["/a", "/b"]);
-    node.disk.fail("/b", Op::Lock, EIO);
+    node.parts.disk.fail("/b", Op::Lock, EIO);
     let mut node = node.restart(&["/a", "/b"]);
     let id = node.image.topic_id("t").unwrap();
     let before = node.image.topic("t").unwrap().clone();
@@ -680,25 +654,25 @@ fn a_deleted_topics_offline_log_is_put_aside_when_its_directory_is_back() {
         topics: [(id, dohle_controller::delta::TopicDelta::Deleted(before))].into(),
         ..MetadataDelta::default()
     };
-    node.apply(&delta);
+    node.apply_and_report(&delta);
     assert_eq!(node.partitions.offline_count(), 0);
     assert_eq!(node.why_not("t", 1), ErrorCode::UnknownTopicOrPartition);
-    node.disk.heal();
+    node.parts.disk.heal();
     let node = node.restart(&["/a", "/b"]);
-    assert!(!node.disk.exists(Path::new("/b/t-1")));
+    assert!(!node.parts.disk.exists(Path::new("/b/t-1")));
     assert_eq!(strays(&node, "/b").len(), 1);
 }
 
 /// The stray logs in `dir`. Asserts that they contain records.
-fn strays(node: &TestNode, dir: &str) -> Vec<String> {
+fn strays(node: &Node, dir: &str) -> Vec<String> {
     node.partitions.logs().remove_doomed(TimestampMs(i64::MAX));
-    let names = node.disk.list(Path::new(dir)).unwrap();
+    let names = node.parts.disk.list(Path::new(dir)).unwrap();
     let strays = names
         .into_iter()
         .filter(|name| name.name.ends_with("-stray"));
     let strays: Vec<String> = strays.map(|stray| stray.name).collect();
     for stray in &strays {
-        let files = node.disk.list(&Path::new(dir).join(stray)).unwrap();
+        let files = node.parts.disk.list(&Path::new(dir).join(stray)).unwrap();
         assert!(
             files
                 .iter()
@@ -712,15 +686,15 @@ fn strays(node: &TestNode, dir: &str) -> Vec<String> {
 
 #[test]
 fn records_are_kept_unless_their_deletion_was_requested() {
-    type Mishap = fn(&mut TestNode, MetadataImage);
+    type Mishap = fn(&mut Node, MetadataImage);
     let mishaps: [(&str, Mishap); 3] = [
         ("metadata of a backup", |node, older| node.image = older),
         ("whose log it is was lost", |node, _| {
             // The manifest also names the log's topic.
             let dir = Path::new("/a/t-0");
-            for file in node.disk.list(dir).unwrap() {
+            for file in node.parts.disk.list(dir).unwrap() {
                 if file.name == "partition.metadata" || file.name.contains("manifest") {
-                    node.disk.remove_file(&dir.join(file.name)).unwrap();
+                    node.parts.disk.remove_file(&dir.join(file.name)).unwrap();
                 }
             }
         }),
@@ -752,7 +726,7 @@ fn records_are_kept_unless_their_deletion_was_requested() {
 fn a_cordoned_directory_retains_its_logs_and_gets_no_new_ones() {
     let mut node = start(&["/a", "/b"]);
     node.create("t", 2);
-    let cordon = |node: &mut TestNode, dirs: &str| {
+    let cordon = |node: &mut Node, dirs: &str| {
         let overrides = [("cordoned.log.dirs".to_owned(), dirs.to_owned())].into();
         let config = BrokerConfig::default().with_dynamic(&Default::default(), &overrides);
         node.partitions.cordon(&config);
@@ -761,7 +735,7 @@ fn a_cordoned_directory_retains_its_logs_and_gets_no_new_ones() {
         assert_eq!(*reported, node.partitions.log_dirs().cordoned());
         reported.len()
     };
-    let to = |node: &TestNode, index: i32, dir: &str| {
+    let to = |node: &Node, index: i32, dir: &str| {
         let name = TopicPartition::new("t", index);
         node.partitions.alter_log_dir(&name, Path::new(dir), NOW)
     };

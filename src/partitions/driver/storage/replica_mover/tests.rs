@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::partition::CommitOutcome;
+use crate::testing::{ME, NOW, TestNode};
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::fault::{EIO, FaultStorage, Op};
@@ -19,62 +20,38 @@ use dohle_controller::MetadataDelta;
 use dohle_controller::command::{AssignReplicasToDirs, Command};
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::testing::{cluster_of, make, restarted, run, topic};
+use dohle_controller::testing::{cluster_of, run};
 use dohle_log::test_log::{all_batches, batch};
-use dohle_log::{LogConfig, LogManager, RecoveryProgress};
 
-const ME: NodeId = NodeId(1);
-const NOW: TimestampMs = TimestampMs(1000);
 /// In these tests, the first directory holds only the metadata.
 const DIRS: [&str; 3] = ["/m", "/a", "/b"];
 
-struct TestNode {
-    image: MetadataImage,
-    partitions: Arc<Partitions>,
+type Node = TestNode<Parts>;
+
+struct Parts {
     reported: Mutex<Vec<DirectoryAssignment>>,
     /// The disk's step count at each report to the controller.
     reported_at: Mutex<Vec<usize>>,
     steps: Box<dyn Fn() -> usize>,
 }
 
-fn start(storage: Arc<dyn Storage>, mut image: MetadataImage) -> TestNode {
-    let logs = LogManager::open(storage, DIRS.map(PathBuf::from).into()).unwrap();
-    let claimed = logs.claim(ME, Some(image.cluster_id())).unwrap();
-    let claimed = claimed.into_iter().map(|id| DirectoryId(id.0));
-    restarted(&mut image, ME.0, claimed.collect());
-    let config = BrokerConfig::default();
-    let defaults = LogConfig::from(&dohle_base::config::topic::resolve(
-        &config,
-        &Default::default(),
-    ));
-    let found = logs
-        .load(&|_| defaults.clone(), 1, &RecoveryProgress::default())
-        .unwrap();
-    let partitions = Arc::new(Partitions::new(ME, Arc::new(logs), found, 0));
-    let node = TestNode {
-        image,
-        partitions,
+fn start(storage: Arc<dyn Storage>, image: MetadataImage) -> Node {
+    let mut node = TestNode::open(storage, &DIRS, image).unwrap();
+    node.register();
+    node.with(Parts {
         reported: Mutex::default(),
         reported_at: Mutex::default(),
         steps: Box::new(|| 0),
-    };
-    node.apply(&MetadataDelta::whole(&node.image));
-    node.partitions.put_strays_aside(NOW);
-    node
+    })
 }
 
 /// `t-0` is in `/a`.
-fn fresh(storage: Arc<dyn Storage>) -> TestNode {
+fn fresh(storage: Arc<dyn Storage>) -> Node {
     let mut node = start(storage, cluster_of(&[(1, None)]));
     let name = TopicPartition::new("t", 0);
     let refused = node.partitions.alter_log_dir(&name, Path::new("/a"), NOW);
     assert_eq!(refused, Err(ErrorCode::UnknownTopicOrPartition));
-    make(&mut node.image, vec![topic("t", 1, 1)]);
-    let id = node.image.topic_id("t").unwrap();
-    node.apply(&MetadataDelta {
-        topics: [(id, TopicDelta::Created)].into(),
-        ..MetadataDelta::default()
-    });
+    node.create_topic("t", 1);
     for assignment in node.partitions.assignments().take_batch() {
         node.image = assigned(&node.image, assignment);
     }
@@ -93,12 +70,7 @@ fn assigned(image: &MetadataImage, assignment: DirectoryAssignment) -> MetadataI
     image
 }
 
-impl TestNode {
-    fn apply(&self, delta: &MetadataDelta) {
-        let config = BrokerConfig::default();
-        self.partitions.apply(&self.image, delta, &config, NOW);
-    }
-
+impl Node {
     fn partition(&self) -> Arc<Partition> {
         self.partitions.by_name("t", PartitionId(0)).unwrap()
     }
@@ -127,8 +99,8 @@ impl TestNode {
             return false;
         };
         let assign = |assignment| {
-            self.reported_at.lock().push((self.steps)());
-            self.reported.lock().push(assignment);
+            self.parts.reported_at.lock().push((self.parts.steps)());
+            self.parts.reported.lock().push(assignment);
             Ok(())
         };
         let context = MoveContext {
@@ -156,7 +128,7 @@ impl TestNode {
     }
 }
 
-fn memory() -> (FaultStorage, TestNode) {
+fn memory() -> (FaultStorage, Node) {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
     let node = fresh(Arc::new(disk.clone()));
     (disk, node)
@@ -190,7 +162,7 @@ async fn a_log_moves_while_it_is_written_and_read() {
     assert_eq!(names(&disk, "/b"), ["t-0"]);
     let left = names(&disk, "/a");
     assert!(left.len() == 1 && left[0].starts_with("t-0.") && left[0].ends_with("-delete"));
-    let reported = node.reported.lock().clone();
+    let reported = node.parts.reported.lock().clone();
     let b = node.partition().dir().id().unwrap();
     assert_eq!(
         reported
@@ -265,14 +237,14 @@ fn a_redirected_move_is_queued_once_and_reports_its_new_destination() {
     let partition = node.partition();
     let work = partition.begin_file_flush().unwrap();
     assert!(node.step() && node.step());
-    assert_eq!(node.reported.lock().len(), 1);
+    assert_eq!(node.parts.reported.lock().len(), 1);
     node.alter("/m").unwrap();
     assert_eq!(node.partitions.mover().queue.lock().moves.len(), 1);
     partition.finish_flush(work.up_to, work.run());
     node.finish();
     assert_eq!(node.dir(), Path::new("/m"));
     assert_eq!(
-        node.reported.lock()[1].directory.0,
+        node.parts.reported.lock()[1].directory.0,
         partition.dir().id().unwrap().0
     );
 }
@@ -295,7 +267,7 @@ fn a_move_that_is_redirected_during_a_step_continues() {
     assert_eq!(node.dir(), Path::new("/a"));
     node.finish();
     assert_eq!(node.dir(), Path::new("/m"));
-    assert_eq!(node.reported.lock().len(), 1);
+    assert_eq!(node.parts.reported.lock().len(), 1);
 }
 
 #[test]
@@ -586,13 +558,13 @@ struct History {
 fn life(disk: &CrashStorage) -> History {
     let mut node = fresh(Arc::new(disk.clone()));
     let steps = disk.clone();
-    node.steps = Box::new(move || steps.steps());
+    node.parts.steps = Box::new(move || steps.steps());
     let mut promised = Vec::new();
-    let mut note = |node: &TestNode| {
+    let mut note = |node: &Node| {
         let durable = node.partition().offsets().high_watermark.0;
         promised.push((disk.steps(), durable));
     };
-    let write = |node: &TestNode, flush: bool| {
+    let write = |node: &Node, flush: bool| {
         drop(node.append(2));
         if flush {
             node.partition().flush();
@@ -623,8 +595,8 @@ fn life(disk: &CrashStorage) -> History {
         note(&node);
     }
     let mut images = vec![(0, node.image.clone())];
-    let reported = node.reported.lock().clone();
-    for (at, reported) in node.reported_at.lock().iter().zip(reported) {
+    let reported = node.parts.reported.lock().clone();
+    for (at, reported) in node.parts.reported_at.lock().iter().zip(reported) {
         let image = assigned(&images.last().unwrap().1, reported);
         images.push((*at, image));
     }
@@ -729,7 +701,7 @@ fn a_move_that_stops_after_it_was_reported_is_reverted() {
                 let reported: Vec<_> = batch.iter().map(|one| Some(one.directory)).collect();
                 assert_eq!(reported, [place("/a").id()], "it stays there");
             }
-            node.reported.lock().push(assignment);
+            node.parts.reported.lock().push(assignment);
             Ok(())
         };
         let context = MoveContext {
@@ -746,6 +718,7 @@ fn a_move_that_stops_after_it_was_reported_is_reverted() {
             mover.step(next, &context);
         }
         let reported: Vec<_> = node
+            .parts
             .reported
             .lock()
             .iter()

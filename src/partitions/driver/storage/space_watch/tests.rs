@@ -1,55 +1,40 @@
 //! Tests how partitions behave as a node's disk fills up.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
 use crate::partition::{Partition, ProduceError};
-use dohle_base::config::broker::Origin;
+use crate::testing::{ME, TestNode};
 use dohle_base::disk::fault::{ENOSPC, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId};
-use dohle_controller::MetadataDelta;
-use dohle_controller::testing::{cluster_of, make, topic};
-use dohle_log::LogManager;
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, PartitionId};
+use dohle_controller::testing::cluster_of;
 use dohle_log::test_log::batch;
 
-const ME: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
 
-struct TestNode {
+type Node = TestNode<Parts>;
+
+struct Parts {
     disk: FaultStorage,
-    config: BrokerConfig,
-    partitions: Partitions,
 }
 
 /// A node with a free space minimum of 1000 bytes, and a topic `t` with one partition.
-fn node() -> TestNode {
+fn node() -> Node {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
-    let storage: Arc<dyn Storage> = Arc::new(disk.clone());
-    let logs = LogManager::open(storage, vec![PathBuf::from("/a")]).unwrap();
-    let mut config = BrokerConfig::default();
-    config
-        .set_static("log.dirs.min.free.bytes", "1000", Origin::File)
-        .unwrap();
-    let partitions = Partitions::new(ME, Arc::new(logs), Vec::new(), 0);
-    let mut image = cluster_of(&[(1, None)]);
-    make(&mut image, vec![topic("t", 1, 1)]);
-    let whole = MetadataDelta::whole(&image);
-    partitions.apply(&image, &whole, &config, TimestampMs(0));
-    TestNode {
-        disk,
-        config,
-        partitions,
-    }
+    let mut node = TestNode::empty(Arc::new(disk.clone()), cluster_of(&[(1, None)]));
+    node.set_option("log.dirs.min.free.bytes", "1000");
+    node.create_topic("t", 1);
+    node.with(Parts { disk })
 }
 
-impl TestNode {
+impl Node {
     fn look(&self, usable: u64) -> Looked {
-        self.disk.set_space(100_000, usable);
-        look(&self.partitions, &self.config, SECOND)
+        self.parts.disk.set_space(100_000, usable);
+        look(&self.partitions, &self.config.load(), SECOND)
     }
 
     fn partition(&self) -> Arc<Partition> {
@@ -64,7 +49,7 @@ impl TestNode {
     }
 
     fn files(&self) -> Vec<String> {
-        let entries = self.disk.list(Path::new("/a/t-0")).unwrap();
+        let entries = self.parts.disk.list(Path::new("/a/t-0")).unwrap();
         entries.into_iter().map(|entry| entry.name).collect()
     }
 }
@@ -100,20 +85,16 @@ fn below_the_floor_producers_are_refused_and_then_coordinators_and_above_it_all_
 
 #[test]
 fn the_floor_is_changed_while_running() {
-    let mut node = node();
+    let node = node();
     node.look(500);
     node.append(AppendOrigin::Client).unwrap_err();
     for (name, value) in [("bytes", "0"), ("percent", "-1")] {
         let name = format!("log.dirs.min.free.{name}");
-        node.config
-            .set_static(&name, value, Origin::CommandLine)
-            .unwrap();
+        node.set_option(&name, value);
     }
     node.look(500);
     node.append(AppendOrigin::Client).unwrap();
-    node.config
-        .set_static("log.dirs.min.free.percent", "1", Origin::CommandLine)
-        .unwrap();
+    node.set_option("log.dirs.min.free.percent", "1");
     assert!(node.look(900).became_full);
 }
 
@@ -160,7 +141,7 @@ fn a_full_directory_frees_reclaimable_space_immediately() {
 fn a_write_that_finds_the_disk_full_is_refused_and_the_next_one_goes_through() {
     let node = node();
     node.append(AppendOrigin::Client).unwrap();
-    node.disk.room(7);
+    node.parts.disk.room(7);
     let refused = node.append(AppendOrigin::Client).unwrap_err();
     assert_eq!(refused.code(), ErrorCode::KafkaStorageError);
     let ProduceError::Append(error) = refused else {
@@ -168,7 +149,7 @@ fn a_write_that_finds_the_disk_full_is_refused_and_the_next_one_goes_through() {
     };
     assert!(error.client_message().unwrap().contains("full"));
     assert!(node.partition().is_online());
-    node.disk.heal();
+    node.parts.disk.heal();
     assert_eq!(node.append(AppendOrigin::Client).unwrap(), Offset(1));
 }
 
@@ -177,12 +158,12 @@ fn a_write_that_finds_the_disk_full_is_refused_and_the_next_one_goes_through() {
 fn a_flush_without_room_to_begin_is_tried_again_and_is_no_failure() {
     let node = node();
     node.append(AppendOrigin::Client).unwrap();
-    node.disk.fail("/a/t-0", Op::Open, ENOSPC);
+    node.parts.disk.fail("/a/t-0", Op::Open, ENOSPC);
     let partition = node.partition();
     partition.flush();
     assert!(partition.is_online());
     assert_eq!(partition.offsets().high_watermark, Offset::ZERO);
-    node.disk.heal();
+    node.parts.disk.heal();
     partition.flush();
     assert_eq!(partition.offsets().high_watermark, Offset(1));
 }
@@ -203,7 +184,7 @@ fn a_log_that_cannot_be_settled_does_not_pass_for_settled() {
     partition.finish_journal(part.up_to);
     assert_eq!(partition.offsets().high_watermark, Offset(2));
     partition.become_led(ME, LeaderEpoch(1), ME);
-    node.disk.fail_times("/a/t-0", Op::Open, ENOSPC, 1);
+    node.parts.disk.fail_times("/a/t-0", Op::Open, ENOSPC, 1);
     assert!(partition.begin_release().is_err() && partition.is_online());
     let work = partition.begin_release().unwrap().unwrap();
     assert_eq!(work.up_to.offset, Offset(2));
@@ -213,7 +194,7 @@ fn a_log_that_cannot_be_settled_does_not_pass_for_settled() {
 fn a_sync_without_room_is_a_failure_all_the_same() {
     let node = node();
     node.append(AppendOrigin::Client).unwrap();
-    node.disk.fail("/a/t-0", Op::Sync, ENOSPC);
+    node.parts.disk.fail("/a/t-0", Op::Sync, ENOSPC);
     node.partition().flush();
     assert!(!node.partition().is_online());
 }

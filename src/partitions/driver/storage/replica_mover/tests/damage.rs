@@ -7,7 +7,7 @@ use dohle_base::disk::storage::OpenMode;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_log::test_log::read_bytes;
 
-impl ReplicaSource for TestNode {
+impl ReplicaSource for Node {
     fn replicas(&self) -> Vec<NodeId> {
         vec![NodeId(2)]
     }
@@ -24,7 +24,7 @@ impl ReplicaSource for TestNode {
 }
 
 /// Two nodes with the same three batches. The second batch is damaged on the first node.
-fn damaged_and_intact() -> [(FaultStorage, TestNode); 2] {
+fn damaged_and_intact() -> [(FaultStorage, Node); 2] {
     let nodes = [memory(), memory()];
     for (_, node) in &nodes {
         (0..3).for_each(|_| drop(node.append(1)));

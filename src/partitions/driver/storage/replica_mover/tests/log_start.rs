@@ -4,7 +4,7 @@ use super::*;
 use dohle_controller::PartitionState;
 use dohle_controller::deleted_records::DeletedRecords;
 
-fn ten_records() -> (CrashStorage, TestNode) {
+fn ten_records() -> (CrashStorage, Node) {
     let disk = CrashStorage::default();
     let node = fresh(Arc::new(disk.clone()));
     (0..2).for_each(|_| drop(node.append(5)));
@@ -12,7 +12,7 @@ fn ten_records() -> (CrashStorage, TestNode) {
     (disk, node)
 }
 
-fn delete_seven(node: &TestNode) {
+fn delete_seven(node: &Node) {
     node.partition()
         .with_log(|log| log.delete_records_before(Offset(7)))
         .unwrap();
@@ -58,7 +58,7 @@ fn a_crash_during_a_move_keeps_the_log_start() {
         .checkpoint_dir(CheckpointKind::LogStartOffset, Path::new("/a"));
     let from = disk.steps();
     node.finish();
-    let image = assigned(&node.image, node.reported.lock().remove(0));
+    let image = assigned(&node.image, node.parts.reported.lock().remove(0));
     for step in from..=disk.steps() {
         assert_eq!(start_after_crash(&disk, step, &image), 7, "step {step}");
     }
