@@ -19,7 +19,7 @@ const FORM: &str = "grant_type=client_credentials";
 fn start_provider() -> (u16, String) {
     let Identity { certificate, key } = Identity::self_signed("provider", "localhost");
     let (chain, key) = (vec![certificate.der().clone()], key.serialize_der());
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
