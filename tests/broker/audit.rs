@@ -10,9 +10,10 @@ use dohle::Embedded;
 use dohle_base::error::ErrorCode;
 use dohle_broker::Broker;
 use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, To};
-use dohle_protocol::messages::{self as k, StrBytes, TopicName};
+use dohle_protocol::messages::{self as k, TopicName};
 use dohle_security::http_login::basic;
 use dohle_testkit::certificates::Identity;
+use dohle_testkit::messages::text;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
@@ -108,10 +109,6 @@ fn assert_each_once(events: &[Value], patterns: &Value) {
 
 fn topic(name: &str) -> Value {
     json!({"type": "TOPIC", "name": name})
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 async fn create(client: &Client, to: To, names: &[&str]) -> i16 {

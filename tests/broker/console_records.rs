@@ -7,7 +7,7 @@ use dohle_broker::Broker;
 use dohle_client::log_position::Moment;
 use dohle_client::{Client, NewRecord, Producer, ProducerOptions, Range};
 use dohle_controller::command::{
-    Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic, CreateTopics,
+    Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic,
 };
 use serde_json::{Value, json};
 
@@ -35,11 +35,7 @@ async fn create_topic(broker: &Broker, configs: &[(&str, &str)]) {
             value: Some((*value).into()),
         });
     }
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
-    broker.node.submit(command).await.unwrap();
+    crate::create_topics(broker, vec![topic]).await;
     for partition in 0..3 {
         let path = format!("/topics/t/messages?partition={partition}");
         await_text(broker, &path, "", "200 OK").await;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use dohle::Embedded;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_broker::Broker;
-use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics, MarkBrokers};
+use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, MarkBrokers};
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::{Operation, ResourceType};
@@ -101,11 +101,7 @@ pub(crate) async fn create(broker: &Broker, names: &[&str]) {
     let topics = names
         .iter()
         .map(|name| CreatableTopic::with_defaults(*name));
-    let command = Command::CreateTopics(CreateTopics {
-        topics: topics.collect(),
-        validate_only: false,
-    });
-    broker.node.submit(command).await.unwrap();
+    crate::create_topics(broker, topics.collect()).await;
 }
 
 async fn create_with_table(broker: &Broker, name: &str) {
@@ -148,7 +144,12 @@ async fn check_catalog(broker: &Broker) {
     expect("DELETE *", "p", 403, "read-only").await;
 }
 
-async fn allow_bob(broker: &Broker, operation: Operation, resource: ResourceType, name: &str) {
+pub(crate) async fn allow_bob(
+    broker: &Broker,
+    operation: Operation,
+    resource: ResourceType,
+    name: &str,
+) {
     let acls = SecurityCommand::CreateAcls(vec![Acl {
         resource,
         pattern: PatternType::Literal,

@@ -5,11 +5,10 @@ use std::time::{Duration, Instant};
 
 use dohle_broker::Broker;
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use dohle_controller::command::{Command, CreatableTopic, CreateTopics};
+use dohle_controller::command::{Command, CreatableTopic};
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_host::monotonic_clock;
 use dohle_node::clients::client_quotas::Used;
-use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::http_login::basic;
 use dohle_security::quota::{Limit, QuotaKey};
 use dohle_security::{Operation, Principal, ResourceType};
@@ -19,6 +18,7 @@ use tokio::net::TcpStream;
 
 use crate::TestNode;
 use crate::console_actions::open;
+use crate::http_names::allow_bob;
 
 pub(crate) const LOGINS: [&str; 3] = [
     "listeners=SASL_PLAINTEXT://127.0.0.1:0",
@@ -45,11 +45,7 @@ async fn start(options: &[&str]) -> TestNode {
     let options = common.iter().chain(options);
     let options: Vec<_> = options.map(|pair| pair.split_once('=').unwrap()).collect();
     let broker = TestNode::start(&options);
-    let topics = Command::CreateTopics(CreateTopics {
-        topics: vec![CreatableTopic::with_defaults("t")],
-        validate_only: false,
-    });
-    broker.node.submit(topics).await.unwrap();
+    crate::create_topics(&broker, vec![CreatableTopic::with_defaults("t")]).await;
     broker
 }
 
@@ -81,16 +77,7 @@ async fn allow(broker: &Broker, operation: Operation, resource: ResourceType) {
         ResourceType::Cluster => "kafka-cluster",
         _ => "t",
     };
-    let acls = SecurityCommand::CreateAcls(vec![Acl {
-        resource,
-        pattern: PatternType::Literal,
-        name: name.to_owned(),
-        principal: "User:bob".to_owned(),
-        host: "*".to_owned(),
-        operation,
-        permission: Permission::Allow,
-    }]);
-    broker.node.submit(Command::Security(acls)).await.unwrap();
+    allow_bob(broker, operation, resource, name).await;
 }
 
 async fn limit(broker: &Broker, key: &str, limit: f64) {

@@ -48,11 +48,20 @@ use std::time::Duration;
 
 use dohle::Embedded;
 use dohle_broker::Broker;
+use dohle_controller::command::{Command, CreatableTopic, CreateTopics};
 use dohle_testkit::kafka::Connection;
 
 /// The timeout is shorter than the long polls that tests expect the broker to interrupt.
 fn connect(address: SocketAddr) -> Connection {
     Connection::open(&address.to_string(), Duration::from_secs(20)).unwrap()
+}
+
+async fn create_topics(broker: &Broker, topics: Vec<CreatableTopic>) {
+    let command = Command::CreateTopics(CreateTopics {
+        topics,
+        validate_only: false,
+    });
+    broker.node.submit(command).await.unwrap();
 }
 
 /// A single embedded broker, with access to its internals.

@@ -4,11 +4,11 @@ use dohle::Embedded;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_broker::Broker;
 use dohle_client::{NewRecord, Producer, ProducerOptions};
-use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics};
+use dohle_controller::command::{ConfigEntry, CreatableTopic};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record::Header;
 use dohle_protocol::record_batch::BatchBuilder;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use dohle_testkit::{http, wait};
 
 use crate::TestNode;
 use crate::http_names::create;
@@ -55,11 +55,7 @@ async fn every_broker_serves_the_writes_of_the_others_and_validates_records() {
         name: "confluent.value.schema.validation".into(),
         value: Some("true".into()),
     });
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
-    broker(1).node.submit(command).await.unwrap();
+    crate::create_topics(broker(1), vec![topic]).await;
     let client = broker(1).node.client().unwrap();
     for (value, is_valid) in [
         (Some(&b"\0\0\0\0\x01\x02"[..]), true),
@@ -152,11 +148,7 @@ async fn validating(subject: &str, schema: &str, options: &[(&str, &str)]) -> Te
             value: Some((*value).into()),
         });
     }
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
-    broker.node.submit(command).await.unwrap();
+    crate::create_topics(&broker, vec![topic]).await;
     // Waits for the leader with a batch that is never appended.
     for _ in 0..600 {
         if error_of(&broker, &[&b"text"[..]]) == INVALID_RECORD {
@@ -244,31 +236,20 @@ async fn a_batch_of_costly_values_is_rejected() {
     // An array of 2^20 nulls.
     let value: &[u8] = b"\0\0\0\0\x01\x80\x80\x80\x01\0";
     assert_eq!(error_of(&broker, &[value]), 0);
-    assert_eq!(
-        error_of(&broker, &vec![value; 40_000]).await,
-        INVALID_RECORD
-    );
+    assert_eq!(error_of(&broker, &vec![value; 40_000]), INVALID_RECORD);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_second_port_serves_only_the_registry() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap().to_string();
-    drop(free);
+#[test]
+fn the_second_port_serves_only_the_registry() {
+    let address = crate::process::free_address();
     let _broker = TestNode::start(&[("schema.registry.listen", address.as_str())]);
     for (path, status) in [
         ("/subjects", "200"),
         ("/metrics", "404"),
         ("/console", "404"),
     ] {
-        let mut stream = tokio::net::TcpStream::connect(address.as_str())
-            .await
-            .unwrap();
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
+        let request = http::encode(&format!("GET {path}"), "", "");
+        let response = http::exchange(&address, &request, wait::SOON).unwrap();
         assert_eq!(response.split(' ').nth(1), Some(status), "{response}");
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use dohle::Embedded;
 use dohle_base::types::{AppendOrigin, Offset, PartitionId};
 use dohle_broker::Broker;
-use dohle_controller::command::{Command, CreatableTopic, CreateTopics};
+use dohle_controller::command::CreatableTopic;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 
@@ -16,11 +16,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(28);
 /// Creates a topic with one partition per broker, and commits a record that needs a leased receive buffer to each.
 pub(crate) async fn create_and_write(brokers: [&Broker; 3], name: &str) {
     let topics = vec![CreatableTopic::with_defaults(name)];
-    let create = Command::CreateTopics(CreateTopics {
-        topics,
-        validate_only: false,
-    });
-    brokers[0].node.submit(create).await.unwrap();
+    crate::create_topics(brokers[0], topics).await;
     for index in (0..3).map(PartitionId) {
         let leader = brokers[0]
             .node

@@ -8,11 +8,11 @@ use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::dohle::rdkafka;
 use super::groups::{Group, fill};
 use super::records::base_ms;
 use super::{OnBroker, Run, Test};
 use crate::broker::Broker;
-use crate::client::{CLIENTS, Client};
 use crate::wire::{Blob, Incoming, Outgoing};
 
 pub fn listed() -> Vec<Test> {
@@ -34,13 +34,6 @@ const EAGER: &[&str] = &[
 ];
 
 const KEYS: usize = 50;
-
-fn rdkafka() -> Result<&'static Client> {
-    CLIENTS
-        .iter()
-        .find(|client| client.name == "rdkafka")
-        .context("no rdkafka")
-}
 
 /// The value of a partition's gauge.
 fn gauge(broker: &Broker, name: &str, topic: &str) -> Result<f64> {

@@ -33,7 +33,7 @@ fn spoiled(_shared: &str) -> Result<()> {
 }
 
 /// A request frame with a correct length prefix.
-pub(super) fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
+fn frame(api: i16, version: i16, body: &[u8]) -> Vec<u8> {
     Header::new(api, version).frame(body)
 }
 
