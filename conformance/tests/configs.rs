@@ -3,6 +3,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what is wrong by failing")]
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 
 // Links the services, which declare some of the options.
@@ -114,40 +115,38 @@ fn spec(kind: &str, name: &str) -> Option<&'static OptionSpec> {
     }
 }
 
-/// dohle's result of validating the same value.
-fn dohle(base: &BrokerConfig, verdict: &Verdict) -> Result<String, String> {
-    let Verdict {
-        kind, name, value, ..
-    } = verdict;
-    let set = ConfigOverrides::from([(name, value.as_str())]);
-    let (checked, entries) = match kind.as_str() {
-        "topic" => (
-            config::topic::validate(&set).and_then(|()| config::topic::validate_beside(base, &set)),
-            describe::topic(base, &set),
-        ),
-        "group" => (
-            config::group::validate(base, &set),
-            config::group::describe(base, &set),
-        ),
+fn validate(base: &BrokerConfig, verdict: &Verdict) -> Result<(), String> {
+    let set = ConfigOverrides::from([(&verdict.name, verdict.value.as_str())]);
+    let checked = match verdict.kind.as_str() {
+        "topic" => {
+            config::topic::validate(&set).and_then(|()| config::topic::validate_beside(base, &set))
+        }
+        "group" => config::group::validate(base, &set),
+        kind => config::broker::validate_overrides(base, &set, kind == "broker"),
+    };
+    checked.map_err(|error| error.to_string())
+}
+
+/// An accepted value, as DescribeConfigs returns it.
+fn described(base: &BrokerConfig, kind: &str, verdict: &Verdict) -> String {
+    let name = &verdict.name;
+    let set = ConfigOverrides::from([(name, verdict.value.as_str())]);
+    let entries = match kind {
+        "topic" => describe::topic(base, &set),
+        "group" => config::group::describe(base, &set),
         _ => {
-            let is_one = kind == "broker";
-            config::broker::validate_overrides(base, &set, is_one)
-                .map_err(|error| error.to_string())?;
             let changed = base.with_dynamic(&ConfigOverrides::new(), &set);
             let mut entries = describe::broker(&changed);
             // Clients never receive a sensitive value. Substitute the stored one, to compare it with the recording.
             for entry in entries.iter_mut().filter(|entry| entry.is_sensitive) {
-                assert_eq!(entry.value, None, "{name} is told");
+                assert_eq!(entry.value, None, "{name} is revealed");
                 entry.value = changed.get(&entry.name);
             }
-            (Ok(()), entries)
+            entries
         }
     };
     let shown = entries.into_iter().find(|entry| entry.name == *name);
-    match checked {
-        Ok(()) => Ok(shown.and_then(|entry| entry.value).unwrap_or_default()),
-        Err(error) => Err(error.to_string()),
-    }
+    shown.and_then(|entry| entry.value).unwrap_or_default()
 }
 
 #[test]
@@ -156,11 +155,22 @@ fn options_take_and_refuse_what_kafkas_do_in_its_words() {
     assert!(verdicts.len() > 20_000);
     let mut wrong = Vec::new();
     let base = BrokerConfig::default();
+    // Describing all options is slow, and per-broker and cluster-wide values share the result.
+    let mut shown = BTreeMap::<_, String>::new();
     for verdict in &verdicts {
         if OTHERWISE.iter().any(|(name, _)| *name == verdict.name) {
             continue;
         }
-        let told = dohle(&base, verdict);
+        let kind = match verdict.kind.as_str() {
+            kind @ ("topic" | "group") => kind,
+            _ => "broker",
+        };
+        let told = validate(&base, verdict).map(|()| {
+            let entry = shown.entry((kind, &verdict.name, &verdict.value));
+            entry
+                .or_insert_with(|| described(&base, kind, verdict))
+                .clone()
+        });
         let is_here = spec(&verdict.kind, &verdict.name).is_some();
         let agrees = match (&verdict.kafka, &told) {
             (Ok(kafka), Ok(told)) => kafka == told || !is_here,

@@ -92,9 +92,10 @@ fn hostile(_shared: &str) -> Result<()> {
     }
     let before = broker.resident_bytes()?;
     let mut random = StdRng::seed_from_u64(11);
+    let inputs = hostile_inputs();
     for _ in 0..100 {
-        for (_, bytes) in hostile_inputs() {
-            let _ = throw(&address, &bytes);
+        for (_, bytes) in &inputs {
+            let _ = throw(&address, bytes);
             // Also send truncated input, and leave the connection open.
             let mut stream = TcpStream::connect(&address)?;
             let cut = random.random_range(0..=bytes.len());

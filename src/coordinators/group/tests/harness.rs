@@ -331,13 +331,17 @@ impl Harness {
         }
     }
 
-    /// Like `check`, but slower. Also verifies that the log matches the hard state, and that a Stable group's stored state matches what its
-    /// members received.
+    /// Replays the whole log, and compares the result with the hard state.
     pub fn check_against_log(&self) {
         let rebuilt = self.rebuilt();
         assert_eq!(self.hard, rebuilt);
         // The live state's offsets view was updated record by record, whereas the rebuilt state's view is built from the offset store.
         assert_eq!(self.hard.offsets(), rebuilt.offsets());
+        self.check_stable_groups();
+    }
+
+    /// A Stable group's stored state must match what its members received.
+    pub fn check_stable_groups(&self) {
         if self.uncommitted {
             return;
         }

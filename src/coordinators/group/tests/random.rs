@@ -66,6 +66,7 @@ impl World {
     }
 
     fn step(&mut self) {
+        let logged = self.harness.log.len();
         let client = self.random.random_range(0..self.clients.len());
         match self.random.random_range(0..1_000) {
             0..800 => self.act(client),
@@ -84,7 +85,12 @@ impl World {
             _ => self.repeat_join(client),
         }
         self.take_events();
-        self.harness.check_against_log();
+        // Only an append changes the hard state.
+        if self.harness.log.len() == logged {
+            self.harness.check_stable_groups();
+        } else {
+            self.harness.check_against_log();
+        }
         for ((group, partition), offset) in &self.committed {
             let known = self.harness.hard.offsets().get(group, "t", *partition);
             assert!(known.unwrap().value.offset.0 >= *offset, "a commit is lost");

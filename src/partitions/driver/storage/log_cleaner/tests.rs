@@ -326,7 +326,7 @@ impl Node {
 
     fn wait_for(&self, is_so: impl Fn(&State) -> bool) {
         while !is_so(&self.parts.cleaner.state.lock()) {
-            std::thread::yield_now();
+            std::thread::sleep(Duration::from_millis(1));
         }
     }
 }
@@ -347,7 +347,7 @@ fn workers_come_and_go_with_the_options() {
     fill(&partition, 60);
     node.set("log.cleaner.backoff.ms", "9223372036854775806");
     while partition.with_log(|log| log.cleaner_checkpoint()).is_none() {
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
     node.parts.cleaner.stop();
     supervisor.join().unwrap();
@@ -372,7 +372,7 @@ fn a_stop_ends_a_cleaning_that_waits_for_its_rate() {
     };
     // Wait for the throttle's first rate check, which then finds the limit far exceeded.
     while node.parts.cleaner.started.elapsed() < Duration::from_millis(300) {
-        std::thread::yield_now();
+        std::thread::sleep(Duration::from_millis(1));
     }
     *node.parts.cleaner.throttle.lock() = {
         let mut throttle = Throttle::default();
