@@ -201,7 +201,7 @@ impl Evidence {
 const HEAD: &str = "\
 # What backs each API
 
-Written by `DOHLE_BLESS=1 cargo test -p conformance --test matrix`; the same test fails when a version is served that has no golden bytes or is asked for in no script.
+Written by `DOHLE_BLESS=1 cargo test -p conformance matrix`; the same test fails when a version is served that has no golden bytes or is asked for in no script.
 
 * **golden**: request and response of this version, as Apache Kafka 4.4.0's serializer writes them, are read and written to the same bytes.
 * **differential** (requests): Apache Kafka 4.4.0 answered requests of this version, in `scripts` or in `golden/produce-4.4.0.tsv.gz`, and dohle answers the same but where a difference is named below.
