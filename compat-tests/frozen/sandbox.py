@@ -19,7 +19,7 @@ OFFSETS = [kind + node for kind in (0, 100, 200) for node in range(1, 7)]
 
 
 def reserve_ports() -> tuple[socket.socket, int]:
-    """Claims a block in the same way as ../src/ports.rs."""
+    """Claims a block in the same way as src/testing/testkit/ports.rs."""
     for first in range(10_000, 32_400, 300):
         with contextlib.suppress(OSError):
             # Round numbers also occur as option values, which must not be masked.
