@@ -9,12 +9,13 @@ use std::path::{Path, PathBuf};
 
 use crate::app::App;
 use crate::chance::Chance;
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::{CrashOutcome, new_disk};
 use crate::history::{Property, Violation, violated};
 use crate::plan::{Fault, InitialCluster, Plan};
 use crate::run::Run;
 use crate::server::DIR;
 use crate::world::{Event, World};
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
@@ -205,7 +206,7 @@ impl World {
         for node in self.nodes() {
             self.crash(node, CrashOutcome::Everything);
         }
-        let disk = SimDisk::default();
+        let disk = new_disk();
         disk.create_dir_all(Path::new(DIR)).expect("the disk works");
         for (path, bytes) in copy {
             write_atomically(&disk, &path, &bytes).expect("the disk works");
@@ -243,7 +244,7 @@ impl World {
             return Ok(());
         }
         let dir = Path::new(DIR);
-        let attempt = |disk: &SimDisk| {
+        let attempt = |disk: &CrashStorage| {
             let inspection = inspect(disk, dir)?;
             repair(disk, dir, &inspection, Source::Peers).map(|_| inspection)
         };
@@ -257,9 +258,9 @@ impl World {
             }
         }
         if self.chance.permille(200) {
-            disk.stop_after(self.chance.below(40) as usize);
+            disk.fail_after(Some(self.chance.below(40) as usize));
             let _ = attempt(&disk);
-            disk = disk.after_crash(CrashOutcome::Some, &mut self.chance);
+            disk = CrashOutcome::Some.apply(&disk, &mut self.chance);
             self.server(node).disk = disk.clone();
         }
         let inspection = match attempt(&disk) {

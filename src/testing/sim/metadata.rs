@@ -11,11 +11,11 @@ use std::path::Path;
 
 use crate::app::{self, App};
 use crate::chance::Chance;
-use crate::disk::SimDisk;
 use crate::history::RequestId;
 use crate::plan::{Fault, InitialCluster, Plan};
 use crate::server::{DIR, Running};
 use crate::world::World;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::FormatCluster;
 use dohle_controller::testing::{CLUSTER_ID, decided};
@@ -133,7 +133,7 @@ fn format_cluster(mark: Option<u64>) -> Command {
 }
 
 /// The state after every proposal on the disk, committed or not.
-fn stored_state(disk: &SimDisk) -> App {
+fn stored_state(disk: &CrashStorage) -> App {
     let found = inspect(disk, Path::new(DIR)).unwrap();
     let mut app = match &found.snapshot {
         Some(body) => App::from_snapshot(found.recovered.snapshot, body).unwrap(),

@@ -14,8 +14,9 @@ use uuid::Uuid;
 use crate::app::App;
 use crate::chance::Chance;
 use crate::clients::ClientOperation;
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::{CrashOutcome, new_disk};
 use crate::history::RequestId;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
@@ -31,11 +32,11 @@ pub(crate) struct Server {
     pub(crate) node: NodeId,
     /// The disk's directory id, which changes when the disk is wiped.
     pub(crate) directory: Uuid,
-    pub(crate) disk: SimDisk,
+    pub(crate) disk: CrashStorage,
     /// The cluster mark on this disk, once the node has applied it.
     pub(crate) founding: Option<u64>,
     /// The disks that were removed from this node, as they were at the time.
-    pub(crate) shelf: Vec<(Uuid, SimDisk)>,
+    pub(crate) shelf: Vec<(Uuid, CrashStorage)>,
     /// The node does not start before this time.
     pub(crate) away_until: u64,
     /// Whether the node verifies its files and its history, as the current release does. If false, it models an earlier release.
@@ -96,7 +97,7 @@ impl Server {
         Self {
             node,
             directory: Uuid::from_u64_pair(chance.next(), chance.next()),
-            disk: SimDisk::default(),
+            disk: new_disk(),
             founding: None,
             shelf: Vec::new(),
             away_until: 0,
@@ -181,18 +182,20 @@ impl Server {
     pub(crate) fn crash(&mut self, outcome: CrashOutcome, chance: &mut Chance) {
         if let Some(mut running) = self.running.take() {
             if chance.permille(500) {
-                self.disk.stop_after(chance.below(16) as usize);
+                self.disk.fail_after(Some(chance.below(16) as usize));
                 running.write_on();
             }
-            self.disk = self.disk.after_crash(outcome, chance);
+            self.disk = outcome.apply(&self.disk, chance);
         }
         self.paused_until = 0;
     }
 
     pub(crate) fn wipe(&mut self, chance: &mut Chance) {
         self.crash(CrashOutcome::Nothing, chance);
-        self.shelf
-            .push((self.directory, std::mem::take(&mut self.disk)));
+        self.shelf.push((
+            self.directory,
+            std::mem::replace(&mut self.disk, new_disk()),
+        ));
         self.directory = Uuid::from_u64_pair(chance.next(), chance.next());
         self.founding = None;
     }

@@ -1,4 +1,4 @@
-//! A test disk that records its history and can produce the state that a crash at any point would have left.
+//! The test disk of all crash tests and simulations. Its files are in memory.
 //!
 //! Every change is one step. A crash keeps everything that was synced and a random part of the rest. Unsynced data survives sector by
 //! sector, and a file may be longer than its contents. Unsynced directory changes survive in order or not at all. Each top-level directory
@@ -14,6 +14,8 @@
     reason = "test code"
 )]
 
+mod medium;
+
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
@@ -22,10 +24,22 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use self::medium::{Change, DirOperation, Inode, Medium, Names, Step, Survives, disk_of};
 use super::memory::MemStorage;
 use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
 
-const SECTOR_BYTES: usize = 512;
+/// The variants of the disk.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum DiskModel {
+    /// Records every step, for `after_crash` and `syncs`.
+    #[default]
+    Recorded,
+    /// A power failure can leave a renamed file under both names.
+    TornRenames,
+    /// A directory sync covers all directories of its disk, `create_dir_all` is always one step, and `file_system` is unsupported. The simulator's
+    /// pinned seeds depend on these details.
+    Simulated,
+}
 
 /// Which unflushed writes survive a crash.
 #[derive(Debug, Clone, Copy)]
@@ -38,7 +52,7 @@ pub enum CrashOutcome {
 
 impl CrashOutcome {
     /// Whether the next unsynced change survives.
-    fn strikes(&mut self) -> bool {
+    pub fn survives(&mut self) -> bool {
         match self {
             CrashOutcome::Nothing => false,
             CrashOutcome::Everything => true,
@@ -53,110 +67,17 @@ impl CrashOutcome {
     }
 }
 
-#[derive(Debug, Clone)]
-enum Change {
-    Write(usize, Vec<u8>),
-    Truncate(usize),
-    SyncData,
-    /// The writes since the last sync never reach the disk.
-    FailWriteback,
-}
-
-#[derive(Debug, Clone)]
-enum DirOperation {
-    Link(PathBuf, usize),
-    MakeDir(PathBuf),
-    Rename(PathBuf, PathBuf),
-    RemoveFile(PathBuf),
-    RemoveDir(PathBuf),
-}
-
-#[derive(Debug, Clone)]
-enum Step {
-    Content(usize, Change),
-    Naming(DirOperation),
-    SyncDir(PathBuf),
-    SyncAll,
-}
-
 #[derive(Debug, Default, Clone)]
-struct Names {
-    files: BTreeMap<PathBuf, usize>,
-    dirs: std::collections::BTreeSet<PathBuf>,
-}
-
-impl Names {
-    fn apply(&mut self, naming: &DirOperation) {
-        let moved = |path: &Path, from: &Path, to: &Path| {
-            path.strip_prefix(from).ok().map(|rest| {
-                if rest == Path::new("") {
-                    to.to_owned()
-                } else {
-                    to.join(rest)
-                }
-            })
-        };
-        match naming {
-            DirOperation::Link(path, inode) => {
-                self.files.insert(path.clone(), *inode);
-            }
-            DirOperation::MakeDir(path) => {
-                self.dirs.insert(path.clone());
-            }
-            DirOperation::Rename(from, to) => {
-                if from != to && self.files.contains_key(from) {
-                    self.files.remove(to);
-                }
-                let files = std::mem::take(&mut self.files);
-                for (path, inode) in files {
-                    let path = moved(&path, from, to).unwrap_or(path);
-                    self.files.insert(path, inode);
-                }
-                let dirs = std::mem::take(&mut self.dirs);
-                self.dirs = dirs
-                    .into_iter()
-                    .map(|path| moved(&path, from, to).unwrap_or(path))
-                    .collect();
-            }
-            DirOperation::RemoveFile(path) => {
-                self.files.remove(path);
-            }
-            DirOperation::RemoveDir(dir) => {
-                self.files.retain(|path, _| !path.starts_with(dir));
-                self.dirs.retain(|path| !path.starts_with(dir));
-            }
-        }
-    }
-}
-
-impl DirOperation {
-    fn path(&self) -> &Path {
-        match self {
-            DirOperation::Link(path, _)
-            | DirOperation::MakeDir(path)
-            | DirOperation::Rename(path, _)
-            | DirOperation::RemoveFile(path)
-            | DirOperation::RemoveDir(path) => path,
-        }
-    }
-
-    fn touches(&self, dir: &Path) -> bool {
-        let in_dir = |path: &PathBuf| path.parent() == Some(dir);
-        match self {
-            DirOperation::Link(path, _)
-            | DirOperation::MakeDir(path)
-            | DirOperation::RemoveFile(path)
-            | DirOperation::RemoveDir(path) => in_dir(path),
-            DirOperation::Rename(from, to) => in_dir(from) || in_dir(to),
-        }
-    }
-}
-
-#[derive(Debug, Default)]
 struct Disk {
+    model: DiskModel,
+    /// The names and contents that the running machine sees.
     names: Names,
     contents: Vec<Vec<u8>>,
-    steps: Vec<Step>,
+    medium: Medium,
+    steps: usize,
+    history: Vec<Step>,
+    /// A file sync has failed because of `fails_after`.
+    has_failed_sync: bool,
     /// The step from which the disk fails every change.
     fails_after: Option<usize>,
     /// The number of calls of any kind, including reads.
@@ -171,12 +92,13 @@ struct Disk {
 
 impl Disk {
     fn fail_writeback(&mut self, inode: usize) {
-        let changes = changes_of(&self.steps, inode);
-        let last = changes
+        if self.medium.inodes[inode]
+            .unsynced
             .iter()
-            .rfind(|change| !matches!(change, Change::Truncate(_)));
-        if let Some(Change::Write(..)) = last {
-            self.steps.push(Step::Content(inode, Change::FailWriteback));
+            .any(Change::is_write)
+        {
+            self.steps += 1;
+            self.apply(Step::FailWriteback(inode));
             self.failed.insert(inode, true);
             self.has_unreported_error = true;
         }
@@ -184,80 +106,106 @@ impl Disk {
 
     /// A file's contents on the disk, once its dirty pages are written.
     fn stored(&self, inode: usize) -> Vec<u8> {
-        surviving_bytes(&self.steps, inode, &mut CrashOutcome::Everything)
+        self.medium.inodes[inode].surviving_bytes(&mut || true)
+    }
+
+    fn count_step(&mut self) -> io::Result<()> {
+        if self.fails_after.is_some_and(|limit| self.steps >= limit) {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        self.steps += 1;
+        Ok(())
     }
 
     fn step(&mut self, step: Step) -> io::Result<()> {
-        if self
-            .fails_after
-            .is_some_and(|limit| self.steps.len() >= limit)
-        {
-            return Err(io::Error::other("the disk has failed"));
-        }
-        match &step {
-            Step::Content(inode, change) => {
-                change.apply(&mut self.contents[*inode], &mut CrashOutcome::Everything)
-            }
-            Step::Naming(naming) => self.names.apply(naming),
-            Step::SyncDir(_) | Step::SyncAll => {}
-        }
-        self.steps.push(step);
+        self.count_step()?;
+        self.apply(step);
         Ok(())
     }
-}
 
-impl Change {
-    fn apply(&self, to: &mut Vec<u8>, outcome: &mut CrashOutcome) {
-        match self {
-            Change::SyncData | Change::FailWriteback => {}
-            Change::Truncate(len) => {
-                if outcome.strikes() {
-                    to.resize(*len, 0);
-                }
-            }
-            Change::Write(position, bytes) => {
-                let mut at = *position;
-                let mut rest = bytes.as_slice();
-                // The new length may have reached the disk without the data.
-                if outcome.strikes() && to.len() < at + rest.len() {
-                    to.resize(at + rest.len(), 0);
-                }
-                while !rest.is_empty() {
-                    let len = (SECTOR_BYTES - at % SECTOR_BYTES).min(rest.len());
-                    let (sector, behind) = rest.split_at(len);
-                    if outcome.strikes() {
-                        if to.len() < at + len {
-                            to.resize(at + len, 0);
-                        }
-                        to[at..at + len].copy_from_slice(sector);
-                    }
-                    at += len;
-                    rest = behind;
-                }
-            }
+    fn change_name(&mut self, path: &Path, operation: DirOperation) -> io::Result<()> {
+        self.step(Step::Naming(path.to_owned(), operation))
+    }
+
+    fn apply(&mut self, step: Step) {
+        match &step {
+            Step::Content(inode, change) => change.apply(&mut self.contents[*inode]),
+            Step::Naming(path, operation) => self.names.apply(path, operation),
+            _ => {}
         }
+        if self.model == DiskModel::Recorded {
+            self.history.push(step.clone());
+        }
+        self.medium.apply(step);
+    }
+
+    fn restart(&self, keeps_cache: bool, survives: Survives<'_>) -> CrashStorage {
+        let names = self
+            .medium
+            .surviving_names(self.model == DiskModel::Simulated, survives);
+        let mut after = Self {
+            model: self.model,
+            ..Self::default()
+        };
+        for (path, &inode) in names.ordered_files() {
+            let before = &self.medium.inodes[inode];
+            let durable = before.surviving_bytes(survives);
+            after.names.files.insert(path.clone(), after.contents.len());
+            after.contents.push(
+                if keeps_cache {
+                    &self.contents[inode]
+                } else {
+                    &durable
+                }
+                .clone(),
+            );
+            after.medium.inodes.push(Inode {
+                durable,
+                unsynced: Vec::new(),
+                is_unreadable: before.is_unreadable,
+            });
+        }
+        after.names.dirs = names.dirs;
+        after.medium.durable_names = after.names.clone();
+        CrashStorage(Arc::new(Mutex::new(after)))
+    }
+
+    /// Stores the bytes that `after_process_crash` has left only in the page cache.
+    fn store_cached(&mut self, inode: usize, from: usize) -> u64 {
+        let (cached, file) = (
+            self.contents[inode].get(from..).unwrap_or_default(),
+            &mut self.medium.inodes[inode],
+        );
+        if !file.unsynced.is_empty() || cached == file.durable.get(from..).unwrap_or_default() {
+            return 0;
+        }
+        medium::write(&mut file.durable, from, cached);
+        cached.len() as u64
     }
 }
 
-/// In-memory files that record their history.
+/// A clone refers to the same disk.
 #[derive(Debug, Default, Clone)]
 pub struct CrashStorage(Arc<Mutex<Disk>>);
 
 impl CrashStorage {
+    pub fn new(model: DiskModel) -> Self {
+        Self(Arc::new(Mutex::new(Disk {
+            model,
+            ..Disk::default()
+        })))
+    }
+
     /// The number of steps so far.
     pub fn steps(&self) -> usize {
-        self.0.lock().steps.len()
+        self.0.lock().steps
     }
 
     /// The number of syncs so far.
     pub fn syncs(&self) -> usize {
-        let synced = |step: &&Step| {
-            matches!(
-                step,
-                Step::Content(_, Change::SyncData) | Step::SyncDir(_) | Step::SyncAll
-            )
-        };
-        self.0.lock().steps.iter().filter(synced).count()
+        let synced =
+            |step: &&Step| matches!(step, Step::SyncData(_) | Step::SyncDir(_) | Step::SyncAll);
+        self.0.lock().history.iter().filter(synced).count()
     }
 
     /// The number of calls of any kind so far.
@@ -268,7 +216,7 @@ impl CrashStorage {
     /// Fails every change after `more` further steps. `None` makes the disk work again.
     pub fn fail_after(&self, more: Option<usize>) {
         let mut disk = self.0.lock();
-        disk.fails_after = more.map(|more| disk.steps.len() + more);
+        disk.fails_after = more.map(|more| disk.steps.saturating_add(more));
     }
 
     /// Fails the background writeback of all unsynced data under `path`.
@@ -294,106 +242,74 @@ impl CrashStorage {
         }
     }
 
-    /// The state after a crash that follows the first `steps` steps.
-    pub fn after_crash(&self, steps: usize, mut outcome: CrashOutcome) -> MemStorage {
+    /// Makes all later reads of this file fail, even if it is renamed.
+    pub fn make_unreadable(&self, path: &Path) {
+        let disk = &mut *self.0.lock();
+        disk.medium.inodes[disk.names.files[path]].is_unreadable = true;
+    }
+
+    /// The files of a directory, as the running machine sees them.
+    pub fn files_in(&self, dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
         let disk = self.0.lock();
-        let taken = &disk.steps[..steps];
-        let names = surviving_names(taken, &mut outcome);
+        let files = disk.names.files.iter();
+        let files = files.filter(|(path, _)| path.parent() == Some(dir));
+        files
+            .map(|(path, inode)| (path.clone(), disk.contents[*inode].clone()))
+            .collect()
+    }
+
+    /// Replaces the disk that contains a path with an empty one.
+    pub fn replace(&self, path: &Path) {
+        let (mut disk, root) = (self.0.lock(), PathBuf::from_iter(path.iter().take(2)));
+        disk.apply(Step::Naming(root.clone(), DirOperation::RemoveDir));
+        disk.apply(Step::SyncNames(root));
+        disk.steps += 2;
+    }
+
+    /// An independent copy, with the same unsynced changes.
+    pub fn fork(&self) -> Self {
+        Self(Arc::new(Mutex::new(self.0.lock().clone())))
+    }
+
+    /// A working disk with the state after a power failure. Files that are already open have no access to it.
+    pub fn after_power_failure(&self, survives: Survives<'_>) -> Self {
+        self.0.lock().restart(false, survives)
+    }
+
+    /// Like `after_power_failure`, but the kernel writes everything back. After a failed sync, the unsynced writes only stay readable.
+    pub fn after_process_crash(&self) -> Self {
+        let mut disk = self.0.lock();
+        if disk.has_failed_sync {
+            for inode in &mut disk.medium.inodes {
+                inode.unsynced.retain(|change| !change.is_write());
+            }
+        }
+        disk.restart(true, &mut || true)
+    }
+
+    /// The state after a power failure that follows the first `steps` steps of an initially empty disk.
+    pub fn after_crash(&self, steps: usize, mut outcome: CrashOutcome) -> MemStorage {
+        let (mut medium, mut survives) = (Medium::default(), || outcome.survives());
+        for step in &self.0.lock().history[..steps] {
+            medium.apply(step.clone());
+        }
+        medium
+            .unsynced_names
+            .sort_by(|a, b| disk_of(&a.0).cmp(&disk_of(&b.0)));
+        let names = medium.surviving_names(false, &mut survives);
         let storage = MemStorage::default();
         for dir in &names.dirs {
             storage.create_dir_all(dir).unwrap();
         }
         for (path, inode) in &names.files {
             // A file is lost if its directory is lost.
-            let Ok(file) = storage.open(path, OpenMode::Create) else {
-                continue;
-            };
-            let bytes = surviving_bytes(taken, *inode, &mut outcome);
-            file.write_at(&mut [IoSlice::new(&bytes)], 0).unwrap();
+            if let Ok(file) = storage.open(path, OpenMode::Create) {
+                let bytes = medium.inodes[*inode].surviving_bytes(&mut survives);
+                file.write_at(&mut [IoSlice::new(&bytes)], 0).unwrap();
+            }
         }
         storage
     }
-}
-
-fn surviving_names(steps: &[Step], outcome: &mut CrashOutcome) -> Names {
-    let mut names = Names::default();
-    let mut disks: BTreeMap<PathBuf, Vec<&DirOperation>> = BTreeMap::new();
-    for step in steps {
-        match step {
-            Step::Naming(naming) if naming.path() == Path::new("/") => names.apply(naming),
-            Step::Naming(naming) => disks
-                .entry(disk_of(naming.path()))
-                .or_default()
-                .push(naming),
-            Step::SyncDir(dir) => {
-                let unsynced = disks.entry(disk_of(dir)).or_default();
-                // A journaling file system commits in order, so all earlier changes become durable too.
-                if let Some(last) = unsynced.iter().rposition(|naming| naming.touches(dir)) {
-                    unsynced
-                        .drain(..=last)
-                        .for_each(|naming| names.apply(naming));
-                }
-            }
-            Step::SyncAll => {
-                let unsynced = std::mem::take(&mut disks).into_values().flatten();
-                unsynced.for_each(|naming| names.apply(naming));
-            }
-            Step::Content(..) => {}
-        }
-    }
-    for unsynced in disks.into_values() {
-        for naming in unsynced {
-            if !outcome.strikes() {
-                break;
-            }
-            names.apply(naming);
-        }
-    }
-    names
-}
-
-/// The top-level directory that contains a path.
-fn disk_of(path: &Path) -> PathBuf {
-    path.components().take(2).collect()
-}
-
-fn changes_of(steps: &[Step], wanted: usize) -> Vec<&Change> {
-    steps
-        .iter()
-        .filter_map(|step| match step {
-            Step::Content(inode, change) if *inode == wanted => Some(change),
-            Step::SyncAll => Some(&Change::SyncData),
-            _ => None,
-        })
-        .collect()
-}
-
-fn surviving_bytes(steps: &[Step], wanted: usize, outcome: &mut CrashOutcome) -> Vec<u8> {
-    let changes = changes_of(steps, wanted);
-    let runs = changes
-        .split_inclusive(|change| matches!(change, Change::SyncData | Change::FailWriteback));
-    let failed = runs.flat_map(|run| {
-        std::iter::repeat_n(matches!(run.last(), Some(Change::FailWriteback)), run.len())
-    });
-    let synced = changes
-        .iter()
-        .rposition(|change| matches!(change, Change::SyncData))
-        .unwrap_or(0);
-    let mut bytes = Vec::new();
-    for ((at, change), has_failed) in changes.iter().enumerate().zip(failed) {
-        let outcome = if at < synced {
-            &mut CrashOutcome::Everything
-        } else {
-            &mut *outcome
-        };
-        match change {
-            Change::Write(position, lost) if has_failed => {
-                bytes.resize(bytes.len().max(position + lost.len()), 0)
-            }
-            _ => change.apply(&mut bytes, outcome),
-        }
-    }
-    bytes
 }
 
 #[derive(Debug)]
@@ -420,8 +336,8 @@ impl Storage for CrashStorage {
                     return Err(not_found(path));
                 }
                 let inode = disk.contents.len();
+                disk.change_name(path, DirOperation::Link(inode))?;
                 disk.contents.push(Vec::new());
-                disk.step(Step::Naming(DirOperation::Link(path.to_owned(), inode)))?;
                 inode
             }
         };
@@ -455,13 +371,18 @@ impl Storage for CrashStorage {
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let mut disk = self.0.lock();
-        let ancestors: Vec<_> = dir.ancestors().map(Path::to_owned).collect();
-        for ancestor in ancestors.into_iter().rev() {
-            if !disk.names.dirs.contains(&ancestor) {
-                disk.step(Step::Naming(DirOperation::MakeDir(ancestor)))?;
-            }
+        let missing = Vec::from_iter(
+            dir.ancestors()
+                .filter(|dir| !disk.names.dirs.contains(*dir)),
+        );
+        match disk.model {
+            DiskModel::Simulated if missing.is_empty() => disk.count_step(),
+            DiskModel::Simulated => disk.change_name(dir, DirOperation::CreateDir),
+            _ => missing
+                .into_iter()
+                .rev()
+                .try_for_each(|dir| disk.change_name(dir, DirOperation::CreateDir)),
         }
-        Ok(())
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -469,10 +390,17 @@ impl Storage for CrashStorage {
         if !disk.names.files.contains_key(from) && !disk.names.dirs.contains(from) {
             return Err(not_found(from));
         }
-        disk.step(Step::Naming(DirOperation::Rename(
-            from.to_owned(),
-            to.to_owned(),
-        )))
+        disk.change_name(from, DirOperation::Rename(to.to_owned()))?;
+        if disk.model == DiskModel::TornRenames
+            && let Some(&inode) = disk.names.files.get(to)
+        {
+            let unsynced = &mut disk.medium.unsynced_names;
+            unsynced.insert(
+                unsynced.len() - 1,
+                (to.to_owned(), DirOperation::Link(inode)),
+            );
+        }
+        Ok(())
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -480,7 +408,7 @@ impl Storage for CrashStorage {
         if !disk.names.files.contains_key(path) {
             return Err(not_found(path));
         }
-        disk.step(Step::Naming(DirOperation::RemoveFile(path.to_owned())))
+        disk.change_name(path, DirOperation::RemoveFile)
     }
 
     fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -488,7 +416,7 @@ impl Storage for CrashStorage {
         if !disk.names.dirs.contains(dir) {
             return Err(not_found(dir));
         }
-        disk.step(Step::Naming(DirOperation::RemoveDir(dir.to_owned())))
+        disk.change_name(dir, DirOperation::RemoveDir)
     }
 
     fn exists(&self, path: &Path) -> bool {
@@ -497,24 +425,34 @@ impl Storage for CrashStorage {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.0.lock().step(Step::SyncDir(dir.to_owned()))
+        let mut disk = self.0.lock();
+        match disk.model {
+            DiskModel::Simulated => disk.step(Step::SyncNames(dir.to_owned())),
+            _ => disk.step(Step::SyncDir(dir.to_owned())),
+        }
     }
 
     fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
-        let disk = self.0.lock();
-        let inode = disk.names.files.get(path);
-        let Some(inode) = inode.filter(|inode| disk.failed.contains_key(inode)) else {
-            return Ok(0);
+        let mut disk = self.0.lock();
+        let inode = match disk.names.files.get(path).copied() {
+            Some(inode) if disk.failed.contains_key(&inode) => inode,
+            Some(inode) if disk.model == DiskModel::Simulated => {
+                return Ok(disk.store_cached(inode, from as usize));
+            }
+            _ => return Ok(0),
         };
         let copy = MemStorage::default();
         copy.create_dir_all(path.parent().unwrap())?;
         let direct = copy.open(path, OpenMode::Create)?;
-        direct.write_at(&mut [IoSlice::new(&disk.stored(*inode))], 0)?;
+        direct.write_at(&mut [IoSlice::new(&disk.stored(inode))], 0)?;
         drop(disk);
         super::failed_writes::redo(&*self.open(path, OpenMode::Write)?, Some(&*direct), from)
     }
 
     fn file_system(&self, _dir: &Path) -> io::Result<Arc<dyn FileSystem>> {
+        if self.0.lock().model == DiskModel::Simulated {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
         Ok(Arc::new(self.clone()))
     }
 
@@ -538,13 +476,17 @@ impl CrashFile {
 
 impl File for CrashFile {
     fn len(&self) -> io::Result<u64> {
-        self.disk.0.lock().calls += 1;
-        Ok(self.disk.0.lock().contents[self.inode].len() as u64)
+        let mut disk = self.disk.0.lock();
+        disk.calls += 1;
+        Ok(disk.contents[self.inode].len() as u64)
     }
 
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         let mut disk = self.disk.0.lock();
         disk.calls += 1;
+        if disk.medium.inodes[self.inode].is_unreadable {
+            return Err(rustix::io::Errno::IO.into());
+        }
         let rest = disk.contents[self.inode]
             .get(position as usize..)
             .unwrap_or_default();
@@ -554,8 +496,11 @@ impl File for CrashFile {
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
-        let bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
-        self.change(Change::Write(position as usize, bytes))
+        let mut bytes = Vec::new();
+        for slice in slices {
+            bytes.extend_from_slice(slice);
+        }
+        self.change(Change::Write(position as usize, bytes.into()))
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
@@ -570,7 +515,8 @@ impl File for CrashFile {
         disk.syncs_until_failure = disk
             .syncs_until_failure
             .and_then(|left| left.checked_sub(1));
-        disk.step(Step::Content(self.inode, Change::SyncData))?;
+        disk.step(Step::SyncData(self.inode))
+            .inspect_err(|_| disk.has_failed_sync = true)?;
         disk.failed.get_mut(&self.inode).map_or(Ok(()), report_once)
     }
 
@@ -598,7 +544,7 @@ fn report_once(has_error: &mut bool) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn text(storage: &MemStorage, path: &str) -> Option<Vec<u8>> {
+    fn text(storage: &dyn Storage, path: &str) -> Option<Vec<u8>> {
         let file = storage.open(Path::new(path), OpenMode::Read).ok()?;
         let mut bytes = vec![0; file.len().unwrap() as usize];
         file.read_at(&mut bytes, 0).unwrap();
@@ -657,6 +603,38 @@ mod tests {
             bytes.contains(&7) && (bytes.contains(&0) || bytes.len() < 2000)
         });
         assert!(torn.count() > 10);
+    }
+
+    fn with_unsynced_file(model: DiskModel) -> (CrashStorage, Arc<dyn File>) {
+        let disk = CrashStorage::new(model);
+        disk.create_dir_all(Path::new("/d")).unwrap();
+        let file = disk.open(Path::new("/d/f"), OpenMode::Create).unwrap();
+        disk.sync_dir(Path::new("/d")).unwrap();
+        file.write_at(&mut [IoSlice::new(b"one")], 0).unwrap();
+        (disk, file)
+    }
+
+    #[test]
+    fn a_process_crash_stores_unsynced_writes_unless_a_sync_has_failed() {
+        for (fails, stored) in [(false, "one"), (true, "")] {
+            let (disk, file) = with_unsynced_file(DiskModel::Simulated);
+            disk.fail_after(Some(0));
+            assert!(!fails || file.sync_data().is_err());
+            let disk = disk.after_process_crash();
+            let durable = || text(&disk.after_power_failure(&mut || false), "/d/f").unwrap();
+            assert_eq!(text(&disk, "/d/f").unwrap(), b"one");
+            assert_eq!(durable(), stored.as_bytes());
+            disk.redo_failed_writes(Path::new("/d/f"), 0).unwrap();
+            assert_eq!(durable(), b"one");
+        }
+    }
+
+    #[test]
+    fn a_torn_rename_leaves_both_names() {
+        let ((disk, _), mut is_first) = (with_unsynced_file(DiskModel::TornRenames), true);
+        disk.rename(Path::new("/d/f"), Path::new("/d/g")).unwrap();
+        let disk = disk.after_power_failure(&mut || std::mem::take(&mut is_first));
+        assert_eq!(disk.files_in(Path::new("/d")).len(), 2);
     }
 
     #[test]

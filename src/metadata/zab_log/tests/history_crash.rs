@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 
-use super::crash::{CrashOutcome, CrashingDisk};
+use super::crash::{after_crash, after_kill, new_disk};
 use super::voters;
 use crate::*;
+use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_zab::{ProposalKind, Snapshot, follows};
 
 /// A proposal's zxid and a unique number, because a zxid can be reused after a truncation.
@@ -84,7 +85,7 @@ struct Follower {
     numbers: u32,
 }
 
-fn recovered(disk: &CrashingDisk) -> Result<(ZabLog, Model), ZabLogError> {
+fn recovered(disk: &CrashStorage) -> Result<(ZabLog, Model), ZabLogError> {
     let mut opened = ZabLog::open(Arc::new(disk.clone()), Path::new("/zab"), 5)?;
     opened.log.preallocated = 2048;
     let mut history = opened.snapshot.as_ref().map(entries).unwrap_or_default();
@@ -201,10 +202,10 @@ impl Follower {
 
 /// The simulated crash is the only acceptable error.
 fn is_crash(error: &ZabLogError) -> bool {
-    error.to_string().ends_with(": crashed")
+    error.to_string().ends_with(": the disk has failed")
 }
 
-fn restart(disk: &CrashingDisk, allowed: &[Model], numbers: u32) -> Result<Follower, ZabLogError> {
+fn restart(disk: &CrashStorage, allowed: &[Model], numbers: u32) -> Result<Follower, ZabLogError> {
     let (log, model) = recovered(disk)?;
     assert!(
         allowed.contains(&model),
@@ -250,7 +251,7 @@ fn script(follower: &mut Follower) -> Result<(), ZabLogError> {
 }
 
 fn lucks(salt: usize) -> impl Iterator<Item = CrashOutcome> {
-    let seeds = (0..10).map(move |seed| CrashOutcome::Some(seed * 7919 + salt as u64));
+    let seeds = (0..10).map(move |seed| CrashOutcome::Seed(seed * 7919 + salt as u64));
     [CrashOutcome::Nothing, CrashOutcome::Everything]
         .into_iter()
         .chain(seeds)
@@ -261,7 +262,7 @@ fn every_prefix_of_a_followers_life_is_its_history_before_or_after() {
     let first = [Model::default()];
     let mut crashes = 0;
     for stops_at in 0.. {
-        let disk = CrashingDisk::new(stops_at);
+        let disk = new_disk(stops_at);
         let (allowed, finished) = match restart(&disk, &first, 0) {
             Err(error) => {
                 assert!(is_crash(&error), "{error}");
@@ -277,12 +278,12 @@ fn every_prefix_of_a_followers_life_is_its_history_before_or_after() {
             crashes += 1;
             // There are two cases: the machine crashes directly, or the process is killed first. In the second case, whatever the next process
             // recovers must survive the crash.
-            let killed = disk.killed(usize::MAX);
-            let after_kill = restart(&killed, &allowed, 0).unwrap().model;
-            let killed = killed.crash(luck, usize::MAX);
-            restart(&killed, &[after_kill], 0).unwrap();
+            let killed = after_kill(&disk, usize::MAX);
+            let seen = restart(&killed, &allowed, 0).unwrap().model;
+            let killed = after_crash(&killed, luck, usize::MAX);
+            restart(&killed, &[seen], 0).unwrap();
 
-            let crashed = disk.crash(luck, usize::MAX);
+            let crashed = after_crash(&disk, luck, usize::MAX);
             let found = restart(&crashed, &allowed, 0).unwrap().model;
             restart(&crashed, &[found], 0).unwrap();
         }
@@ -295,14 +296,14 @@ fn every_prefix_of_a_followers_life_is_its_history_before_or_after() {
 
 /// Random writes with crashes at random steps, some of them during recovery from the previous crash.
 fn life(seed: u64) {
-    let mut random = CrashOutcome::Some(seed);
+    let mut random = CrashOutcome::Seed(seed);
     let mut upto = |limit: usize| {
-        let bits = (0..16).fold(0, |bits, _| bits << 1 | usize::from(random.next()));
+        let bits = (0..16).fold(0, |bits, _| bits << 1 | usize::from(random.survives()));
         bits % limit.max(1)
     };
     let mut allowed = vec![Model::default()];
     let mut numbers = 0;
-    let mut disk = CrashingDisk::new(upto(120));
+    let mut disk = new_disk(upto(120));
     for crash in 0..8 {
         match restart(&disk, &allowed, numbers) {
             Ok(mut follower) => {
@@ -316,14 +317,19 @@ fn life(seed: u64) {
             }
             Err(error) => assert!(is_crash(&error), "seed {seed}: {error}"),
         }
-        let luck = CrashOutcome::Some(seed * 31 + crash);
+        let luck = CrashOutcome::Seed(seed * 31 + crash);
         let stops_at = if crash == 6 { usize::MAX } else { upto(120) };
         disk = match upto(4) {
-            0 => disk.killed(stops_at),
-            _ => disk.crash(luck, stops_at),
+            0 => after_kill(&disk, stops_at),
+            _ => after_crash(&disk, luck, stops_at),
         };
     }
-    restart(&disk.crash(CrashOutcome::Nothing, usize::MAX), &allowed, 0).unwrap();
+    restart(
+        &after_crash(&disk, CrashOutcome::Nothing, usize::MAX),
+        &allowed,
+        0,
+    )
+    .unwrap();
 }
 
 fn work(follower: &mut Follower, upto: &mut impl FnMut(usize) -> usize) -> Result<(), ZabLogError> {
@@ -361,7 +367,7 @@ fn random_lives_with_many_crashes() {
 
 #[test]
 fn the_model_makes_histories_without_holes() {
-    let disk = CrashingDisk::new(usize::MAX);
+    let disk = new_disk(usize::MAX);
     let mut follower = restart(&disk, &[Model::default()], 0).unwrap();
     script(&mut follower).unwrap();
     let history = &follower.model.history;

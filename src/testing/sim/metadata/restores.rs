@@ -11,10 +11,11 @@ use std::sync::Arc;
 use super::{MetadataWorld, format_cluster, stored_state};
 use crate::app;
 use crate::chance::Chance;
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::{CrashOutcome, new_disk};
 use crate::history::RequestId;
 use crate::server::DIR;
 use crate::soak;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, Zxid};
 use dohle_controller::command::{AllocateProducerIds, ChangeBroker, CreateTopics};
@@ -204,7 +205,7 @@ impl RestoreWorld {
         }
         // The changes after the backup are lost, so the ensemble's history no longer applies.
         world.damages.is_forked = true;
-        let disk = SimDisk::default();
+        let disk = new_disk();
         disk.create_dir_all(Path::new(DIR)).unwrap();
         for (path, bytes) in backup {
             write_atomically(&disk, &path, &bytes).unwrap();
@@ -216,7 +217,7 @@ impl RestoreWorld {
     }
 
     /// The steps of `dohle standalone`.
-    fn run_standalone(&mut self, disk: &SimDisk, random: u16) {
+    fn run_standalone(&mut self, disk: &CrashStorage, random: u16) {
         let (dir, directory) = (
             Path::new(DIR),
             self.metadata.world.servers[&BROKER].directory,

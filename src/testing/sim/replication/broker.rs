@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::versions::Version;
-use crate::disk::SimDisk;
 use dohle_base::config::BrokerConfig;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
 use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId, Zxid};
 use dohle_broker::stop::close_logs;
@@ -25,7 +25,7 @@ use dohle_partition_driver::storage::replica_mover::MoveContext;
 const JOURNAL_BYTES: u64 = 8 << 10;
 
 pub(super) struct LogDirs<'a> {
-    pub disk: &'a SimDisk,
+    pub disk: &'a CrashStorage,
     pub dirs: &'a [PathBuf],
 }
 
@@ -130,7 +130,7 @@ impl SimBroker {
 }
 
 /// For a mutation: rewrites the checkpoints so that they identify logs only by name.
-pub(super) fn forget_numbers(disk: &SimDisk, dir: &Path) {
+pub(super) fn forget_numbers(disk: &CrashStorage, dir: &Path) {
     let files = disk.list(dir).unwrap().into_iter();
     for file in files.filter(|file| file.name.ends_with("-offset-checkpoint")) {
         let path = dir.join(file.name);
@@ -145,7 +145,7 @@ pub(super) fn forget_numbers(disk: &SimDisk, dir: &Path) {
     }
 }
 
-pub(super) fn remove_logs(disk: &SimDisk, dir: &Path) {
+pub(super) fn remove_logs(disk: &CrashStorage, dir: &Path) {
     for entry in disk.list(dir).unwrap() {
         let folder = dir.join(entry.name);
         if entry.is_dir && disk.exists(&folder.join("partition.metadata")) {
@@ -157,12 +157,12 @@ pub(super) fn remove_logs(disk: &SimDisk, dir: &Path) {
 /// An unrelated file in a directory that is named like a log.
 const ALBUM: &str = "photos-2024/1.jpg";
 
-pub(super) fn has_album(disk: &SimDisk, dir: &Path) -> bool {
+pub(super) fn has_album(disk: &CrashStorage, dir: &Path) -> bool {
     disk.exists(&dir.join(ALBUM))
 }
 
 /// For a mutation: deletes directories that are named like logs but are not logs.
-pub(super) fn delete_strangers(disk: &SimDisk, dir: &Path) {
+pub(super) fn delete_strangers(disk: &CrashStorage, dir: &Path) {
     let folders = disk.list(dir).unwrap().into_iter();
     for name in folders.filter(|entry| entry.is_dir).map(|entry| entry.name) {
         let partition = name.rsplit_once('-').map(|(_, partition)| partition);
@@ -175,7 +175,7 @@ pub(super) fn delete_strangers(disk: &SimDisk, dir: &Path) {
 }
 
 /// Formats an empty log directory with the given identity, and adds the unrelated `ALBUM` file.
-pub(super) fn format(disk: &SimDisk, dir: &Path, me: NodeId, cluster: &str, id: DirectoryId) {
+pub(super) fn format(disk: &CrashStorage, dir: &Path, me: NodeId, cluster: &str, id: DirectoryId) {
     disk.create_dir_all(dir).unwrap();
     let id = TopicId(id.0);
     let text = format!("#\ncluster.id={cluster}\ndirectory.id={id}\nnode.id={me}\nversion=1\n");

@@ -320,7 +320,7 @@ impl DamageWorld {
             if is_interrupted {
                 cluster.nodes[at]
                     .disk
-                    .stop_after(self.chance.below(40) as usize);
+                    .fail_after(Some(self.chance.below(40) as usize));
             }
             let replicas = Replicas {
                 cluster,

@@ -11,8 +11,9 @@ use uuid::Uuid;
 
 use super::mutation::Mutation;
 use crate::chance::Chance;
-use crate::disk::SimDisk;
+use crate::disk::new_disk;
 use crate::soak;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{NodeId, TopicId, TopicPartition};
 use dohle_log::{Admitted, LogManager, OpenError, RecoveryProgress, ZAB_DIR, test_log};
@@ -27,7 +28,7 @@ const ALBUM: &str = "/home/photos";
 struct World {
     chance: Chance,
     mutation: Mutation,
-    disk: SimDisk,
+    disk: CrashStorage,
     /// Whether other nodes also have the metadata.
     has_others: bool,
     /// The correct value of `log.dirs`.
@@ -41,7 +42,7 @@ struct World {
 impl World {
     fn new(seed: u64, mutation: Mutation) -> Self {
         let mut chance = Chance::new(seed);
-        let disk = SimDisk::default();
+        let disk = new_disk();
         disk.create_dir_all(Path::new(ALBUM)).unwrap();
         write_atomically(&disk, &Path::new(ALBUM).join("1.jpg"), b"a beach").unwrap();
         let disks = (0..chance.between(2, 3)).map(|at| format!("/disk-{at}/data").into());

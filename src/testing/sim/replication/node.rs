@@ -10,7 +10,8 @@ use super::fetches::Fetch;
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
 use crate::chance::{Chance, digest};
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::{CrashOutcome, new_disk};
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
@@ -60,7 +61,7 @@ pub(super) struct CrashRemains {
 
 pub(crate) struct SimNode {
     pub(crate) id: i32,
-    pub(super) disk: SimDisk,
+    pub(super) disk: CrashStorage,
     /// The node's log directories, each on its own disk.
     dirs: Vec<(PathBuf, DirectoryId)>,
     pub(crate) is_running: bool,
@@ -110,7 +111,7 @@ impl SimNode {
     pub(super) fn new(id: i32, dirs: usize, lag_ms: i64) -> Self {
         let mut node = Self {
             id,
-            disk: SimDisk::default(),
+            disk: new_disk(),
             dirs: Vec::new(),
             is_running: false,
             deaths: 0,
@@ -241,7 +242,8 @@ impl SimNode {
     /// Starts an operation that the coming crash will interrupt.
     pub(super) fn begins_something(&mut self, chance: &mut Chance) {
         if let Some(broker) = &mut self.broker {
-            self.disk.stop_after(chance.below(LAST_CHANGES) as usize);
+            self.disk
+                .fail_after(Some(chance.below(LAST_CHANGES) as usize));
             match chance.below(8) {
                 0..=3 => broker.flush(),
                 4 => broker.stop(None),
@@ -253,7 +255,7 @@ impl SimNode {
     /// Kills the process. `outcome` determines whether the machine also loses power.
     pub(super) fn crash(&mut self, outcome: CrashOutcome, chance: &mut Chance) {
         self.end();
-        self.disk = self.disk.after_crash(outcome, chance);
+        self.disk = outcome.apply(&self.disk, chance);
     }
 
     /// Flushes everything and records a clean shutdown. `outcome` determines whether the machine then loses power.
@@ -262,7 +264,7 @@ impl SimNode {
             broker.stop(epoch);
         }
         self.end();
-        self.disk = self.disk.after_crash(outcome, chance);
+        self.disk = outcome.apply(&self.disk, chance);
     }
 
     fn end(&mut self) {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use self::connection::{Connection, Leader};
 use super::broker::format;
-use crate::disk::SimDisk;
+use crate::disk::new_disk;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId, TimestampMs};
@@ -74,7 +74,7 @@ impl World {
             .unwrap();
         let cold = ColdReads::for_tests(1);
         let brokers = image.brokers().map(|broker| {
-            let (disk, dir) = (SimDisk::default(), PathBuf::from("/data"));
+            let (disk, dir) = (new_disk(), PathBuf::from("/data"));
             format(&disk, &dir, broker.id, CLUSTER_ID, broker.directories[0]);
             let logs = LogManager::open(Arc::new(disk), vec![dir]).unwrap();
             logs.claim(broker.id, Some(CLUSTER_ID)).unwrap();

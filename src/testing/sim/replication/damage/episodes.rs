@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use super::harm::{is_named, overwrite, remove};
 use super::{DamageWorld, InjectedBug};
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::CrashOutcome;
 use crate::replication::node::bytes_of;
 use crate::soak;
 use dohle_base::config::TopicConfig;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::types::{
     AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
 };
@@ -32,7 +33,7 @@ const TIME_ENTRY_BYTES: usize = 12;
 
 /// The directory of one replica.
 struct Folder {
-    disk: SimDisk,
+    disk: CrashStorage,
     path: PathBuf,
 }
 

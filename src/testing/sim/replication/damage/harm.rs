@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::{InjectedBug, NodeCondition};
 use crate::chance::Chance;
-use crate::disk::SimDisk;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{OpenMode, Storage};
 
 const SECTOR_BYTES: usize = 512;
@@ -16,7 +16,7 @@ const SECTOR_BYTES: usize = 512;
 pub(super) struct Snapshot(BTreeMap<PathBuf, Vec<u8>>);
 
 impl Snapshot {
-    pub(super) fn of(disk: &SimDisk, folder: &Path) -> Self {
+    pub(super) fn of(disk: &CrashStorage, folder: &Path) -> Self {
         let mut files = disk.files_in(folder);
         files.extend(disk.files_in(folder.parent().unwrap()));
         // The ensemble simulation tests damage to `meta.properties`.
@@ -47,14 +47,14 @@ pub(super) struct Harm {
     pub(super) is_of_identity: bool,
 }
 
-pub(super) fn overwrite(disk: &SimDisk, path: &Path, bytes: &[u8]) {
+pub(super) fn overwrite(disk: &CrashStorage, path: &Path, bytes: &[u8]) {
     let file = disk.open(path, OpenMode::Create).unwrap();
     file.write_at(&mut [IoSlice::new(bytes)], 0).unwrap();
     file.truncate(bytes.len() as u64).unwrap();
     file.sync_data().unwrap();
 }
 
-pub(super) fn remove(disk: &SimDisk, path: &Path) {
+pub(super) fn remove(disk: &CrashStorage, path: &Path) {
     disk.remove_file(path).unwrap();
     disk.sync_dir(path.parent().unwrap()).unwrap();
 }
@@ -65,7 +65,7 @@ pub(super) fn is_named(path: &Path, part: &str) -> bool {
 
 impl Harm {
     pub(super) fn inflict(
-        disk: &SimDisk,
+        disk: &CrashStorage,
         folder: &Path,
         earlier: &Snapshot,
         bug: InjectedBug,
@@ -149,7 +149,7 @@ impl Harm {
 }
 
 /// Reintroduces `bug` by removing the on-disk protection against it.
-fn put_back(disk: &SimDisk, folder: &Path, bug: InjectedBug) {
+fn put_back(disk: &CrashStorage, folder: &Path, bug: InjectedBug) {
     for (path, bytes) in Snapshot::of(disk, folder).0 {
         match bug {
             InjectedBug::UncheckedLogStart if is_named(&path, "manifest") => remove(disk, &path),
