@@ -6,6 +6,7 @@
 use super::app::{self};
 use crate::app::request_of;
 use crate::history::{Floor, Observation, RequestId, Violation};
+use crate::runner::count;
 use crate::server::ClientRequest;
 use crate::world::{Event, NO_WORDS, World};
 use dohle_base::types::NodeId;
@@ -182,7 +183,7 @@ impl World {
                 self.observe(Observation::Acknowledged { request })?
             }
             ClientOperation::Read(floor) => {
-                self.stats.reads += 1;
+                count("reads", 1);
                 self.observe(Observation::Read { node, floor })?;
             }
         }

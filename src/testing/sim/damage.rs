@@ -13,6 +13,7 @@ use crate::disk::{CrashOutcome, new_disk};
 use crate::history::{Property, Violation, violated};
 use crate::plan::{Fault, InitialCluster, Plan};
 use crate::run::Run;
+use crate::runner::{Simulation, count, soak_and_replay};
 use crate::server::DIR;
 use crate::world::{Event, World};
 use dohle_base::disk::crash::CrashStorage;
@@ -70,7 +71,7 @@ pub(crate) struct Damages {
 }
 
 impl World {
-    pub(crate) fn with_damage(run: Run, mut chance: Chance, traced: bool) -> Self {
+    pub(crate) fn with_damage(run: Run, mut chance: Chance) -> Self {
         let mut plan = Plan::new(run.voters, &mut chance);
         let forks = run.voters == 3 && chance.permille(200);
         let founds = chance.permille(500);
@@ -84,7 +85,7 @@ impl World {
             plan.beginning = InitialCluster::Founded;
         }
         plan.faults_until += 20 * plan.settings.timeout_ms * 1000;
-        let mut world = Self::of(plan, chance, run.mutation, traced);
+        let mut world = Self::of(plan, chance, run.mutation, true);
         world.damages.forks = forks;
         for server in world.servers.values_mut() {
             server.has_checks = true;
@@ -147,7 +148,7 @@ impl World {
         };
         let Some(path) = path else { return };
         self.note(|| format!("{node}: {damage:?} {}", path.display()));
-        self.stats.damaged_files += 1;
+        count("damaged files", 1);
         self.damages.victim = Some(node);
         self.history.forget(node);
         let mut bytes = files[path].clone();
@@ -228,7 +229,7 @@ impl World {
     }
 
     pub(crate) fn on_divergence(&mut self, node: NodeId) -> Result<(), Violation> {
-        self.stats.divergences += 1;
+        count("divergences", 1);
         match self.damages.is_forked {
             true => Ok(()),
             false => violated(
@@ -293,33 +294,18 @@ fn run(seed: u64, voters: i32) -> Run {
     }
 }
 
+static SIMULATION: Simulation =
+    Simulation::new(&|seed, ()| run(seed, [3, 3, 5][seed as usize % 3]).play());
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn one_bad_disk_loses_nothing_and_heals() {
-    let mut sum = crate::stats::Stats::default();
-    for seed in 1.. {
-        if sum.steps >= 400_000 {
-            break;
-        }
-        let run = run(seed, [3, 3, 5][seed as usize % 3]);
-        let outcome = run.go();
-        assert!(outcome.violation.is_none(), "{}", run.explain());
-        sum.add(&outcome.stats);
-    }
-    println!("{sum}");
-    assert!(sum.damaged_files > 50, "{sum}");
+    SIMULATION
+        .check_steps(1, 400_000)
+        .require(&[("damaged files", 50)]);
 }
 
 #[test]
 fn every_mutation_of_damage_is_found() {
     crate::mutations::find_all(FOUND, run);
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    crate::soak::count(|seed| {
-        let run = run(seed, [3, 3, 5][seed as usize % 3]);
-        let violation = run.go().violation;
-        violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))
-    });
 }

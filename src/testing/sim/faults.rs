@@ -4,6 +4,7 @@ use crate::disk::CrashOutcome;
 use crate::history::{Property, Violation, violated};
 use crate::network::Notice;
 use crate::plan::{Fault, InitialCluster};
+use crate::runner::count;
 use crate::server::Server;
 use crate::world::{Event, World};
 use dohle_base::types::NodeId;
@@ -149,7 +150,7 @@ impl World {
         if self.servers[&node].running.is_none() {
             return;
         }
-        self.stats.crashes += 1;
+        count("crashes", 1);
         self.note(|| format!("{node} crashes, of what was not synced is left: {outcome:?}"));
         let mut chance = self.chance.clone();
         self.server(node).crash(outcome, &mut chance);
@@ -258,7 +259,7 @@ impl World {
         if !all_know || others_lost {
             return;
         }
-        self.stats.wipes += 1;
+        count("wipes", 1);
         self.note(|| format!("{node} loses its disk"));
         self.crash(node, CrashOutcome::Nothing);
         self.history.forget(node);
@@ -304,7 +305,7 @@ impl World {
         let wanted = format!("{change:?}");
         let changed = running.peer.reconfigure(change);
         self.note(|| format!("{leader} is asked to {wanted}: {changed:x?}"));
-        self.stats.reconfigurations += u64::from(changed.is_ok());
+        count("reconfigurations", u64::from(changed.is_ok()));
         self.settle(leader)
     }
 
@@ -340,7 +341,7 @@ impl World {
 
     /// Checks whether all nodes have caught up and no request is pending. After that, no further election may occur.
     pub(crate) fn look(&mut self) -> Result<(), Violation> {
-        let elections = self.stats.elections;
+        let elections = self.elections;
         let timeout = self.plan.settings.timeout_ms * 1000;
         match (self.health_problem(), self.healthy_since) {
             (None, None) => {

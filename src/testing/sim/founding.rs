@@ -8,6 +8,7 @@ use crate::disk::CrashOutcome;
 use crate::history::{History, Violation};
 use crate::plan::InitialCluster;
 use crate::run::Run;
+use crate::runner::{Simulation, count, soak_and_replay};
 use crate::world::{Event, World};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
@@ -124,7 +125,7 @@ impl World {
         if !is_kept || is_alone || self.servers[&node].running.is_none() {
             return;
         }
-        self.stats.wipes += 1;
+        count("wipes", 1);
         let is_put_back = !self.servers[&node].shelf.is_empty() && self.chance.permille(400);
         self.note(|| format!("{node} has another disk, one that it had before: {is_put_back}"));
         self.crash(node, CrashOutcome::Everything);
@@ -163,55 +164,38 @@ fn run(seed: u64, voters: i32) -> Run {
     }
 }
 
+static SIMULATION: Simulation =
+    Simulation::new(&|seed, ()| run(seed, [3, 3, 5, 1][seed as usize % 4]).play());
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn there_is_one_cluster_in_whatever_order_it_comes_to_be() {
-    let (mut steps, mut wipes, mut commits) = (0, 0, 0);
-    for seed in 1.. {
-        if steps >= 400_000 {
-            break;
-        }
-        let run = run(seed, [3, 3, 5, 1][seed as usize % 4]);
-        let outcome = run.go();
-        assert!(outcome.violation.is_none(), "{}", run.explain());
-        steps += outcome.stats.steps;
-        wipes += outcome.stats.wipes;
-        commits += outcome.stats.commits;
-    }
-    println!("{wipes} disks exchanged, {commits} commits");
-    assert!(wipes > 20 && commits > 1_000, "{wipes} {commits}");
+    SIMULATION
+        .check_steps(1, 400_000)
+        .require(&[("wipes", 20), ("commits", 1_000)]);
 }
 
 #[test]
 fn a_first_proposal_that_was_passed_over_holds_up_no_founding() {
-    assert_eq!(run(7_001_613, 3).go().violation, None);
+    run(7_001_613, 3).check();
 }
 
 #[test]
 fn two_clusters_may_begin_with_the_same_request() {
-    assert_eq!(run(9_001_474, 5).go().violation, None);
+    run(9_001_474, 5).check();
 }
 
 #[test]
 fn a_server_that_led_alone_and_wrote_nothing_founds_with_the_others() {
-    assert_eq!(run(9_001_862, 5).go().violation, None);
+    run(9_001_862, 5).check();
 }
 
 #[test]
 fn a_leader_that_was_lost_after_newleader_does_not_count_as_new() {
-    assert_eq!(run(9_002_952, 3).go().violation, None);
+    run(9_002_952, 3).check();
 }
 
 #[test]
 fn every_mutation_of_founding_is_found() {
     crate::mutations::find_all(FOUND, run);
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    crate::soak::count(|seed| {
-        let run = run(seed, [3, 3, 5, 1][seed as usize % 4]);
-        let violation = run.go().violation;
-        violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))
-    });
 }

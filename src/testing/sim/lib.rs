@@ -3,10 +3,9 @@
 //! `world` processes events in order, `faults` injects faults, `history` checks the properties of the ZAB paper, and `run` runs one seed. In
 //! `founding`, the cluster must first bootstrap, and in `refounding` it does so twice.
 //!
-//! A seed always produces exactly the same run. A failing seed is printed with the end of its trace, and can be replayed
-//! (`DOHLE_SIM_SEED=… cargo test sim::runs::replay -- --nocapture`).
+//! The folders have the other simulations, and `runner` runs the seeds of all of them. A seed always produces exactly the same run.
 //!
-//! The driver in `runtime`, with its sockets and threads, is not simulated. A minimal driver replaces it.
+//! The driver in `metadata/driver`, with its sockets and threads, is not simulated. A minimal driver replaces it.
 
 #![cfg(test)]
 
@@ -16,41 +15,30 @@ mod chance;
 mod clients;
 mod damage;
 mod disk;
+mod event_queue;
 mod fairness;
 mod faults;
 mod founding;
-#[cfg(test)]
 mod groups;
 mod history;
-#[cfg(test)]
 mod links;
 mod metadata;
+mod model;
+mod mutations;
 mod network;
-#[cfg(test)]
 mod observer_copy;
 mod plan;
 mod refounding;
 mod registry;
-#[cfg(test)]
 mod replication;
 mod run;
+mod runner;
+mod runs;
 mod server;
-#[cfg(test)]
 mod shares;
-#[cfg(test)]
-mod soak;
-mod stats;
 mod tables;
 mod tiered;
 mod trace_format;
-#[cfg(test)]
 mod transactions;
 mod world;
 mod zones;
-
-#[cfg(test)]
-mod model;
-#[cfg(test)]
-mod mutations;
-#[cfg(test)]
-mod runs;

@@ -40,7 +40,7 @@ impl MetadataWorld {
             }
         }
         Self {
-            world: World::of(plan, chance, Mutation::None, false),
+            world: World::of(plan, chance, Mutation::None, true),
             records: BTreeMap::new(),
         }
     }

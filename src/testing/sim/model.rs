@@ -14,6 +14,7 @@ use crate::app::{App, content_of, payload};
 use crate::history::Property::Sanity;
 use crate::history::{History, Observation, Violation, violated};
 use crate::network::NetworkEvent;
+use crate::runner::from_environment;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
@@ -561,9 +562,7 @@ fn much_from_the_beginning() {
 #[test]
 #[ignore = "takes as long as DOHLE_SIM_STATES says"]
 fn as_much_as_there_is_time_for() {
-    let states = std::env::var("DOHLE_SIM_STATES").ok();
-    let states = states.and_then(|states| states.parse().ok());
-    let states = states.unwrap_or(1_000_000);
+    let states = from_environment("DOHLE_SIM_STATES").unwrap_or(1_000_000);
     let faults = [
         (1, 1, 0, 0),
         (2, 1, 0, 0),

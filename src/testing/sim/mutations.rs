@@ -1,11 +1,8 @@
-//! Checks that every mutation is detected, and reports the seed, the violated property and the number of seeds tried.
-//!
-//! The seed that last detected a mutation is tried first. Changes to the state machine or the simulation alter what a seed does, in which case
-//! the following seeds are tried. The detecting seed must pass without the mutation.
+//! Checks that the simulated ensemble detects every mutation of ZAB.
 
 use super::founding;
 use crate::run::Run;
-use crate::soak::from_environment;
+use crate::runner::{Simulation, from_environment};
 use dohle_zab::mutation::Mutation;
 
 /// Mutations that require a run with `founds` are listed in `founding`.
@@ -36,40 +33,20 @@ const FOUND: &[(Mutation, i32, u64)] = &[
 /// The number of seeds to try before a mutation counts as undetected.
 const SEEDS: u64 = 10_000;
 
-/// `DOHLE_SIM_MUTATION` selects one mutation. `DOHLE_SIM_SEED` and `DOHLE_SIM_SEEDS` select the seeds to try.
+/// An entry has the number of voters, and the first seed to try.
+#[track_caller]
 pub(crate) fn find_all(listed: &[(Mutation, i32, u64)], run_of: fn(u64, i32) -> Run) {
-    let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
-    let selected = listed.iter();
-    let missed: Vec<_> = selected
-        .filter(|(mutation, ..)| format!("{mutation:?}").contains(&only))
-        .filter(|(mutation, voters, seed)| !find(*mutation, *voters, *seed, run_of))
-        .collect();
-    assert!(missed.is_empty(), "{missed:?}");
-}
-
-fn find(mutation: Mutation, voters: i32, first: u64, run_of: fn(u64, i32) -> Run) -> bool {
-    let first = from_environment("DOHLE_SIM_SEED").unwrap_or(first);
-    let voters = from_environment("DOHLE_SIM_VOTERS").unwrap_or(voters);
-    let seeds = from_environment("DOHLE_SIM_SEEDS").unwrap_or(SEEDS);
-    for seed in first..first + seeds {
-        let run = Run {
+    for &(mutation, voters, first) in listed {
+        let voters = from_environment("DOHLE_SIM_VOTERS").unwrap_or(voters);
+        let run = |seed, mutation| Run {
             mutation,
             ..run_of(seed, voters)
         };
-        let outcome = run.go();
-        if let Some(violation) = outcome.violation {
-            let (tried, steps) = (seed - first + 1, outcome.stats.steps);
-            println!("{run}: {tried} tried, after {steps} steps: {violation}");
-            let whole = Run {
-                mutation: Mutation::None,
-                ..run
-            };
-            assert_eq!(whole.go().violation, None, "{}", whole.explain());
-            return true;
-        }
+        Simulation::searching(SEEDS, &|seed, mutation: Mutation| {
+            run(seed, mutation).play()
+        })
+        .detect(&[(mutation, first, "")]);
     }
-    println!("{mutation:?} was not found in {seeds} seeds");
-    false
 }
 
 #[test]

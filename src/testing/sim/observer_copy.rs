@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::chance::Chance;
+use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_partition_logic::observer_copy::{Fetched, ObserverCopy, PROTECTION_MS};
@@ -111,21 +112,23 @@ fn converges(seed: u64, mutation: Option<Mutation>) -> bool {
     values(&world.copy) == values(&world.leader)
 }
 
+static SIMULATION: Simulation<Option<Mutation>> = Simulation::searching(2000, &|seed, mutation| {
+    converges(seed, mutation)
+        .then_some(())
+        .ok_or_else(|| "the copy differs".to_owned())
+});
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn an_observer_serves_no_deleted_key() {
-    assert_eq!((0..2000).find(|seed| !converges(*seed, None)), None);
+    SIMULATION.check(0..2000);
 }
 
 #[test]
 fn mutations_are_detected() {
-    for mutation in [
-        Mutation::KeepCopy,
-        Mutation::IgnoreTerms,
-        Mutation::ExpireDespiteObserver,
-    ] {
-        assert!(
-            (0..2000).any(|seed| !converges(seed, Some(mutation))),
-            "{mutation:?}"
-        );
-    }
+    SIMULATION.detect(&[
+        (Some(Mutation::KeepCopy), 0, ""),
+        (Some(Mutation::IgnoreTerms), 0, ""),
+        (Some(Mutation::ExpireDespiteObserver), 0, ""),
+    ]);
 }

@@ -43,7 +43,8 @@ impl World {
         }
         self.former.history = std::mem::take(&mut self.history);
         // Requests to the original cluster do not apply to the new one.
-        self.cancel(|event| matches!(event, Event::Request(..)));
+        self.events
+            .cancel(|event| matches!(event, Event::Request(..)));
     }
 
     fn empty_disk(&mut self, node: NodeId) {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::chance::Chance;
+use crate::runner::{Check, Simulation, count, soak_and_replay};
 use dohle_registry_logic::{
     Environment, Origin, Record, Request, SchemaCache, State, decide, route,
 };
@@ -174,7 +175,7 @@ impl World {
     }
 }
 
-fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
+fn run(seed: u64, mutation: Option<Mutation>) -> Check {
     let mut world = World {
         chance: Chance::new(seed),
         mutation,
@@ -187,29 +188,24 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
         is_restored: false,
     };
     (0..250).try_for_each(|_| world.step())?;
-    Ok(world.issued.len())
+    count("ids", world.issued.len() as u64);
+    Ok(())
 }
+
+static SIMULATION: Simulation<Option<Mutation>> = Simulation::new(&run);
+soak_and_replay!(SIMULATION);
 
 #[test]
 fn an_id_is_never_given_to_two_schemas() {
-    let issued: usize = (0..40)
-        .map(|seed| run(seed, None).unwrap_or_else(|fault| panic!("seed {seed}: {fault}")))
-        .sum();
-    assert!(issued > 100, "{issued}");
+    SIMULATION.check(0..40).require(&[("ids", 100)]);
 }
 
 #[test]
 fn every_mutation_is_detected() {
-    use Mutation::*;
-    for mutation in [
-        NoFence,
-        RespondBeforeCommit,
-        NoHighestIdRecord,
-        IgnoreRestores,
-    ] {
-        assert!(
-            (0..200).any(|seed| run(seed, Some(mutation)).is_err()),
-            "{mutation:?}"
-        );
-    }
+    SIMULATION.detect(&[
+        (Some(Mutation::NoFence), 0, ""),
+        (Some(Mutation::RespondBeforeCommit), 0, ""),
+        (Some(Mutation::NoHighestIdRecord), 0, ""),
+        (Some(Mutation::IgnoreRestores), 0, ""),
+    ]);
 }

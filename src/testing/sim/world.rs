@@ -3,8 +3,7 @@
 //! Each step handles one event: a message, a completed write, a timer, a client action or a fault. All actions that a peer requests are
 //! performed before the next step. Observations go to the history, and the first violation ends the run.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 
@@ -12,13 +11,14 @@ use crate::app::{App, content_of};
 use crate::chance::Chance;
 use crate::clients::Client;
 use crate::damage::Damages;
+use crate::event_queue::EventQueue;
 use crate::history::{History, Observation, Property, Violation, violated};
 use crate::network::{LinkDirection, Network, NetworkEvent};
 use crate::plan::{InitialCluster, Plan};
 use crate::refounding::FormerCluster;
 use crate::run::Run;
+use crate::runner::{count, trace};
 use crate::server::{ClientRequest, Running, Server};
-use crate::stats::Stats;
 use crate::trace_format::{brief, brief_message, brief_writes};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
@@ -67,10 +67,7 @@ pub(crate) struct World {
     pub(crate) mutation: Mutation,
     pub(crate) chance: Chance,
     pub(crate) now: u64,
-    events: BinaryHeap<Reverse<(u64, u64, u64)>>,
-    /// Keyed by the last field of the entries in `events`.
-    pending: BTreeMap<u64, Event>,
-    next_event: u64,
+    pub(crate) events: EventQueue<Event>,
     pub(crate) network: Network<Message>,
     /// Pairs that will try to connect.
     connecting: BTreeSet<(NodeId, NodeId)>,
@@ -87,24 +84,25 @@ pub(crate) struct World {
     pub(crate) healthy_since: Option<(u64, u64)>,
     /// Whether the ensemble then stayed stable.
     pub(crate) settled: bool,
-    pub(crate) stats: Stats,
-    trace: Option<Vec<String>>,
+    pub(crate) elections: u64,
+    /// False if the ensemble is part of another simulation, whose trace it would flood.
+    is_traced: bool,
 }
 
 /// The time allowed for recovery after the faults end, in microseconds of virtual time.
 const PATIENCE: u64 = 120_000_000;
 
 impl World {
-    pub(crate) fn new(run: Run, traced: bool) -> Self {
+    pub(crate) fn new(run: Run) -> Self {
         let mut chance = Chance::new(run.seed);
         if run.damages {
-            return Self::with_damage(run, chance, traced);
+            return Self::with_damage(run, chance);
         }
         let plan = match run.founds {
             true => Plan::of_a_founding(run.voters, &mut chance),
             false => Plan::new(run.voters, &mut chance),
         };
-        Self::of(plan, chance, run.mutation, traced)
+        Self::of(plan, chance, run.mutation, true)
     }
 
     pub(crate) fn of(plan: Plan, mut chance: Chance, mutation: Mutation, traced: bool) -> Self {
@@ -112,9 +110,7 @@ impl World {
         let servers = nodes.map(|node| (node, Server::new(node, plan.disk_latency, &mut chance)));
         let mut world = Self {
             now: 0,
-            events: BinaryHeap::new(),
-            pending: BTreeMap::new(),
-            next_event: 0,
+            events: EventQueue::new(),
             network: Network::new(plan.latency),
             connecting: BTreeSet::new(),
             servers: servers.collect(),
@@ -133,8 +129,8 @@ impl World {
             faults_over: false,
             healthy_since: None,
             settled: false,
-            stats: Stats::default(),
-            trace: traced.then(Vec::new),
+            elections: 0,
+            is_traced: traced,
             mutation,
             plan,
             chance,
@@ -157,27 +153,13 @@ impl World {
     }
 
     pub(crate) fn schedule(&mut self, at: u64, event: Event) {
-        let tie = self.chance.next();
-        self.events.push(Reverse((at, tie, self.next_event)));
-        self.pending.insert(self.next_event, event);
-        self.next_event += 1;
-    }
-
-    pub(crate) fn cancel(&mut self, is_off: impl Fn(&Event) -> bool) {
-        self.pending.retain(|_, event| !is_off(event));
-        let pending = &self.pending;
-        self.events
-            .retain(|Reverse((.., number))| pending.contains_key(number));
+        self.events.push(at, self.chance.next(), event);
     }
 
     pub(crate) fn note(&mut self, what: impl FnOnce() -> String) {
-        if let Some(trace) = self.trace.as_mut() {
-            trace.push(format!("{:>10} {}", self.now, what()));
+        if self.is_traced {
+            trace(self.now, what);
         }
-    }
-
-    pub(crate) fn take_trace(&mut self) -> Vec<String> {
-        self.trace.take().unwrap_or_default()
     }
 
     pub(crate) fn observe(&mut self, observation: Observation) -> Result<(), Violation> {
@@ -187,17 +169,15 @@ impl World {
 
     /// The time of the next event.
     pub(crate) fn next_at(&self) -> Option<u64> {
-        self.events.peek().map(|Reverse((at, ..))| *at)
+        self.events.next_at()
     }
 
     /// Returns false when the run is over.
     pub(crate) fn step(&mut self) -> Result<bool, Violation> {
-        let Some(Reverse((at, _, number))) = self.events.pop() else {
+        let Some((at, event)) = self.events.pop(u64::MAX) else {
             return violated(Property::Progress, "nothing happens any more");
         };
-        let event = self.pending.remove(&number).expect("each event is there");
         self.now = self.now.max(at);
-        self.stats.steps += 1;
         self.happen(event)?;
         for (at, way) in self.network.take_wakeups() {
             self.schedule(at.max(self.now), Event::Receive(way));
@@ -205,9 +185,6 @@ impl World {
         if self.healthy_since.is_none() && self.now > self.plan.faults_until + PATIENCE {
             return violated(Property::Progress, self.describe_health());
         }
-        self.stats.commits = self.history.commits();
-        self.stats.acknowledged = self.history.acknowledged();
-        self.stats.microseconds = self.now;
         Ok(!self.settled)
     }
 
@@ -345,7 +322,7 @@ impl World {
             return self.miss(a, b);
         }
         if let Some(refusal) = self.refusal(a, b).or_else(|| self.refusal(b, a)) {
-            self.stats.refusals += 1;
+            count("refusals", 1);
             self.network.refuse(a, b, self.now, &mut self.chance);
             let reason: String = refusal.chars().take(60).collect();
             self.note(|| format!("{a} and {b} do not connect: {reason}"));
@@ -386,7 +363,7 @@ impl World {
                 self.input(to, Input::Connected(from))
             }
             NetworkEvent::Message(message) => {
-                self.stats.messages += 1;
+                count("messages", 1);
                 self.input(to, Input::Message { from, message })
             }
             NetworkEvent::Disconnected => {
@@ -502,13 +479,13 @@ impl World {
             events,
         } = ready;
         if events.contains(&PeerEvent::Looking) {
-            self.stats.elections += 1;
+            self.elections += 1;
             if let Some(running) = self.running(node) {
                 running.clear_pending();
             }
         }
         if let Some(snapshot) = restore {
-            self.stats.restores += 1;
+            count("restores", 1);
             let Some(app) = App::from_snapshot(snapshot.zxid, &snapshot.body) else {
                 let reason = format!("{node} is given a snapshot that nobody made");
                 return violated(Property::Sanity, reason);
@@ -598,10 +575,12 @@ impl World {
 
     /// Records a leader's appends in its own epoch as broadcasts.
     fn observe_broadcasts(&mut self, node: NodeId, writes: &[Write]) -> Result<(), Violation> {
-        self.stats.truncations += writes
+        if writes
             .iter()
-            .filter(|write| matches!(write, Write::Truncate(_)))
-            .count() as u64;
+            .any(|write| matches!(write, Write::Truncate(_)))
+        {
+            count("truncations", 1);
+        }
         let Some(running) = self
             .running(node)
             .filter(|running| running.peer.is_leading())
@@ -644,7 +623,7 @@ impl World {
         };
         running.snapshot_wanted = false;
         let (zxid, body) = running.body();
-        self.stats.snapshots += 1;
+        count("snapshots", 1);
         self.input(node, Input::SnapshotTaken { zxid, body })
     }
 
@@ -657,7 +636,7 @@ impl World {
         };
         if running.taking.is_none() && running.app.zxid > Zxid::ZERO {
             running.begin_snapshot();
-            self.stats.snapshots += 1;
+            count("snapshots", 1);
             self.schedule(at, Event::SnapshotWritten(node, incarnation));
         }
     }

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::world::{GIB, Load, MIB, MINUTE, World};
 use crate::chance::Chance;
-use crate::soak::from_environment;
+use crate::runner::from_environment;
 
 /// Between 1 and `10^decades`, with every decade equally likely.
 fn skewed(chance: &mut Chance, decades: f64) -> f64 {

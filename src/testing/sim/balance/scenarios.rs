@@ -3,7 +3,7 @@
 use super::runs::add_skewed_topics;
 use super::world::{DAY, GIB, HOUR, Load, MIB, MINUTE, World};
 use crate::chance::mix;
-use crate::soak::from_environment;
+use crate::runner::from_environment;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::overview::Reason;
 use dohle_controller::balance::rebalancer::Rebalancer;

@@ -3,6 +3,7 @@
 use super::mutation::Mutation;
 use super::patterns::{OTHER_TOPICS, in_another_dialect};
 use crate::replication::cluster::Cluster;
+use crate::runner::count;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, TimestampMs, TopicId};
@@ -86,7 +87,6 @@ pub(super) struct Coordinators {
     image: Arc<MetadataImage>,
     reigns: Vec<Option<LeadershipTerm>>,
     mutation: Mutation,
-    pub(super) loads: u64,
 }
 
 impl Coordinators {
@@ -122,7 +122,6 @@ impl Coordinators {
             image: Arc::new(image),
             reigns: (0..nodes).map(|_| None).collect(),
             mutation,
-            loads: 0,
         }
     }
 
@@ -224,7 +223,7 @@ impl Coordinators {
         let shard = RunningShard::new(log, options, hard, soft);
         shard.command(Command::Metadata(Arc::clone(&self.image)));
         reign.shard = Some(shard);
-        self.loads += 1;
+        count("coordinator loads", 1);
     }
 
     /// Drops the coordinator of a crashed process, without any response to its clients.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::runner::count;
 use dohle_base::types::TopicId;
 
 type Group = Arc<str>;
@@ -17,7 +18,6 @@ pub(super) struct History {
     tried: BTreeMap<(Group, Partition), i64>,
     /// The highest offset that was reported as committed.
     committed: BTreeMap<(Group, Partition), i64>,
-    pub(super) commits: u64,
 }
 
 impl History {
@@ -54,7 +54,7 @@ impl History {
         let key = (Arc::clone(group), partition);
         let known = self.committed.entry(key).or_insert(-1);
         *known = offset.max(*known);
-        self.commits += 1;
+        count("offset commits", 1);
     }
 
     /// Checks a fetched offset. `before` is the offset that was committed when the request was sent.

@@ -25,9 +25,3 @@ pub(super) enum Mutation {
     /// The marker for an unknown changelog end offset is treated as an offset.
     UnknownEndIsLag,
 }
-
-impl Mutation {
-    /// The mutations that random runs detect.
-    pub(super) const FOUND_BY_CHANCE: [Mutation; 2] =
-        [Mutation::AnswerBeforeCommit, Mutation::AnswerBeforeLoad];
-}

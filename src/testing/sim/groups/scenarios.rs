@@ -10,6 +10,7 @@ use crate::chance::Chance;
 use crate::disk::CrashOutcome;
 use crate::replication::cluster::{self, Cluster};
 use crate::replication::mutation::Mutation as ClusterMutation;
+use crate::runner::check_script;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TopicId};
 use dohle_controller::testing::{cluster_of, make, topic};
@@ -248,9 +249,8 @@ fn a_member_subscribes_by(scene: &mut Scene, pattern: Pattern) -> Result<(), Str
 fn each_expression_stands_for_its_topics_and_would_not_in_another_dialect() {
     for pattern in PATTERNS {
         let play = |mutation| a_member_subscribes_by(&mut Scene::new(mutation), pattern);
-        assert_eq!(play(Mutation::None), Ok(()));
-        let found = play(Mutation::ReadAnotherDialect).expect_err(pattern.text);
-        println!("{found:.200}");
+        println!("{}", pattern.text);
+        check_script(Mutation::ReadAnotherDialect, "", play);
     }
 }
 
@@ -267,12 +267,6 @@ const SCENARIOS: [(Mutation, Play); 5] = [
 #[test]
 fn what_went_wrong_elsewhere_does_not_and_would_be_found() {
     for (mutation, play) in SCENARIOS {
-        assert_eq!(
-            play(&mut Scene::new(Mutation::None)),
-            Ok(()),
-            "{mutation:?}"
-        );
-        let found = play(&mut Scene::new(mutation));
-        println!("{mutation:?}: {}", found.expect_err("is not found"));
+        check_script(mutation, "", |mutation| play(&mut Scene::new(mutation)));
     }
 }

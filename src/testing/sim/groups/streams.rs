@@ -19,7 +19,7 @@ use super::world::SESSION_MS;
 use crate::chance::Chance;
 use crate::replication::cluster::Cluster;
 use crate::replication::mutation::Mutation as ClusterMutation;
-use crate::soak;
+use crate::runner::{Simulation, count, soak_and_replay};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::testing::{cluster_of, make, topic};
@@ -80,7 +80,6 @@ struct World {
     born: u64,
     /// The thread that was assigned each task in each epoch.
     owners: BTreeMap<(i32, i32), u64>,
-    late_commits: u64,
     is_stateful: bool,
 }
 
@@ -103,7 +102,6 @@ impl World {
             threads: threads.collect(),
             born: THREADS,
             owners: BTreeMap::new(),
-            late_commits: 0,
             is_stateful,
         }
     }
@@ -192,7 +190,7 @@ impl World {
         let to = to.filter(|to| !self.cluster.is_paused(*to));
         match to.and_then(|to| self.coordinators.submit(to, request).ok()) {
             Some(reply) => {
-                self.late_commits += u64::from(is_late);
+                count("late commits", u64::from(is_late));
                 let since = self.cluster.now;
                 thread.call = Some(Call {
                     since,
@@ -371,53 +369,37 @@ fn heartbeat(thread: &Thread, is_stateful: bool) -> Request {
     Request::Streams(StreamsRequest::Heartbeat(Box::new(heartbeat)))
 }
 
+static SIMULATION: Simulation<Mutation> =
+    Simulation::new(&|seed, mutation| World::new(seed, mutation, false).run());
+static STATEFUL: Simulation<Mutation> =
+    Simulation::new(&|seed, mutation| World::new(seed, mutation, true).run());
+static MIXED: Simulation =
+    Simulation::new(&|seed, ()| World::new(seed, Mutation::None, seed % 2 == 1).run());
+soak_and_replay!(MIXED);
+
 #[test]
 fn a_task_has_one_owner_across_coordinator_changes() {
-    let (mut late_commits, mut coordinators) = (0, 0);
-    for seed in 1..=8 {
-        let mut world = World::new(seed, Mutation::None, false);
-        assert_eq!(world.run(), Ok(()), "seed {seed}");
-        late_commits += world.late_commits;
-        coordinators += world.coordinators.loads;
-    }
-    println!("{late_commits} late commits were refused by {coordinators} coordinators");
-    assert!(late_commits > 0 && coordinators > 16, "too little happened");
-}
-
-fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
-    World::new(seed, mutation, false).run()
-}
-
-fn play_stateful(seed: u64, mutation: Mutation) -> Result<(), String> {
-    World::new(seed, mutation, true).run()
+    SIMULATION
+        .check(1..=8)
+        .require(&[("late commits", 1), ("coordinator loads", 17)]);
 }
 
 #[test]
 fn stateful_tasks_are_balanced_although_their_lag_is_unknown() {
-    for seed in 1..=4 {
-        assert_eq!(play_stateful(seed, Mutation::None), Ok(()), "seed {seed}");
-    }
-    soak::find(Mutation::UnknownEndIsLag, 1, "not balanced", play_stateful);
+    STATEFUL.check(1..=4);
+    STATEFUL.detect(&[(Mutation::UnknownEndIsLag, 1, "not balanced")]);
 }
 
 /// A thread closes a task while its heartbeat is in flight, stops sending heartbeats, and is removed from the group for not releasing that task.
 #[test]
 fn a_task_counts_as_given_back_when_the_coordinator_hears_of_it() {
-    assert_eq!(play(7_000_050, Mutation::None), Ok(()));
+    SIMULATION.check([7_000_050]);
 }
 
 #[test]
 fn known_mistakes_are_found() {
-    for (mutation, seed, by) in [
+    SIMULATION.detect(&[
         (Mutation::AnswerBeforeLoad, 1, "has task"),
         (Mutation::AssignBeforeRevocation, 1, "still runs"),
-    ] {
-        soak::find(mutation, seed, by, play);
-    }
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| World::new(seed, Mutation::None, seed % 2 == 1).run());
+    ]);
 }

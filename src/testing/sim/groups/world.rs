@@ -13,6 +13,7 @@ use super::patterns::PATTERNS;
 use crate::chance::Chance;
 use crate::replication::cluster::Cluster;
 use crate::replication::mutation::Mutation as ClusterMutation;
+use crate::runner::count;
 use dohle_base::types::NodeId;
 use dohle_controller::testing::{cluster_of, make, topic};
 use dohle_group::command::{Reply, Request};
@@ -83,8 +84,6 @@ pub(super) struct World {
     pub(super) history: History,
     clients: Vec<Client>,
     born: u64,
-    /// How often the topic was recreated or gained a partition.
-    pub(super) topics: u64,
 }
 
 impl World {
@@ -110,7 +109,6 @@ impl World {
             history: History::default(),
             clients: Vec::new(),
             born: 0,
-            topics: 0,
         };
         for at in 0..MEMBERS.len() {
             let client = world.client(at);
@@ -216,7 +214,7 @@ impl World {
             1 if has_room => self.coordinators.add_partition(),
             _ => return,
         }
-        self.topics += 1;
+        count("topic changes", 1);
     }
 }
 

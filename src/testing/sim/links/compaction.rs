@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::chance::Chance;
+use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_controller::links::compaction::{CompactedAhead, Tombstones};
 use dohle_partition_logic::mirror_compaction::{Gap, GapWatch, KeyComparison, RecordKind};
@@ -202,23 +203,22 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Result<(), &'static str> {
     }
 }
 
+static SIMULATION: Simulation<Option<Mutation>> =
+    Simulation::searching(SEEDS, &|seed, mutation| {
+        run(seed, mutation).map_err(str::to_owned)
+    });
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn only_mirrors_with_deleted_keys_are_rejected() {
-    for seed in 0..SEEDS {
-        assert_eq!(run(seed, None), Ok(()), "seed {seed}");
-    }
+    SIMULATION.check(0..SEEDS);
 }
 
 #[test]
 fn mutations_are_detected() {
-    for (mutation, violation) in [
-        (Mutation::TrustGaps, KEPT_DELETED_KEY),
-        (Mutation::KeepStaleVerdict, REJECTED_GOOD_MIRROR),
-        (Mutation::IgnoreNewerRecords, REJECTED_GOOD_MIRROR),
-    ] {
-        assert!(
-            (0..SEEDS).any(|seed| run(seed, Some(mutation)) == Err(violation)),
-            "{mutation:?}"
-        );
-    }
+    SIMULATION.detect(&[
+        (Some(Mutation::TrustGaps), 0, KEPT_DELETED_KEY),
+        (Some(Mutation::KeepStaleVerdict), 0, REJECTED_GOOD_MIRROR),
+        (Some(Mutation::IgnoreNewerRecords), 0, REJECTED_GOOD_MIRROR),
+    ]);
 }

@@ -10,6 +10,7 @@ use super::mutation::Mutation;
 use super::operator::Plan;
 use super::tasks::Broker;
 use crate::chance::Chance;
+use crate::runner::trace;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_controller::command::{ChangeBroker, Command, Reply};
 use dohle_controller::image::MetadataImage;
@@ -80,7 +81,6 @@ pub(super) struct World {
     pub(super) brokers: BTreeMap<NodeId, Broker>,
     pub(super) clients: Clients,
     pub(super) history: History,
-    pub(super) events: Vec<String>,
     fenced: Option<NodeId>,
 }
 
@@ -103,7 +103,6 @@ impl World {
             trusted: 0,
             brokers: brokers.collect(),
             history: History::default(),
-            events: Vec::new(),
             fenced: None,
         }
     }
@@ -129,16 +128,16 @@ impl World {
         self.check_outcome()
     }
 
-    pub(super) fn log_event(&mut self, event: impl Display) {
-        self.events.push(format!("{:>6} {event}", self.now));
+    pub(super) fn log_event(&self, event: impl Display) {
+        trace(self.now, || event.to_string());
     }
 
     pub(super) fn submit(&mut self, command: LinkCommand) -> Result<(), String> {
-        let text = format!("{command:?}");
+        self.log_event(format_args!("{command:?}"));
         let Reply::Done(result) = testing::run(&mut self.image, Command::Link(command)) else {
             unreachable!("link commands reply with Done");
         };
-        self.log_event(format_args!("{text}: {result:?}"));
+        self.log_event(format_args!("  {result:?}"));
         for partition in partitions() {
             if self.state(&partition).is_some() {
                 self.logs.entry(partition).or_default();

@@ -13,8 +13,8 @@ use crate::app;
 use crate::chance::Chance;
 use crate::disk::{CrashOutcome, new_disk};
 use crate::history::RequestId;
+use crate::runner::{Simulation, soak_and_replay};
 use crate::server::DIR;
-use crate::soak;
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, Zxid};
@@ -255,22 +255,19 @@ fn run(seed: u64, mutation: Mutation) -> Result<(), String> {
     world.issue_some_blocks()
 }
 
+static SIMULATION: Simulation<Mutation> = Simulation::new(&run);
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn a_restore_reissues_no_producer_id_and_no_leader_epoch() {
-    for seed in 1..=20 {
-        assert_eq!(run(seed, Mutation::None), Ok(()), "seed {seed}");
-    }
+    SIMULATION.check(1..=20);
 }
 
 #[test]
 fn every_mutation_is_found() {
-    soak::find(Mutation::NoSkip, 1, "issued twice", run);
-    soak::find(Mutation::FixedSkip, 2, "issued twice", run);
-    soak::find(Mutation::KeepLeaderEpochs, 1, "clients ignore", run);
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| run(seed, Mutation::None));
+    SIMULATION.detect(&[
+        (Mutation::NoSkip, 1, "issued twice"),
+        (Mutation::FixedSkip, 2, "issued twice"),
+        (Mutation::KeepLeaderEpochs, 1, "clients ignore"),
+    ]);
 }

@@ -11,7 +11,7 @@ use super::{MetadataWorld, format_cluster, stored_state};
 use crate::app::App;
 use crate::disk::CrashOutcome;
 use crate::history::RequestId;
-use crate::soak;
+use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::types::NodeId;
 use dohle_controller::command::RegisterBroker;
 use dohle_controller::releases::NEWEST;
@@ -202,22 +202,19 @@ fn run(seed: u64, mutation: Mutation) -> Result<(), String> {
     Err("the upgraded cluster admits a node of another cluster with the same id".to_owned())
 }
 
+static SIMULATION: Simulation<Mutation> = Simulation::new(&run);
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn an_upgraded_cluster_gets_one_mark() {
-    for seed in 1..=15 {
-        assert_eq!(run(seed, Mutation::None), Ok(()), "seed {seed}");
-    }
+    SIMULATION.check(1..=15);
 }
 
 #[test]
 fn every_mutation_is_found() {
-    soak::find(Mutation::NoMark, 1, "another cluster", run);
-    soak::find(Mutation::RandomMark, 10, "its own cluster", run);
-    soak::find(Mutation::IgnoreVoterReleases, 14, "before its upgrade", run);
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| run(seed, Mutation::None));
+    SIMULATION.detect(&[
+        (Mutation::NoMark, 1, "another cluster"),
+        (Mutation::RandomMark, 10, "its own cluster"),
+        (Mutation::IgnoreVoterReleases, 14, "before its upgrade"),
+    ]);
 }

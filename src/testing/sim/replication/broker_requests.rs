@@ -6,6 +6,7 @@
 use super::cluster::Cluster;
 use super::mutation::Mutation;
 use crate::chance::Chance;
+use crate::runner::count;
 use dohle_base::types::NodeId;
 use dohle_controller::request_target::{POLL_INTERVAL_MS, RequestTarget};
 
@@ -34,8 +35,6 @@ pub(super) struct BrokerRequests {
     /// A separate generator, so that these requests do not affect the cluster's run.
     chance: Chance,
     under_way: Option<BrokerRequest>,
-    /// The number of requests that were abandoned in favor of the next leader.
-    pub(super) redirected: u64,
 }
 
 impl BrokerRequests {
@@ -43,7 +42,6 @@ impl BrokerRequests {
         Self {
             chance: Chance::new(cluster.chance.clone().next()),
             under_way: None,
-            redirected: 0,
         }
     }
 
@@ -62,7 +60,7 @@ impl BrokerRequests {
         if cluster.is_paused(request.from.0) {
             request.in_vain_since = None;
         } else if !request.waits_on(cluster)? {
-            self.redirected += 1;
+            count("redirected requests", 1);
             return Ok(());
         }
         self.under_way = Some(request);

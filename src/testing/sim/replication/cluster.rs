@@ -2,6 +2,8 @@
 //!
 //! Each step performs one small action on one node. The partition's clients are in `world`.
 
+use std::fmt::Display;
+
 use super::controller::{DURABLE_ACKS, options, topic_option};
 use super::ensemble::{Ensemble, Process};
 use super::mutation::Mutation;
@@ -10,6 +12,7 @@ use super::quorum::QuorumRun;
 use super::versions::{TOPIC, Version, state_in};
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;
+use crate::runner::{count, trace};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, TimestampMs, TopicId};
 use dohle_controller::command::{Command, RegisterBroker, Reply};
@@ -36,26 +39,17 @@ pub(crate) struct Cluster {
     pub(crate) versions: Vec<Version>,
     pub(crate) mutation: Mutation,
     pub(crate) durable: bool,
-    pub(crate) leaders: u64,
     pub(super) fetches: u64,
-    pub(super) flush_reports: u64,
     /// Nodes may restart as a release without pipelined replication.
     pub(super) mixes_releases: bool,
     /// Whether disks are replaced by empty ones. A disk that may have the only copy of a record is never replaced.
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
     pub(super) has_damage: bool,
-    /// The number of replaced disks.
-    pub(super) disks: u64,
-    pub(crate) reassignments: u64,
-    /// How often `min.insync.replicas` was changed.
-    pub(super) minimums: u64,
     /// If set, leaders rely only on their leases. It has the expiry time of each node's lease.
     pub(crate) leases: Option<Vec<u64>>,
     /// Whether the topic is occasionally deleted and recreated.
     pub(super) remakes_topics: bool,
-    /// How often the topic was recreated.
-    pub(super) topics: u64,
     /// Whether unclean leader elections are enabled.
     pub(crate) is_unclean: bool,
     /// The terms of uncleanly elected leaders that the history has not recorded yet.
@@ -74,8 +68,8 @@ pub(crate) struct Cluster {
     pub(super) quorum: Option<QuorumRun>,
     /// Whether the faults have ended.
     pub(crate) is_calm: bool,
-    /// A trace of faults and metadata changes, for debugging a seed.
-    pub(crate) events: Vec<String>,
+    /// Distinguishes the clusters of one run.
+    pub(crate) trace_prefix: &'static str,
 }
 
 impl Cluster {
@@ -113,18 +107,12 @@ impl Cluster {
             versions: Vec::new(),
             mutation,
             durable,
-            leaders: 0,
             fetches: 0,
-            flush_reports: 0,
             mixes_releases: false,
             loses_disks,
             has_damage: false,
-            disks: 0,
-            reassignments: 0,
-            minimums: 0,
             leases: Some(vec![0; NODES as usize]),
             remakes_topics: false,
-            topics: 0,
             is_unclean: false,
             yielding: None,
             unclean: Vec::new(),
@@ -134,7 +122,7 @@ impl Cluster {
             drops_producer_state: false,
             quorum: None,
             is_calm: false,
-            events: Vec::new(),
+            trace_prefix: "",
         };
         let all = MetadataDelta::whole(&cluster.image);
         cluster.publish(all);
@@ -326,7 +314,7 @@ impl Cluster {
                 let away = self.chance.below(self.nodes.len() as u64) as usize;
                 self.nodes[away].away_until = self.now + self.chance.latency(SESSION_MS * 5);
                 if self.mixes_up_disks && at != away && self.mixed_up.is_none() {
-                    self.note(at, &format!("and {} get each other's disks", away + 1));
+                    self.note(at, format_args!("and {} get each other's disks", away + 1));
                     self.exchange_disks(at, away);
                     self.mixed_up = Some((at, away));
                 }
@@ -401,7 +389,7 @@ impl Cluster {
     pub(crate) fn lose_power(&mut self, at: usize, outcome: CrashOutcome) {
         let offsets = self.nodes[at].partition.as_ref();
         let offsets = offsets.map(|partition| partition.offsets());
-        self.note(at, &format!("loses its power at {offsets:?}"));
+        self.note(at, format_args!("loses its power at {offsets:?}"));
         self.owe(at);
         self.nodes[at].crash(outcome, &mut self.chance);
     }
@@ -441,7 +429,7 @@ impl Cluster {
         if self.is_durable() && self.loses_disks && are_known && has_copy {
             let which = self.chance.below(4) as usize;
             self.nodes[at].replace_disks(which);
-            self.disks += 1;
+            count("replaced disks", 1);
             self.note(at, "gets an empty disk");
         }
     }
@@ -482,9 +470,12 @@ impl Cluster {
         }
     }
 
-    pub(super) fn note(&mut self, at: usize, what: &str) {
-        let event = format!("{}: node {} {what}", self.now, self.nodes[at].id);
-        self.events.push(event);
+    pub(crate) fn log_event(&self, event: impl Display) {
+        trace(self.now, || format!("{}{event}", self.trace_prefix));
+    }
+
+    pub(super) fn note(&self, at: usize, event: impl Display) {
+        self.log_event(format_args!("node {} {event}", self.nodes[at].id));
     }
 
     /// Delivers the next few metadata changes to a node.
@@ -584,6 +575,6 @@ impl Cluster {
         self.nodes[at].start(&self.versions[known], self.mutation);
         let offsets = self.nodes[at].partition.as_ref();
         let offsets = offsets.map(|partition| partition.offsets());
-        self.note(at, &format!("starts at {offsets:?}"));
+        self.note(at, format_args!("starts at {offsets:?}"));
     }
 }

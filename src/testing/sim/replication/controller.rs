@@ -6,6 +6,7 @@ use uuid::Uuid;
 use super::cluster::{Cluster, NODES};
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
+use crate::runner::count;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_broker::stop::has_other_in_sync;
 use dohle_controller::MetadataDelta;
@@ -39,11 +40,10 @@ impl Cluster {
         }
         let last = self.versions.last();
         if last.is_none_or(|last| last.state.leader_epoch != version.state.leader_epoch) {
-            self.leaders += 1;
+            count("leader epochs", 1);
         }
         if last.is_none_or(|last| (last.topic, &last.state) != (version.topic, &version.state)) {
-            let event = format!("{}: {} {:?}", self.now, version.topic, version.state);
-            self.events.push(event);
+            self.log_event(format_args!("{} {:?}", version.topic, version.state));
         }
         let reign = |version: &Version| (version.topic, version.state.reign());
         let is_new = last.is_none_or(|last| reign(last) != reign(&version));
@@ -163,8 +163,7 @@ impl Cluster {
     }
 
     fn request_reassignment(&mut self, wanted: Option<Vec<NodeId>>) {
-        self.events
-            .push(format!("{}: wanted on {wanted:?}", self.now));
+        self.log_event(format_args!("wanted on {wanted:?}"));
         let command = Command::AlterReassignments(AlterReassignments {
             partitions: vec![Reassignment {
                 topic: TOPIC.to_owned(),
@@ -174,14 +173,14 @@ impl Cluster {
             allow_replication_factor_change: true,
             throttled: None,
         });
-        self.reassignments += 1;
+        count("reassignments", 1);
         let any_node = self.chance.below(self.nodes.len() as u64) as usize;
         self.call_controller(any_node, command);
     }
 
     /// Sets `min.insync.replicas`.
     pub(super) fn change_minimum(&mut self, minimum: u64) {
-        self.minimums += 1;
+        count("min ISR changes", 1);
         self.change_option(MIN_ISR, &minimum.to_string());
     }
 
@@ -198,7 +197,7 @@ impl Cluster {
     /// Sets a topic option without validation, because the simulated controller has no object store.
     pub(crate) fn set_option(&mut self, name: &str, value: &str) {
         if self.image.topic_id(TOPIC).is_some() {
-            self.events.push(format!("{}: {name}={value}", self.now));
+            self.log_event(format_args!("{name}={value}"));
             let delta = commit(&mut self.image, &[topic_option(name, value)]);
             self.publish(delta);
         }
@@ -208,8 +207,7 @@ impl Cluster {
         if self.state().replicas.is_empty() {
             return;
         }
-        self.events
-            .push(format!("{}: {name} is to be {value}", self.now));
+        self.log_event(format_args!("{name} is to be {value}"));
         let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
             resources: vec![AlterResourceConfigs {
                 resource: ConfigResource::new(ConfigResourceType::Topic, TOPIC),
@@ -233,7 +231,7 @@ impl Cluster {
     /// Deletes the topic. Clients later find a new topic with the same name.
     pub(crate) fn delete_topic(&mut self) {
         if let Some(id) = self.image.topic_id(TOPIC) {
-            self.events.push(format!("{}: {id} is deleted", self.now));
+            self.log_event(format_args!("{id} is deleted"));
             let any_node = self.chance.below(self.nodes.len() as u64) as usize;
             self.call_controller(any_node, Command::DeleteTopics(vec![id]));
         }
@@ -261,7 +259,7 @@ impl Cluster {
             configs: configs.collect(),
             ..CreatableTopic::with_defaults(TOPIC)
         };
-        self.topics += 1;
+        count("recreated topics", 1);
         let any_node = self.chance.below(self.nodes.len() as u64) as usize;
         let command = Command::CreateTopics(CreateTopics {
             topics: vec![topic],
@@ -299,7 +297,7 @@ impl Cluster {
         if let Some(moved) = self.nodes[at].move_log(to, now) {
             self.note(
                 at,
-                &format!("is to move its log to directory {to}: {moved:?}"),
+                format_args!("is to move its log to directory {to}: {moved:?}"),
             );
         }
     }

@@ -21,6 +21,7 @@ use super::node::bytes_of;
 use super::world::World;
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;
+use crate::runner::count;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
 use dohle_log::CheckpointKind;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
@@ -62,14 +63,6 @@ enum NodeCondition {
     AllKilled,
 }
 
-#[derive(Debug, Default, Clone, Copy)]
-struct Counts {
-    harms: u64,
-    repairs: u64,
-    yields: u64,
-    recopies: u64,
-}
-
 struct DamageWorld {
     world: World,
     /// A separate generator from the cluster's, so that a seed's other faults stay the same.
@@ -81,7 +74,7 @@ struct DamageWorld {
     /// No other fault happens until the damaged node is healed.
     is_sheltered: bool,
     is_over: bool,
-    counts: Counts,
+    repairs: u64,
 }
 
 /// The other replicas that one node can currently reach.
@@ -153,7 +146,7 @@ impl DamageWorld {
             damaged: None,
             is_sheltered: false,
             is_over: false,
-            counts: Counts::default(),
+            repairs: 0,
         }
     }
 
@@ -300,9 +293,12 @@ impl DamageWorld {
             return;
         };
         if actions.attempt || actions.yield_leadership || actions.recopy {
-            cluster.note(at, &format!("{actions:?} {:?}", partition.damage_report()));
+            cluster.note(
+                at,
+                format_args!("{actions:?} {:?}", partition.damage_report()),
+            );
         }
-        self.counts.yields += u64::from(actions.yield_leadership);
+        count("yields", u64::from(actions.yield_leadership));
         let Some(broker) = &cluster.nodes[at].broker else {
             return;
         };
@@ -312,7 +308,10 @@ impl DamageWorld {
                 .settle_cuts(std::slice::from_ref(&partition));
         }
         if actions.recopy {
-            self.counts.recopies += u64::from(partition.discard_from_damage().is_ok());
+            count(
+                "recopies",
+                u64::from(partition.discard_from_damage().is_ok()),
+            );
             broker.partitions().settle_cuts(&[partition]);
             cluster.nodes[at].fetch = Fetch::Idle;
         } else if actions.attempt {
@@ -328,7 +327,7 @@ impl DamageWorld {
                 mistake: self.mistake,
             };
             let repaired = partition.repair(broker.partitions().logs(), &replicas, None);
-            self.counts.repairs += u64::from(!partition.collect_damage());
+            self.repairs += u64::from(!partition.collect_damage());
             match is_interrupted {
                 true => cluster.lose_power(at, CrashOutcome::Some),
                 false => drop(repaired.unwrap()),
@@ -393,10 +392,10 @@ impl DamageWorld {
             occasion,
             &mut self.chance,
         );
-        cluster.note(at, &format!("{occasion:?}: {harm:?}"));
+        cluster.note(at, format_args!("{occasion:?}: {harm:?}"));
         cluster.nodes[at].owes = (TopicId::ZERO, 0);
         (self.damaged, self.is_sheltered) = (Some(at), harm.may_hide_loss);
-        self.counts.harms += 1;
+        count("damaged files", 1);
         if occasion == NodeCondition::Running && harm.is_of_identity {
             // These files are read only at startup.
             cluster.stop(at, CrashOutcome::Everything);

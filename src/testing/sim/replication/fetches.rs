@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::cluster::Cluster;
 use super::mutation::Mutation;
 use super::node::{SimNode, bytes_of};
+use crate::runner::count;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId};
 use dohle_controller::quorum::mutation::QuorumMutation;
@@ -145,7 +146,7 @@ impl Cluster {
             && !self.nodes[to].is_old_release
         {
             partition.on_flush_report(me, report);
-            self.flush_reports += 1;
+            count("flush reports", 1);
         }
         let Some(mut answer) = self.nodes[to].answer(me, broker_epoch, request, self.mutation)
         else {

@@ -16,6 +16,7 @@ use tokio::sync::oneshot::error::TryRecvError;
 use self::producer::PlainProducer;
 use super::cluster::Cluster;
 use super::world::World;
+use crate::runner::count;
 use dohle_base::disk::MinFree;
 use dohle_base::disk::storage::Space;
 use dohle_base::state_machine::Tick;
@@ -38,8 +39,9 @@ const PLENTY_BYTES: u64 = 1 << 30;
 const HANGS: u64 = u64::MAX / 2;
 
 /// Bugs that dohle has had, or that a simpler design would have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum HealthMutation {
+    #[default]
     None,
     /// Flushes have no deadline.
     IgnoreStalls,
@@ -141,7 +143,8 @@ impl HealthWorld {
         let is_busy = ensemble.is_some_and(|ensemble| ensemble.has_request_from(at));
         if is_connected && !is_busy && broker.cordoned_directories != entries {
             let command = disk_health::report(broker, entries);
-            cluster.note(at, &format!("reports {health:?}"));
+            count("health reports", 1);
+            cluster.note(at, format_args!("reports {health:?}"));
             cluster.call_controller(at, command);
         }
     }

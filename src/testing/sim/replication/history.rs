@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::node::{CrashRemains, SimNode, SimRecord};
 use super::producer::producer_of;
+use crate::runner::count;
 use dohle_base::types::{LeaderEpoch, TopicId};
 
 /// A record, identified by the number in its value.
@@ -164,6 +165,7 @@ impl History {
 
     /// The final check after all nodes have recovered: the replicas are complete and identical.
     pub(super) fn judge(&self, topic: TopicId, replicas: &[&SimNode]) -> Result<(), String> {
+        count("acknowledged", self.acknowledged.len() as u64);
         let start = self.start(topic);
         let logs: Vec<BTreeMap<i64, Value>> = replicas
             .iter()

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::mutation::Mutation;
 use super::versions::TOPIC;
 use crate::chance::Chance;
-use crate::soak;
+use crate::runner::{Simulation, count, soak_and_replay};
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId};
@@ -39,8 +39,6 @@ struct World {
     /// The time, in seconds, since which the current controller could have elected a partition's preferred replica. The key includes the leader
     /// epoch.
     waiting: BTreeMap<(PartitionId, NodeId, LeaderEpoch), u64>,
-    /// The number of leaders that the controller has moved automatically.
-    returned: u64,
 }
 
 impl World {
@@ -75,7 +73,6 @@ impl World {
             image,
             second: 0,
             waiting: BTreeMap::new(),
-            returned: 0,
         }
     }
 
@@ -115,7 +112,7 @@ impl World {
                     id.0
                 ));
             }
-            self.returned += 1;
+            count("restored leaders", 1);
         }
         Ok(())
     }
@@ -236,34 +233,21 @@ impl World {
     }
 }
 
-fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
-    World::new(seed, mutation).run()
-}
+static SIMULATION: Simulation<Mutation> =
+    Simulation::new(&|seed, mutation| World::new(seed, mutation).run());
+soak_and_replay!(SIMULATION);
 
 #[test]
 fn preferred_leaders_come_back_within_an_interval_where_they_are_to() {
-    let mut returned = 0;
-    for seed in 1..=20 {
-        let mut world = World::new(seed, Mutation::None);
-        assert_eq!(world.run(), Ok(()), "seed {seed}");
-        returned += world.returned;
-    }
-    println!("{returned} leaders came back");
-    assert!(returned > 200, "too little happened");
+    SIMULATION
+        .check(1..=20)
+        .require(&[("restored leaders", 200)]);
 }
 
 #[test]
 fn known_mistakes_are_found() {
-    for (mutation, seed, by) in [
+    SIMULATION.detect(&[
         (Mutation::ReturnSomeLeaders, 1, "does not lead it"),
         (Mutation::MoveLeadersOnJoining, 4, "leaders are to stay"),
-    ] {
-        soak::find(mutation, seed, by, play);
-    }
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| play(seed, Mutation::None));
+    ]);
 }

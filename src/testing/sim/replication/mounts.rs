@@ -12,7 +12,7 @@ use uuid::Uuid;
 use super::mutation::Mutation;
 use crate::chance::Chance;
 use crate::disk::new_disk;
-use crate::soak;
+use crate::runner::{Simulation, count, soak_and_replay};
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{NodeId, TopicId, TopicPartition};
@@ -36,7 +36,6 @@ struct World {
     clusters: u64,
     /// The number of records written. Each is in a separate log.
     records: i32,
-    refusals: u64,
 }
 
 impl World {
@@ -54,7 +53,6 @@ impl World {
             disk,
             clusters: 0,
             records: 0,
-            refusals: 0,
         }
     }
 
@@ -99,7 +97,7 @@ impl World {
             Ok((logs, _)) => return Ok(Some(self.serve(&logs))),
             Err(refusal) => refusal,
         };
-        self.refusals += 1;
+        count("refused starts", 1);
         let blamed = match &refusal {
             OpenError::Foreign { dir, .. } | OpenError::Filled { dir, .. } => Some(dir),
             OpenError::Emptied { first, .. } => Some(first),
@@ -174,39 +172,26 @@ impl World {
         test_log::append(&mut log, &test_log::batch(0, 1, 8));
         test_log::flush(&mut log);
         self.records += 1;
+        count("starts", 1);
         found.iter().map(|one| one.log.log_end_offset().0).sum()
     }
 }
 
-fn play(seed: u64, mutation: Mutation) -> Result<(), String> {
-    World::new(seed, mutation).run()
-}
+static SIMULATION: Simulation<Mutation> =
+    Simulation::new(&|seed, mutation| World::new(seed, mutation).run());
+soak_and_replay!(SIMULATION);
 
 #[test]
 fn no_start_harms_or_blames_a_good_disk() {
-    let (mut records, mut refusals) = (0, 0);
-    for seed in 1..=30 {
-        let mut world = World::new(seed, Mutation::None);
-        assert_eq!(world.run(), Ok(()), "seed {seed}");
-        records += world.records;
-        refusals += world.refusals;
-    }
-    println!("{records} starts went well, and {refusals} were refused");
-    assert!(records > 150 && refusals > 60, "too little happened");
+    SIMULATION
+        .check(1..=30)
+        .require(&[("starts", 150), ("refused starts", 60)]);
 }
 
 #[test]
 fn known_mistakes_are_found() {
-    for (mutation, seed, by) in [
+    SIMULATION.detect(&[
         (Mutation::FormatBeforeLooking, 1, "empties a good disk"),
         (Mutation::TakeAnyFolder, 2, "somebody's album"),
-    ] {
-        soak::find(mutation, seed, by, play);
-    }
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| play(seed, Mutation::None));
+    ]);
 }

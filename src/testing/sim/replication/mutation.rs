@@ -75,22 +75,6 @@ pub(crate) enum Mutation {
 }
 
 impl Mutation {
-    /// The mutations that random runs detect, each with the seed that last detected it. The scenarios cover the mutations that need rarer sequences
-    /// of events.
-    pub(super) const FOUND_BY_CHANCE: [(Mutation, u64); 11] = [
-        (Mutation::TruncateToHighWatermark, 28),
-        (Mutation::TruncateNothing, 3),
-        (Mutation::TruncateToEndOfEpoch, 24),
-        (Mutation::AnswerBeforeFlush, 21),
-        (Mutation::ReportBeforeFlush, 26),
-        (Mutation::CommitInMemory, 38),
-        (Mutation::ReplaceDiskUnseen, 61),
-        (Mutation::ForgetSequences, 1),
-        (Mutation::ShowEverything, 1),
-        (Mutation::EndWaitsWithEpoch, 6),
-        (Mutation::BelieveNames, 295),
-    ];
-
     /// Whether a leader gives up its leadership to a replica with more records. The brokers that had these bugs did not do so, and it would mask some
     /// of the bugs.
     pub(super) fn yields(self) -> bool {

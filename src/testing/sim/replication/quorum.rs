@@ -7,6 +7,7 @@ mod scenarios;
 
 use super::cluster::{Cluster, SESSION_MS};
 use super::node::SimNode;
+use crate::runner::count;
 use dohle_base::config::quorum_options::QUORUM_ACKS;
 use dohle_base::config::transport_options::TRANSPORT;
 use dohle_base::types::{NodeId, Offset, TopicId};
@@ -21,8 +22,6 @@ pub(super) struct QuorumRun {
     /// The node whose flushes do not complete, and until when.
     slow_disk: Option<(usize, u64)>,
     has_zones: bool,
-    /// The checks that found a member without a committed record.
-    lagging: u64,
 }
 
 impl Cluster {
@@ -32,7 +31,6 @@ impl Cluster {
             committed: (TopicId::ZERO, Offset::ZERO),
             slow_disk: None,
             has_zones,
-            lagging: 0,
         });
         self.switch_quorum_acks(true);
         if has_zones {
@@ -119,7 +117,7 @@ impl Cluster {
                 lagging.push(id.0);
             }
         }
-        run.lagging += lagging.len() as u64;
+        count("lagging members", lagging.len() as u64);
         if lagging.len() > usize::from(state.quorum_set().is_some()) {
             return Err(format!(
                 "each of {lagging:?} lacks committed records below {committed}: {state:?}"

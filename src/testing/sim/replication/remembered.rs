@@ -5,6 +5,7 @@ use super::mutation::Mutation;
 use super::world::World;
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;
+use crate::runner::check_script;
 
 impl World {
     /// Replicates all of the leader's records, until the leader knows that the followers have them.
@@ -124,10 +125,7 @@ fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
             let mut world = World::with(cluster);
             let played =
                 (scenario.play)(&mut world, outcome).and_then(|()| world.run_until_stable());
-            played.map_err(|error| {
-                let events = world.cluster.events.join("\n");
-                format!("{error}; {outcome:?}, seed {seed}\n{events}")
-            })?;
+            played.map_err(|error| format!("{error}; {outcome:?}, seed {seed}"))?;
         }
     }
     Ok(())
@@ -136,9 +134,7 @@ fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
 #[test]
 fn a_disk_remembers_no_other_replica_and_no_other_time() {
     for scenario in &SCENARIOS {
-        let name = scenario.name;
-        assert_eq!(play(scenario, Mutation::None), Ok(()), "{name}");
-        let found = play(scenario, scenario.old_rule).expect_err(name);
-        println!("{name}\n    by the old rule: {:.200}", found);
+        println!("{}", scenario.name);
+        check_script(scenario.old_rule, "", |mutation| play(scenario, mutation));
     }
 }

@@ -8,6 +8,7 @@ use super::mutation::Mutation;
 use super::world::World;
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;
+use crate::runner::check_script;
 use dohle_base::types::NodeId;
 
 struct Scenario {
@@ -494,10 +495,8 @@ fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
 #[test]
 fn what_lost_records_elsewhere_loses_none_and_would_be_found() {
     for scenario in &SCENARIOS {
-        let name = scenario.name;
-        assert_eq!(play(scenario, Mutation::None), Ok(()), "{name}");
-        let found = play(scenario, scenario.old_rule).expect_err(name);
-        println!("{name}\n    by the old rule: {:.200}", found);
+        println!("{}", scenario.name);
+        check_script(scenario.old_rule, "", |mutation| play(scenario, mutation));
     }
 }
 

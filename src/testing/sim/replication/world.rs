@@ -151,8 +151,8 @@ impl World {
         if let Some((topic, before)) = nodes[at].delete_records(chance) {
             let (_, reign) = self.cluster.reign_known_to(at);
             self.history.delete(topic, reign, before);
-            let what = format!("deletes records before {before}");
-            self.cluster.note(at, &what);
+            self.cluster
+                .note(at, format_args!("deletes records before {before}"));
         }
     }
 

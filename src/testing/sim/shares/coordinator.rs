@@ -10,6 +10,7 @@ use tokio::sync::oneshot::{self, Receiver, Sender};
 
 use super::mutation::Mutation;
 use crate::replication::cluster::Cluster;
+use crate::runner::count;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId};
@@ -59,7 +60,6 @@ pub(super) struct Coordinators {
     mutation: Mutation,
     /// Whether a coordinator has loaded or handled a request since the last check.
     has_changed: bool,
-    pub(super) loads: u64,
 }
 
 impl Coordinators {
@@ -86,7 +86,6 @@ impl Coordinators {
             exchanges: Vec::new(),
             mutation,
             has_changed: false,
-            loads: 0,
         }
     }
 
@@ -142,7 +141,7 @@ impl Coordinators {
             let shard = RunningShard::new(log, ShareCoordinator::options(&self.config), hard, soft);
             shard.command(Command::Metadata(Arc::clone(&self.image)));
             reign.shard = Some(shard);
-            self.loads += 1;
+            count("coordinator loads", 1);
             self.has_changed = true;
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::runner::count;
 use dohle_group::share::coordinator::ShareState;
 use dohle_group::share::partition::{AcknowledgeType, DeliveryState, Limits};
 
@@ -64,8 +65,6 @@ pub(super) struct History {
     limits: Limits,
     fates: BTreeMap<i64, RecordHistory>,
     pub(super) deliveries: u64,
-    pub(super) confirmed: u64,
-    pub(super) dead_letters: u64,
 }
 
 impl History {
@@ -74,8 +73,6 @@ impl History {
             limits,
             fates: BTreeMap::new(),
             deliveries: 0,
-            confirmed: 0,
-            dead_letters: 0,
         }
     }
 
@@ -160,7 +157,7 @@ impl History {
             }
             _ => {
                 fate.is_confirmed = true;
-                self.confirmed += 1;
+                count("confirmed", 1);
             }
         }
         Ok(())
@@ -178,7 +175,7 @@ impl History {
     pub(super) fn bury(&mut self, offset: i64) -> Result<(), String> {
         let fate = self.fates.entry(offset).or_default();
         fate.is_buried = true;
-        self.dead_letters += 1;
+        count("dead letters", 1);
         match fate.may_be_given_up(&self.limits) {
             true => Ok(()),
             false => Err(format!("{offset} is a dead letter for no reason: {fate:?}")),

@@ -87,7 +87,7 @@ impl World {
             },
         };
         // At most one of the two clusters has an ensemble.
-        let [mut cluster, states] = [0, 2].map(|which| {
+        let [mut cluster, mut states] = [0, 2].map(|which| {
             let (own, durable) = (Chance::new(chance.next()), chance.permille(700));
             let cluster = Cluster::new(own, durable, ClusterMutation::None);
             match seed % 4 == which {
@@ -95,6 +95,7 @@ impl World {
                 false => cluster,
             }
         });
+        states.trace_prefix = "share state: ";
         if mutation == Mutation::AcquireWithoutLease {
             cluster.leases = None;
         }

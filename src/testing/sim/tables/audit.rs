@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use super::scan::{Row, ScannedFile};
 use super::topic::{Kind, Log};
-use super::world::{Check, MAIN, State, ensure};
+use super::world::{MAIN, State, ensure};
+use crate::runner::Check;
 use dohle_iceberg_format::{Content, Snapshot, TableMetadata};
 use dohle_iceberg_logic::rows::Mode;
 use dohle_iceberg_logic::{GapCause, KeyScope, Position, Progress};

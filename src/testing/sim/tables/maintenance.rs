@@ -4,7 +4,8 @@ use super::mutation::Mutation;
 use super::process::Process;
 use super::runs::run_scenario;
 use super::topic::Kind;
-use super::world::{Check, MAIN, World};
+use super::world::{MAIN, World};
+use crate::runner::Check;
 use dohle_iceberg_format::{Content, PartitionTerm, SnapshotRef, Transform, Update};
 
 const UPSERT_SEED: u64 = 1;

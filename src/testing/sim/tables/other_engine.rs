@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::scan::{ScannedFile, read_rows};
-use super::world::{Check, MAIN, State};
+use super::world::{MAIN, State};
+use crate::runner::Check;
 use dohle_iceberg_format::columnar::{Writer, position_delete_schema};
 use dohle_iceberg_format::{
     Commit, Content, DataFile, Entry, PartitionTerm, Snapshot, SnapshotRef, Status, TableMetadata,

@@ -9,9 +9,10 @@ use super::process::Process;
 use super::scan::ScannedFile;
 use super::topic::{Kind, Log};
 use super::world::{
-    BROKERS, Check, DEAD_LETTERS, MAIN, MAX_DELAY_MS, Outage, START_MS, State, World, ensure,
+    BROKERS, DEAD_LETTERS, MAIN, MAX_DELAY_MS, Outage, START_MS, State, World, ensure,
 };
 use crate::chance::Chance;
+use crate::runner::Check;
 use dohle_iceberg_format::{PartitionTerm, Snapshot, TableMetadata, Transform};
 use dohle_iceberg_logic::rows::{Mode, ValueFormat};
 use dohle_iceberg_logic::{Identity, KeyScope, Settings};

@@ -1,22 +1,25 @@
 //! The tests of the table simulation: a few seeds for every test run, fixed scenarios, the mutations, a soak and a replay.
 
-use std::collections::BTreeMap;
-
 use super::mutation::Mutation;
 use super::phases::TINY_PERMIT_BYTES;
 use super::process::Process;
 use super::topic::Kind;
-use super::world::{Check, MAIN, MAX_DELAY_MS, Outage, World};
-use crate::soak::{self, from_environment};
+use super::world::{MAIN, MAX_DELAY_MS, Outage, World};
+use crate::runner::{Check, Simulation, count, soak_and_replay};
 use dohle_iceberg_logic::KeyScope;
 
 const STEPS: u64 = 100;
 
-fn run(seed: u64, mutation: Mutation) -> (World, Check) {
+fn run(seed: u64, mutation: Mutation) -> Check {
     let world = World::start(seed, mutation);
     let result = world.inject_faults(STEPS).and_then(|()| world.settle());
     world.stop();
-    (world, result)
+    let state = world.state();
+    count("dead letter", state.model.delivered as u64);
+    for (&name, &amount) in &state.counts {
+        count(name, amount);
+    }
+    result
 }
 
 /// A run without random faults. The table has one record when `scenario` starts.
@@ -35,19 +38,11 @@ pub(super) fn run_scenario(
     result
 }
 
+static SIMULATION: Simulation<Mutation> = Simulation::new(&run);
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn the_table_equals_the_topic_and_no_orphan_remains() {
-    let mut counts = BTreeMap::<_, u64>::new();
-    for seed in 1..=10 {
-        let (world, result) = run(seed, Mutation::None);
-        assert_eq!(result, Ok(()), "seed {seed}");
-        let state = world.state();
-        *counts.entry("dead letter").or_default() += state.model.delivered as u64;
-        for (name, count) in &state.counts {
-            *counts.entry(name).or_default() += count;
-        }
-    }
-    println!("{counts:?}");
     let expected = [
         "clock jump",
         "conflict",
@@ -65,15 +60,14 @@ fn the_table_equals_the_topic_and_no_orphan_remains() {
         "takeover",
         "truncation gap",
     ];
-    for name in expected {
-        assert!(counts.get(name) >= Some(&3), "too few events: {name}");
-    }
+    SIMULATION
+        .check(1..=10)
+        .require(&expected.map(|name| (name, 3)));
 }
 
 #[test]
 fn a_seed_determines_the_run() {
-    let events = || run(2, Mutation::None).0.state().events.clone();
-    assert_eq!(events(), events());
+    SIMULATION.check_determinism(2);
 }
 
 fn run_outage(seed: u64, mutation: Mutation) -> Check {
@@ -86,15 +80,9 @@ fn run_outage(seed: u64, mutation: Mutation) -> Check {
 
 #[test]
 fn a_permanent_failure_leaves_bounded_garbage() {
-    for seed in 1..=3 {
-        assert_eq!(run_outage(seed, Mutation::None), Ok(()), "seed {seed}");
-    }
-    soak::find(
-        Mutation::ForgetFailedCommit,
-        1,
-        "the garbage grows",
-        run_outage,
-    );
+    let outages = Simulation::new(&run_outage);
+    outages.check(1..=3);
+    outages.detect(&[(Mutation::ForgetFailedCommit, 1, "the garbage grows")]);
 }
 
 #[test]
@@ -212,105 +200,40 @@ fn upserts_replace_the_rows_that_a_rollback_restores() {
     assert_eq!(world.state().progress(MAIN).positions[&0].offset, 90);
 }
 
-fn find(mutation: Mutation, first_seed: u64, problem: &str) {
-    soak::find(mutation, first_seed, problem, |seed, mutation| {
-        run(seed, mutation).1
-    });
-}
-
 #[test]
-fn an_unconditional_commit_is_detected() {
-    find(
-        Mutation::UnconditionalCommit,
-        1,
-        "a round was committed twice",
-    );
-}
-
-#[test]
-fn a_deletion_after_a_conflict_is_detected() {
-    find(
-        Mutation::DeleteAfterConflict,
-        1,
-        "a referenced file was deleted",
-    );
-}
-
-#[test]
-fn an_ignored_upload_failure_is_detected() {
-    find(
-        Mutation::IgnoreFailedUpload,
-        2,
-        "a referenced file is missing",
-    );
-}
-
-#[test]
-fn a_stale_key_index_is_detected() {
-    find(Mutation::StaleKeyIndex, 1, "an unexpected row");
-}
-
-#[test]
-fn an_aborted_record_is_detected() {
-    find(Mutation::ReadAborted, 1, "an unexpected row");
-}
-
-#[test]
-fn an_ignored_leader_epoch_is_detected() {
-    find(
-        Mutation::IgnoreLeaderEpoch,
-        1,
-        "a truncation was not reported",
-    );
-}
-
-#[test]
-fn a_sweep_of_retained_snapshots_is_detected() {
-    find(
-        Mutation::SweepOldSnapshots,
-        1,
-        "a referenced file was deleted",
-    );
-}
-
-#[test]
-fn a_missing_sweep_is_detected() {
-    find(Mutation::NoSweep, 1, "orphaned files remain");
-}
-
-#[test]
-fn a_repeated_dead_letter_is_detected() {
-    find(Mutation::ForgetDelivery, 1, "events_dlq has a duplicate");
-}
-
-#[test]
-fn a_commit_without_a_takeover_is_detected() {
-    find(Mutation::IgnoreOwner, 2, "another cluster changed");
-}
-
-#[test]
-fn a_wrong_summary_is_detected() {
-    find(Mutation::WrongTotals, 1, "the summary has total-records");
-}
-
-#[test]
-fn polling_an_idle_table_is_detected() {
-    find(Mutation::PollCatalog, 1, "not quiet");
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| run(seed, Mutation::None).1);
-}
-
-#[test]
-#[ignore = "repeats DOHLE_SIM_SEED"]
-fn replay() {
-    let (world, result) = run(
-        from_environment("DOHLE_SIM_SEED").unwrap_or(1),
-        Mutation::None,
-    );
-    println!("{}", world.state().events.join("\n"));
-    assert_eq!(result, Ok(()));
+fn every_mutation_is_detected() {
+    SIMULATION.detect(&[
+        (
+            Mutation::UnconditionalCommit,
+            1,
+            "a round was committed twice",
+        ),
+        (
+            Mutation::DeleteAfterConflict,
+            1,
+            "a referenced file was deleted",
+        ),
+        (
+            Mutation::IgnoreFailedUpload,
+            2,
+            "a referenced file is missing",
+        ),
+        (Mutation::StaleKeyIndex, 1, "an unexpected row"),
+        (Mutation::ReadAborted, 1, "an unexpected row"),
+        (
+            Mutation::IgnoreLeaderEpoch,
+            1,
+            "a truncation was not reported",
+        ),
+        (
+            Mutation::SweepOldSnapshots,
+            1,
+            "a referenced file was deleted",
+        ),
+        (Mutation::NoSweep, 1, "orphaned files remain"),
+        (Mutation::ForgetDelivery, 1, "events_dlq has a duplicate"),
+        (Mutation::IgnoreOwner, 2, "another cluster changed"),
+        (Mutation::WrongTotals, 1, "the summary has total-records"),
+        (Mutation::PollCatalog, 1, "not quiet"),
+    ]);
 }

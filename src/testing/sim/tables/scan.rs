@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::catalog::PROGRESS;
-use super::world::{Check, State, ensure};
+use super::world::{State, ensure};
+use crate::runner::Check;
 use dohle_iceberg_format::columnar::{Reader, position_delete_schema};
 use dohle_iceberg_format::{
     Content, Entry, ManifestFile, Partitioner, Schema, Snapshot, Status, TableMetadata, Value,

@@ -15,6 +15,7 @@ use super::mutation::Mutation;
 use super::scan::Cache;
 use super::topic::Log;
 use crate::chance::Chance;
+use crate::runner::{Check, trace};
 use dohle_iceberg_logic::{Report, Settings, TableError};
 
 pub(super) const MAIN: &str = "events";
@@ -22,8 +23,6 @@ pub(super) const DEAD_LETTERS: &str = "events_dlq";
 pub(super) const BROKERS: usize = 2;
 pub(super) const START_MS: i64 = 1_800_000_000_000;
 pub(super) const MAX_DELAY_MS: i64 = 20_000;
-
-pub(super) type Check<T = ()> = Result<T, String>;
 
 macro_rules! ensure {
     ($condition:expr, $($message:tt)+) => {
@@ -59,7 +58,6 @@ pub(super) struct State {
     /// The last report of the newest committer.
     pub report: Report,
     pub counts: BTreeMap<&'static str, u64>,
-    pub events: Vec<String>,
     pub verdict: Check,
     /// The task of the newest committer.
     pub committer: u64,
@@ -76,10 +74,9 @@ impl State {
 
     pub(super) fn note(&mut self, name: &'static str, details: impl std::fmt::Debug) {
         self.count(name);
-        self.events.push(format!(
-            "{} ms, task {}: {name}: {details:?}",
-            self.now_ms, self.running_task
-        ));
+        trace(self.now_ms, || {
+            format!("task {}: {name}: {details:?}", self.running_task)
+        });
     }
 
     /// Keeps the first violation.
@@ -116,7 +113,6 @@ impl World {
             cache: Cache::default(),
             report: Report::default(),
             counts: BTreeMap::new(),
-            events: Vec::new(),
             verdict: Ok(()),
             committer: 0,
             running_task: 0,

@@ -8,6 +8,7 @@ use futures_util::FutureExt as _;
 use super::history::History;
 use super::store::{Bucket, Store};
 use crate::replication::cluster::Cluster;
+use crate::runner::count;
 use dohle_base::config::tiered_topic::is_enabled;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::image::MetadataImage;
@@ -63,10 +64,7 @@ pub(super) struct Audit {
     damaged: Vec<Segment>,
     /// `Store::deletions` when the listed objects were last looked up.
     deletions: u64,
-    pub(super) lists: u64,
     pub(super) most_segments: usize,
-    pub(super) unclean_elections: u64,
-    pub(super) retired_tiers: u64,
 }
 
 impl Audit {
@@ -97,7 +95,7 @@ impl Audit {
                     return Err("the tier was discarded although tiered storage is enabled".into());
                 }
                 history.allow_deletion(old_end);
-                self.retired_tiers += 1;
+                count("retired tiers", 1);
             } else if new_end < old_end {
                 return Err(format!(
                     "the tier was truncated from {old_end:?} to {new_end:?}"
@@ -106,7 +104,7 @@ impl Audit {
             let reign = after.state.reign();
             if cluster.is_unclean && after.state.recovering && before.state.reign() != reign {
                 history.on_unclean_election(reign, new_end);
-                self.unclean_elections += 1;
+                count("unclean elections", 1);
             }
         }
         self.version = cluster.versions.len() - 1;
@@ -142,7 +140,7 @@ impl Audit {
             };
             self.damaged = segments.iter().filter(is_damaged).copied().collect();
             self.most_segments = self.most_segments.max(segments.len());
-            self.lists += 1;
+            count("lists", 1);
         } else if self.deletions == store.deletions {
             return Ok(());
         }

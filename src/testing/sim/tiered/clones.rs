@@ -11,7 +11,7 @@ use futures_util::future::LocalBoxFuture;
 
 use super::store::{Store, StoreClient};
 use crate::chance::Chance;
-use crate::soak;
+use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{NodeId, TimestampMs};
 use dohle_controller::MetadataImage;
@@ -402,26 +402,21 @@ fn simulate(seed: u64, mutation: Mutation) -> Result<(), String> {
     world.settle(1)
 }
 
+static SIMULATION: Simulation<Mutation> = Simulation::new(&simulate);
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn a_clone_changes_nothing_until_it_takes_the_bucket_over() {
-    for seed in 0..40 {
-        assert_eq!(simulate(seed, Mutation::None), Ok(()), "seed {seed}");
-    }
+    SIMULATION.check(0..40);
 }
 
 #[test]
 fn a_clone_that_does_not_watch_the_bucket_is_detected() {
     let problem = "the clone changed the bucket";
-    soak::find(Mutation::CloneHasSameMount, 1, problem, simulate);
+    SIMULATION.detect(&[(Mutation::CloneHasSameMount, 1, problem)]);
 }
 
 #[test]
 fn brokers_that_see_no_claims_are_detected() {
-    soak::find(Mutation::ListNoClaims, 1, "is stuck", simulate);
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| simulate(seed, Mutation::None));
+    SIMULATION.detect(&[(Mutation::ListNoClaims, 1, "is stuck")]);
 }

@@ -125,9 +125,7 @@ fn decide(
         return Err(format!("unexpected reply to {command:?}"));
     };
     let result = result.map_err(|refused| refused.error);
-    cluster
-        .events
-        .push(format!("{}: {command:?}: {result:?}", cluster.now));
+    cluster.log_event(format_args!("{command:?}: {result:?}"));
     let latest = cluster.latest();
     let is_stale = latest.topic == command.key.0 && command.leader_epoch < state.reign();
     if is_stale && latest.image.tier(command.key) != before.as_ref() {

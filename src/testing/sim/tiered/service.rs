@@ -13,6 +13,7 @@ use super::reader::Reader;
 use super::store::StoreClient;
 use super::uploader::Uploader;
 use crate::replication::cluster::Cluster;
+use crate::runner::count;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_partition_driver::partition::Partition;
@@ -52,8 +53,6 @@ pub(super) struct Service {
     /// `None` while a purge is running.
     purges: BTreeMap<TierKey, Option<Purge>>,
     jobs: Vec<LocalBoxFuture<'static, Finished>>,
-    /// How often a leader has restarted its log at the end of the tier.
-    pub(super) log_restarts: u64,
 }
 
 impl Service {
@@ -68,7 +67,6 @@ impl Service {
             term: None,
             purges: BTreeMap::new(),
             jobs: Vec::new(),
-            log_restarts: 0,
         }
     }
 
@@ -112,7 +110,7 @@ impl Service {
                 && partition.restart_after_tier(head.end(), &[])
             {
                 partitions.settle_cuts(&[Arc::clone(partition)]);
-                self.log_restarts += 1;
+                count("log restarts", 1);
             }
             // Without a tier, this applies the retention, as the maintenance thread does.
             delete_old_segments_of(partitions, partition, cluster.time());

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 use crate::chance::Chance;
+use crate::runner::count;
 use dohle_base::state_machine::Tick;
 use dohle_tiered_logic::objects::Objects;
 use dohle_tiered_logic::{ErrorKind, TierError, layout};
@@ -82,7 +83,6 @@ pub(super) struct Store {
     /// The keys of all objects that were ever damaged.
     pub(super) damaged: BTreeSet<String>,
     pub(super) deletions: u64,
-    pub(super) late_requests: u64,
 }
 
 impl Store {
@@ -98,7 +98,6 @@ impl Store {
             requests: Vec::new(),
             damaged: BTreeSet::new(),
             deletions: 0,
-            late_requests: 0,
         }
     }
 
@@ -121,7 +120,7 @@ impl Store {
             let typical_ms = if self.has_fault(4) { 200 } else { 2 };
             (self.chance.latency(typical_ms), Some(sender))
         } else if self.has_fault(500) {
-            self.late_requests += 1;
+            count("late requests", 1);
             (self.chance.below(MAX_LATE_MS), None)
         } else {
             return receiver;

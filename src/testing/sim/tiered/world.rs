@@ -13,6 +13,7 @@ use super::service::{INTERVAL_MS, Service};
 use super::store::{Store, StoreClient};
 use crate::chance::Chance;
 use crate::replication::cluster::Cluster;
+use crate::runner::count;
 use dohle_base::types::{NodeId, Offset, TopicId};
 use dohle_partition_driver::partition::{Isolation, Partition};
 use dohle_tiered_logic::{TierChange, TierCommand};
@@ -41,9 +42,6 @@ pub(super) struct World {
     resets: Vec<(u64, &'static str, &'static str)>,
     /// When all in-sync replicas crash.
     outage_at: Option<u64>,
-    /// The number of fetches below the local log start offset that returned records.
-    pub(super) remote_reads: u64,
-    pub(super) deleted_topics: u64,
 }
 
 impl World {
@@ -81,8 +79,6 @@ impl World {
             retention,
             resets: Vec::new(),
             outage_at: None,
-            remote_reads: 0,
-            deleted_topics: 0,
         }
     }
 
@@ -220,18 +216,18 @@ impl World {
             Err(_) => self.history.unclean_epoch.is_none(),
         };
         let offsets = replica.offsets();
-        let count = offsets.high_watermark.0 - offsets.log_start.0;
-        if !is_trusted || count <= 0 {
+        let records = offsets.high_watermark.0 - offsets.log_start.0;
+        if !is_trusted || records <= 0 {
             return Ok(());
         }
-        let offset = offsets.log_start.0 + self.cluster.chance.below(count as u64) as i64;
+        let offset = offsets.log_start.0 + self.cluster.chance.below(records as u64) as i64;
         let isolation = match self.cluster.chance.permille(700) {
             true => Isolation::ReadCommitted,
             false => Isolation::ReadUncommitted,
         };
         let next = consume(replica, offset, isolation, &mut self.history)?;
         let is_remote = offset < replica.with_log(|log| log.log_start_offset().0);
-        self.remote_reads += u64::from(is_remote && next.is_some());
+        count("remote reads", u64::from(is_remote && next.is_some()));
         Ok(())
     }
 
@@ -281,7 +277,7 @@ impl World {
             34 => self.change_for_a_while(FREEZE, "true", "false"),
             35 => {
                 self.cluster.delete_topic();
-                self.deleted_topics += 1;
+                count("deleted topics", 1);
             }
             36..=43 if self.cluster.is_unclean && self.replica(at).is_some() => {
                 self.cluster.keep_away(at, ABSENCE_MS);

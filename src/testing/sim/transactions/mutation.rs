@@ -15,13 +15,3 @@ pub(super) enum Mutation {
     /// Delayed requests of the previous transaction arrive, although the producer does not bump its epoch between transactions (KAFKA-17754).
     LateWithoutEpochs,
 }
-
-impl Mutation {
-    pub(super) const ALL: [Mutation; 5] = [
-        Mutation::MarkBeforeCommit,
-        Mutation::ForgetDecisions,
-        Mutation::SkipVerification,
-        Mutation::AbortOnce,
-        Mutation::LateWithoutEpochs,
-    ];
-}

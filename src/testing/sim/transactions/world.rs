@@ -9,6 +9,8 @@ use super::history::{History, MOST_RECORDS};
 use super::mutation::Mutation;
 use super::partition::SimPartition;
 use crate::chance::Chance;
+use crate::event_queue::EventQueue;
+use crate::runner::{count, trace};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{Offset, PartitionId, ProducerId, TimestampMs, TopicPartition};
@@ -65,7 +67,7 @@ pub(super) struct World {
     coordinator: SimCoordinator,
     partitions: Vec<SimPartition>,
     clients: Vec<Client>,
-    events: BTreeMap<(u64, u64), Event>,
+    events: EventQueue<Event>,
     numbers: u64,
     callers: BTreeMap<ReplyToken, Caller>,
     pub(super) history: History,
@@ -75,10 +77,6 @@ pub(super) struct World {
     outage_ends: u64,
     /// The probability per step, in permille, that more of the coordinator's log is committed.
     commits: u64,
-    /// How often the coordinator, a partition or a producer was replaced.
-    pub(super) moves: u64,
-    /// A trace of events, for debugging a seed.
-    pub(super) trace: Option<Vec<String>>,
 }
 
 pub(super) fn now_at(ms: u64) -> Now {
@@ -98,7 +96,7 @@ impl World {
                 .map(|_| SimPartition::new(mutation))
                 .collect(),
             clients: Vec::new(),
-            events: BTreeMap::new(),
+            events: EventQueue::new(),
             numbers: 0,
             callers: BTreeMap::new(),
             history: History::default(),
@@ -106,8 +104,6 @@ impl World {
             is_calm: false,
             outage_ends: 0,
             commits: 400,
-            moves: 0,
-            trace: None,
         };
         world.commits = world.chance.pick(&[400, 40]).unwrap_or(400);
         for number in 0..PRODUCERS {
@@ -132,7 +128,9 @@ impl World {
         self.is_calm = true;
         for _ in 0..steps {
             self.step()?;
-            if self.events.is_empty() && !self.partitions.iter().any(SimPartition::is_held_back) {
+            if self.events.next_at().is_none()
+                && !self.partitions.iter().any(SimPartition::is_held_back)
+            {
                 break;
             }
         }
@@ -152,7 +150,7 @@ impl World {
         let now = self.now();
         match self.chance.below(2_000) {
             0..=3 => {
-                self.note(|| "the coordinator moves".to_owned());
+                trace(self.now, || "the coordinator moves".to_owned());
                 self.coordinator.moved(&mut self.chance, now);
                 for caller in std::mem::take(&mut self.callers).into_values() {
                     self.post(Event::Reply(caller, Err(ErrorCode::NotCoordinator)));
@@ -164,14 +162,14 @@ impl World {
             }
             4..=9 => {
                 let partition = self.chance.below(PARTITIONS as u64) as usize;
-                self.note(|| format!("partition {partition} moves"));
+                trace(self.now, || format!("partition {partition} moves"));
                 self.partitions[partition].moved();
             }
             10..=13 => self.replace(),
             14 => self.leave_open(),
             _ => return,
         }
-        self.moves += 1;
+        count("moves", 1);
     }
 
     /// Starts a new producer with an existing transactional id. The old one may keep running as a zombie.
@@ -221,12 +219,7 @@ impl World {
         if self.is_calm || self.chance.permille(self.commits) {
             self.coordinator.commit(&mut self.chance, now);
         }
-        while let Some(due) = self
-            .events
-            .first_entry()
-            .filter(|due| due.key().0 <= self.now)
-        {
-            let event = due.remove();
+        while let Some((_, event)) = self.events.pop(self.now) {
             self.take(event);
         }
         for (token, reply) in self.coordinator.take_replies() {
@@ -261,7 +254,7 @@ impl World {
 
     fn post_at(&mut self, at: u64, event: Event) {
         self.numbers += 1;
-        self.events.insert((at, self.numbers), event);
+        self.events.push(at, self.numbers, event);
     }
 
     /// Sends a client's request, and sometimes a delayed duplicate. Without an epoch per transaction, the duplicate would be mistaken for part
@@ -329,14 +322,8 @@ impl World {
         self.request(Event::Request(caller, request), has_epochs);
     }
 
-    fn note(&mut self, what: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            trace.push(format!("{} {}", self.now, what()));
-        }
-    }
-
     fn take(&mut self, event: Event) {
-        self.note(|| format!("{event:?}"));
+        trace(self.now, || format!("{event:?}"));
         match event {
             Event::Produce(produce) => self.produce(produce),
             Event::Request(caller, request) => {

@@ -6,6 +6,7 @@ use super::mutation::Mutation;
 use super::partition::{PARTITIONS, key};
 use super::producer::Kind;
 use super::world::{Event, Faults, NETWORK_MS, TIMEOUT_MS, World, zone_of};
+use crate::runner::trace;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
@@ -116,7 +117,7 @@ impl World {
     pub(super) fn update_metadata(&mut self, node: NodeId) {
         self.commit_metadata();
         let new = self.metadata;
-        self.note(|| format!("broker {node} receives {new:?}"));
+        trace(self.now, || format!("broker {node} receives {new:?}"));
         let broker = self.broker(node);
         let old = std::mem::replace(&mut broker.metadata, new);
         broker.was_in_use |= old.uses_bucket != new.uses_bucket;
@@ -222,7 +223,9 @@ impl World {
                 .insert(request.connection);
             path = Path::Staged(pointer, receivers);
         }
-        self.note(|| format!("broker {node} queues batch {}: {path:?}", request.batch));
+        trace(self.now, || {
+            format!("broker {node} queues batch {}: {path:?}", request.batch)
+        });
         let batch = Batch {
             partition,
             records,
@@ -301,7 +304,9 @@ impl World {
             .resolver
             .resolve([&mut records], |pointer| broker.cache.get(pointer))
         {
-            self.note(|| format!("batch {} is unresolved on broker {leader}", request.batch));
+            trace(self.now, || {
+                format!("batch {} is unresolved on broker {leader}", request.batch)
+            });
             return self.respond(caller, error);
         }
         if self.mutation == Mutation::UploadTwice {
@@ -340,7 +345,7 @@ impl World {
     }
 
     fn break_round(&mut self, id: u64) {
-        self.note(|| format!("the connection of round {id} fails"));
+        trace(self.now, || format!("the connection of round {id} fails"));
         let received = self.chance.below(2) as usize;
         self.end_round(id, received);
     }
@@ -375,7 +380,7 @@ impl World {
 
     /// The requests that the broker has already sent still arrive.
     pub(super) fn crash(&mut self, node: NodeId) {
-        self.note(|| format!("broker {node} crashes"));
+        trace(self.now, || format!("broker {node} crashes"));
         self.consumers.last_loss = Some(self.now);
         self.commit_metadata();
         let limits = self.broker(node).uploader.limits;

@@ -28,7 +28,6 @@ pub(super) struct History {
     pub(super) batches: Vec<Produced>,
     pub(super) cross_zone_bytes: usize,
     pub(super) uploaded_batches: usize,
-    pub(super) failed_transfers: usize,
     pub(super) violation: Option<String>,
 }
 

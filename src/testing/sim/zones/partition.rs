@@ -8,6 +8,7 @@ use super::broker::{Caller, Metadata, Request};
 use super::mutation::Mutation;
 use super::producer::Kind;
 use super::world::{Faults, World};
+use crate::runner::trace;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{
@@ -101,7 +102,9 @@ impl World {
     pub(super) fn shrink_isr(&mut self, index: usize) {
         let node = self.chance.pick(&self.partitions[index].replicas).unwrap();
         if node != self.metadata.leaders[index] && self.metadata.out_of_sync[index].is_none() {
-            self.note(|| format!("broker {node} leaves the ISR of partition {index}"));
+            trace(self.now, || {
+                format!("broker {node} leaves the ISR of partition {index}")
+            });
             self.metadata.out_of_sync[index] = Some(node);
         }
     }
@@ -158,7 +161,9 @@ impl World {
         }
         // A retry is acknowledged, but not appended.
         if gap == 0 {
-            self.note(|| format!("broker {node} appends batch {batch} to partition {index}"));
+            trace(self.now, || {
+                format!("broker {node} appends batch {batch} to partition {index}")
+            });
             self.partitions[index].push(
                 node,
                 self.now,
@@ -215,7 +220,9 @@ impl World {
             self.fetch(index, node);
             let partition = &self.partitions[index];
             if is_lagging && partition.end_offsets[&node] == partition.log.len() {
-                self.note(|| format!("broker {node} joins the ISR of partition {index}"));
+                trace(self.now, || {
+                    format!("broker {node} joins the ISR of partition {index}")
+                });
                 self.metadata.out_of_sync[index] = None;
             }
         }
@@ -248,7 +255,7 @@ impl World {
         }
         self.history.cross_zone_bytes += records.len();
         if self.injects(Faults::All, 20) {
-            return self.note(|| {
+            return trace(self.now, || {
                 format!("a Fetch response for partition {index} does not reach broker {follower}")
             });
         }
@@ -289,6 +296,8 @@ impl World {
             self.respond(caller, ErrorCode::NotLeaderOrFollower);
         }
         self.metadata.leaders[index] = leader;
-        self.note(|| format!("broker {leader} leads partition {index} from offset {end}"));
+        trace(self.now, || {
+            format!("broker {leader} leads partition {index} from offset {end}")
+        });
     }
 }

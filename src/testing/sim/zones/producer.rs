@@ -7,6 +7,7 @@ use super::history::Produced;
 use super::partition::PARTITIONS;
 use super::world::{Event, Faults, NETWORK_MS, World, ZONES, zone_of};
 use crate::chance::Chance;
+use crate::runner::trace;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::compression::Compression;
@@ -220,7 +221,9 @@ impl World {
         if zone_of(node) != zone {
             self.history.cross_zone_bytes += self.history.batches[batch].records.len();
         }
-        self.note(|| format!("producer {id} sends batch {batch} to broker {node}"));
+        trace(self.now, || {
+            format!("producer {id} sends batch {batch} to broker {node}")
+        });
         self.schedule(
             NETWORK_MS,
             Event::Produce(Request {
@@ -268,7 +271,7 @@ impl World {
 
     /// The producer closes its connections, and aborts its transaction if it has one.
     pub(super) fn time_out(&mut self, id: usize) {
-        self.note(|| format!("producer {id} times out"));
+        trace(self.now, || format!("producer {id} times out"));
         for node in self.nodes.clone() {
             self.disconnect(id, node);
         }
@@ -278,7 +281,7 @@ impl World {
     }
 
     fn end_transaction(&mut self, id: usize, is_commit: bool) {
-        self.note(|| {
+        trace(self.now, || {
             format!(
                 "producer {id} {}",
                 if is_commit { "commits" } else { "aborts" }

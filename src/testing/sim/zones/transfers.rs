@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::mutation::Mutation;
 use super::world::{Event, Faults, TIMEOUT_MS, World};
+use crate::runner::{count, trace};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_zones_logic::object::{self, Entry, Section};
@@ -68,7 +69,7 @@ impl World {
             self.chance.pick(&faults).unwrap(),
             self.now + self.chance.between(20, 300),
         );
-        self.note(|| format!("store fault {fault:?} until {until}"));
+        trace(self.now, || format!("store fault {fault:?} until {until}"));
         self.store.fault = Some((fault, until));
     }
 
@@ -94,14 +95,14 @@ impl World {
                     self.broker(node).cache.insert(now, node, id, entries);
                 }
                 Action::Settle(id, holders) => {
-                    self.note(|| format!("{id:?} settles with {holders:?}"));
+                    trace(self.now, || format!("{id:?} settles with {holders:?}"));
                     for connection in self.broker(node).sessions.remove(&id).unwrap_or_default() {
                         self.update_session(connection, |forwarder| {
                             forwarder.on_settled(id, &holders)
                         });
                     }
                 }
-                Action::Report(..) => self.history.failed_transfers += 1,
+                Action::Report(..) => count("failed transfers", 1),
                 Action::Delete(id) => self.delete(node, &object_name(id)),
             }
         }

@@ -11,6 +11,8 @@ use super::partition::{PARTITIONS, Partition};
 use super::producer::{Kind, Producer};
 use super::transfers::{SWEEP_MS, Store, StoreEvent};
 use crate::chance::Chance;
+use crate::event_queue::EventQueue;
+use crate::runner::trace;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_zones_logic::cache::BatchCache;
@@ -70,8 +72,7 @@ pub(super) struct World {
     pub(super) rounds: BTreeMap<u64, Round>,
     pub(super) store: Store,
     pub(super) history: History,
-    pub(super) trace: Option<Vec<String>>,
-    events: BTreeMap<(u64, u64), Event>,
+    events: EventQueue<Event>,
     last_id: u64,
 }
 
@@ -129,8 +130,7 @@ impl World {
             rounds: BTreeMap::new(),
             store: Store::default(),
             history: History::default(),
-            trace: None,
-            events: BTreeMap::new(),
+            events: EventQueue::new(),
             last_id: 0,
         }
     }
@@ -164,14 +164,9 @@ impl World {
 
     fn step(&mut self, duration_ms: u64) -> Result<(), String> {
         let end = self.now + duration_ms;
-        while let Some(entry) = self
-            .events
-            .first_entry()
-            .filter(|entry| entry.key().0 <= end)
-        {
-            let ((time, _), event) = entry.remove_entry();
+        while let Some((time, event)) = self.events.pop(end) {
             self.now = time;
-            self.note(|| format!("{event:?}"));
+            trace(self.now, || format!("{event:?}"));
             match event {
                 Event::Produce(request) => self.on_produce(request),
                 Event::Response(request, error) => self.on_response(request, error),
@@ -208,12 +203,14 @@ impl World {
             0 => self.switch_path(),
             1 | 2 => self.crash(node),
             3 => {
-                self.note(|| format!("broker {node} loses its cache"));
+                trace(self.now, || format!("broker {node} loses its cache"));
                 self.broker(node).cache = BatchCache::default();
             }
             4 => {
                 let until = self.now + self.chance.pick(&[50, 50, 200, 1_100]).unwrap();
-                self.note(|| format!("replication of partition {partition} stalls until {until}"));
+                trace(self.now, || {
+                    format!("replication of partition {partition} stalls until {until}")
+                });
                 self.partitions[partition].stalled_until = until;
             }
             5..=7 => self.elect(partition),
@@ -228,7 +225,9 @@ impl World {
 
     fn switch_path(&mut self) {
         let uses_bucket = !self.metadata.uses_bucket;
-        self.note(|| format!("the topic uses the bucket: {uses_bucket}"));
+        trace(self.now, || {
+            format!("the topic uses the bucket: {uses_bucket}")
+        });
         self.metadata.uses_bucket = uses_bucket;
     }
 
@@ -252,12 +251,6 @@ impl World {
 
     pub(super) fn schedule(&mut self, delay_ms: u64, event: Event) {
         let id = self.next_id();
-        self.events.insert((self.now + delay_ms, id), event);
-    }
-
-    pub(super) fn note(&mut self, line: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            trace.push(format!("{:>6} {}", self.now, line()));
-        }
+        self.events.push(self.now + delay_ms, id, event);
     }
 }

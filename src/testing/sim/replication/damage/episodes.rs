@@ -9,7 +9,7 @@ use super::harm::{is_named, overwrite, remove};
 use super::{DamageWorld, InjectedBug};
 use crate::disk::CrashOutcome;
 use crate::replication::node::bytes_of;
-use crate::soak;
+use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::config::TopicConfig;
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::types::{
@@ -335,19 +335,14 @@ const EPISODES: [(Episode, InjectedBug, u64, &str); 5] = [
     (no_good_copy, InjectedBug::DamageConfirmsGap, 1, "skips"),
 ];
 
-/// `soak::find` also runs each episode without the injected bug.
+static SIMULATION: Simulation<InjectedBug> =
+    Simulation::new(&|seed, bug| EPISODES[seed as usize % EPISODES.len()].0(seed, bug));
+soak_and_replay!(SIMULATION);
+
+/// `detect` also runs each episode without the injected bug.
 #[test]
 fn every_mistake_is_found() {
     for (episode, bug, seed, words) in EPISODES {
-        soak::find(bug, seed, words, episode);
+        Simulation::new(&episode).detect(&[(bug, seed, words)]);
     }
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| {
-        let (episode, ..) = EPISODES[seed as usize % EPISODES.len()];
-        episode(seed, InjectedBug::None)
-    });
 }

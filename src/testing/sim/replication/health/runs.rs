@@ -9,7 +9,7 @@ use crate::chance::Chance;
 use crate::replication::cluster::{Cluster, NODES, SESSION_MS};
 use crate::replication::mutation::Mutation;
 use crate::replication::versions::TOPIC;
-use crate::soak;
+use crate::runner::{Check, Simulation, soak_and_replay};
 use dohle_base::types::{NodeId, PartitionId};
 use dohle_controller::command::{
     AlterPartition, AlterReassignments, Command, InSyncReplica, PartitionIsr, Reassignment,
@@ -152,10 +152,7 @@ fn equally_slow_disks(world: &mut HealthWorld) -> Result<(), String> {
     let after = world.world.cluster.state();
     match before.partition_epoch == after.partition_epoch {
         true => world.recover(),
-        false => Err(format!(
-            "equally slow disks flap: {:#?}",
-            world.world.cluster.events
-        )),
+        false => Err("equally slow disks flap".to_owned()),
     }
 }
 
@@ -299,25 +296,25 @@ fn recover_without_duplicates(world: &mut HealthWorld) -> Result<(), String> {
 
 type Episode = fn(&mut HealthWorld) -> Result<(), String>;
 
-/// Each episode with the mutation that it detects, and part of the failing check's message.
+/// Each episode with the mutation that it detects, the first seed to try, and part of the failing check's message.
 #[rustfmt::skip]
-const EPISODES: [(Episode, HealthMutation, &str); 8] = [
-    (one_bad_disk, HealthMutation::IgnoreStalls, "the producer waits"),
-    (equally_slow_disks, HealthMutation::ReportOnlyStalls, "flap"),
-    (one_full_disk, HealthMutation::IgnoreFullDisks, "the producer waits"),
-    (cut_off_leader, HealthMutation::KeepProducersWhenCutOff, "the producer waits"),
-    (silent_followers, HealthMutation::RejoinWithoutFetch, "without a fetch"),
-    (planned_handovers, HealthMutation::HandOverWithoutDraining, "duplicate"),
-    (overtaken_election, HealthMutation::DrainOnlyPredictedLeaders, "duplicate"),
-    (overlapping_handovers, HealthMutation::ShareOnePause, "duplicate"),
+const EPISODES: [(Episode, HealthMutation, u64, &str); 8] = [
+    (one_bad_disk, HealthMutation::IgnoreStalls, 1, "the producer waits"),
+    (equally_slow_disks, HealthMutation::ReportOnlyStalls, 1, "flap"),
+    (one_full_disk, HealthMutation::IgnoreFullDisks, 1, "the producer waits"),
+    (cut_off_leader, HealthMutation::KeepProducersWhenCutOff, 1, "the producer waits"),
+    (silent_followers, HealthMutation::RejoinWithoutFetch, 1, "without a fetch"),
+    (planned_handovers, HealthMutation::HandOverWithoutDraining, 1, "duplicate"),
+    (overtaken_election, HealthMutation::DrainOnlyPredictedLeaders, 1, "duplicate"),
+    (overlapping_handovers, HealthMutation::ShareOnePause, 1, "duplicate"),
 ];
 
 fn play(episode: Episode, seed: u64, mutation: HealthMutation) -> Result<(), String> {
     episode(&mut HealthWorld::calm(seed, mutation)?)
 }
 
-/// Injects disk faults on one node at a time and planned handovers, in addition to the cluster's own faults. Returns the number of reports.
-fn random_run(seed: u64, has_quorum_acks: bool) -> Result<usize, String> {
+/// Injects disk faults on one node at a time and planned handovers, in addition to the cluster's own faults.
+fn random_run(seed: u64, has_quorum_acks: bool) -> Check {
     let mut cluster = Cluster::new(Chance::new(seed), true, Mutation::None);
     if has_quorum_acks {
         cluster.enable_quorum_acks(false);
@@ -344,9 +341,7 @@ fn random_run(seed: u64, has_quorum_acks: bool) -> Result<usize, String> {
             return Err(format!("no recovery: {}", cluster.describe()));
         }
     }
-    world.world.run_until_stable()?;
-    let events = world.world.cluster.events.iter();
-    Ok(events.filter(|event| event.contains("reports")).count())
+    world.world.run_until_stable()
 }
 
 fn disturb(world: &mut HealthWorld) {
@@ -396,46 +391,29 @@ fn random_step(world: &mut HealthWorld) -> Result<(), String> {
     world.world.cluster.check_quorum()
 }
 
-#[test]
-fn producers_wait_briefly_and_write_no_duplicates() {
-    for (episode, name, _) in EPISODES {
-        for seed in 1..=5 {
-            let result = play(episode, seed, HealthMutation::None);
-            assert_eq!(result, Ok(()), "the episode for {name:?}, seed {seed}");
-        }
-    }
-}
+static SIMULATION: Simulation = Simulation::new(&|seed, ()| {
+    random_run(seed, false)?;
+    EPISODES.into_iter().try_for_each(|(episode, name, ..)| {
+        play(episode, seed, HealthMutation::None)
+            .map_err(|error| format!("the episode for {name:?}: {error}"))
+    })
+});
+soak_and_replay!(SIMULATION);
 
 #[test]
-fn each_fault_is_found_when_it_is_put_back() {
-    for (episode, mutation, words) in EPISODES {
-        let errors = (1..=20).filter_map(|seed| play(episode, seed, mutation).err());
-        let found = errors.into_iter().find(|error| error.contains(words));
-        assert!(found.is_some(), "{mutation:?} is not found");
+fn producers_wait_briefly_and_write_no_duplicates() {
+    for (episode, mutation, first, expected) in EPISODES {
+        println!("the episode for {mutation:?}");
+        let run = |seed: u64, mutation: HealthMutation| play(episode, seed, mutation);
+        let simulation = Simulation::searching(20, &run);
+        simulation.check(1..=5);
+        simulation.detect(&[(mutation, first, expected)]);
     }
 }
 
 #[test]
 fn bad_disks_lose_no_record_together_with_other_faults() {
-    let reports = (1..=8).map(|seed| {
-        random_run(seed, false).unwrap_or_else(|reason| panic!("seed {seed}: {reason}"))
-    });
-    let reports: usize = reports.sum();
-    assert!(reports > 50, "only {reports} reports");
-}
-
-/// `DOHLE_SIM_SECONDS=3600 cargo test --release -p dohle-sim replication::health::runs::soak -- --ignored --nocapture`
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    let threads = soak::soak(|seed, seen: &mut [u64; 1]| {
-        assert_eq!(random_run(seed, false).map(drop), Ok(()), "seed {seed}");
-        for (episode, name, _) in EPISODES {
-            let result = play(episode, seed, HealthMutation::None);
-            assert_eq!(result, Ok(()), "the episode for {name:?}, seed {seed}");
-        }
-        seen[0] += 1;
-    });
-    let seeds: u64 = threads.iter().map(|seen| seen[0]).sum();
-    println!("{seeds} seeds, 0 failed");
+    Simulation::new(&|seed, ()| random_run(seed, false))
+        .check(1..=8)
+        .require(&[("health reports", 50)]);
 }

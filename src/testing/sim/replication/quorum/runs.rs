@@ -4,11 +4,11 @@ use crate::chance::Chance;
 use crate::replication::cluster::Cluster;
 use crate::replication::mutation::Mutation;
 use crate::replication::world::World;
-use crate::soak::{self, from_environment};
+use crate::runner::{Check, Simulation, count, soak_and_replay};
 
 const STEPS: u64 = 6_000;
 
-fn run(seed: u64) -> (World, Result<(), String>) {
+fn run(seed: u64) -> Check {
     let mut cluster = Cluster::new(Chance::new(seed), seed % 11 != 10, Mutation::None);
     cluster.remakes_topics = seed % 5 == 4;
     cluster.enable_quorum_acks(seed % 3 == 1);
@@ -16,8 +16,12 @@ fn run(seed: u64) -> (World, Result<(), String>) {
         0 => cluster.with_ensemble(),
         _ => cluster,
     });
-    let result = world.run(STEPS).and_then(|()| disable(&mut world));
-    (world, result)
+    world.run(STEPS)?;
+    disable(&mut world)?;
+    for version in &world.cluster.versions {
+        count("unconfirmed leaders", version.state.is_unconfirmed().into());
+    }
+    Ok(())
 }
 
 fn disable(world: &mut World) -> Result<(), String> {
@@ -33,36 +37,14 @@ fn disable(world: &mut World) -> Result<(), String> {
     Err(format!("the set remains: {}", world.cluster.describe()))
 }
 
+static SIMULATION: Simulation = Simulation::new(&|seed, ()| run(seed));
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn lagging_members_lose_no_record() {
-    let (mut acknowledged, mut lagging, mut unconfirmed) = (0, 0, 0);
-    for seed in 1..=12 {
-        let (world, result) = run(seed);
-        assert_eq!(result, Ok(()), "seed {seed}");
-        acknowledged += world.history.acknowledged();
-        lagging += world.cluster.quorum.as_ref().unwrap().lagging;
-        let versions = world.cluster.versions.iter();
-        unconfirmed += versions.filter(|one| one.state.is_unconfirmed()).count();
-    }
-    println!(
-        "{acknowledged} records, {lagging} steps with a lagging member, {unconfirmed} versions with an unconfirmed leader"
-    );
-    assert!(
-        acknowledged > 500 && lagging > 2_000 && unconfirmed > 20,
-        "too little happened"
-    );
-}
-
-#[test]
-#[ignore = "runs the seed of DOHLE_SIM_SEED"]
-fn replay() {
-    let (world, result) = run(from_environment("DOHLE_SIM_SEED").expect("DOHLE_SIM_SEED"));
-    println!("{}", world.cluster.events.join("\n"));
-    assert_eq!(result, Ok(()));
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| run(seed).1);
+    SIMULATION.check(1..=12).require(&[
+        ("acknowledged", 500),
+        ("lagging members", 2_000),
+        ("unconfirmed leaders", 20),
+    ]);
 }

@@ -6,6 +6,7 @@ use crate::disk::CrashOutcome;
 use crate::replication::cluster::Cluster;
 use crate::replication::mutation::Mutation;
 use crate::replication::world::World;
+use crate::runner::{catch_panic, check_script};
 use dohle_base::types::{AppendOrigin, NodeId, Offset};
 use dohle_controller::quorum::mutation::{ENABLED, QuorumMutation};
 use dohle_log::{AppendSource, CheckpointKind};
@@ -133,10 +134,12 @@ fn play(script: &[&[Step]], mutation: Option<QuorumMutation>) -> Result<(), Stri
     let mut world = World::with(cluster);
     SETUP.iter().for_each(|step| apply(&mut world, *step));
     ENABLED.set(mutation);
-    let played = script.concat().into_iter().try_for_each(|step| {
-        apply(&mut world, step);
-        world.poll_responses()?;
-        world.cluster.check_quorum()
+    let played = catch_panic(|| {
+        script.concat().into_iter().try_for_each(|step| {
+            apply(&mut world, step);
+            world.poll_responses()?;
+            world.cluster.check_quorum()
+        })
     });
     ENABLED.set(None);
     played.and_then(|()| world.run_until_stable())
@@ -161,18 +164,13 @@ fn each_violation_of_the_rules_is_detected() {
         (NonMemberConfirms, &[SKIP_2, &[Reassign(&[1, 2, 3, 4, 5]), Fence(1), LEARN, Wait(120), Replicate(4), Request(2)]]),
         (AppendUnconfirmed, &[SKIP_2, &[Fence(1), LEARN, Produce(2)]]),
     ];
-    let mut missed = Vec::new();
     for (mutation, script) in table {
         let expected = match mutation {
             JoinWithoutFetch | AppendUnconfirmed => "diverge",
             _ => "lacks committed records",
         };
-        match (play(script, None), play(script, Some(mutation))) {
-            (Ok(()), Err(error)) if error.contains(expected) => {}
-            results => missed.push((mutation, results)),
-        }
+        check_script(Some(mutation), expected, |mutation| play(script, mutation));
     }
-    assert!(missed.is_empty(), "{missed:#?}");
 }
 
 #[test]

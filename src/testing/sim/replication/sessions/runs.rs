@@ -2,13 +2,16 @@
 
 use super::{Counts, FETCH_WAIT_MS, LAG_MS, STEP_MS, World};
 use crate::chance::Chance;
-use crate::soak;
+use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::types::NodeId;
 
 /// Long enough for the timers of new leadership terms to expire.
 const SETTLE_MS: u64 = LAG_MS + FETCH_WAIT_MS;
 /// A write needs at most this long, which is well below `FETCH_WAIT_MS`.
 const WRITE_MS: u64 = 6 * STEP_MS;
+
+static SIMULATION: Simulation = Simulation::new(&|seed, ()| play(seed));
+soak_and_replay!(SIMULATION);
 
 /// Run with `--nocapture` to see the table.
 #[test]
@@ -201,13 +204,5 @@ fn play(seed: u64) -> Result<(), String> {
 
 #[test]
 fn after_random_faults_all_replicas_catch_up_and_become_idle() {
-    for seed in 1..=20 {
-        assert_eq!(play(seed), Ok(()), "seed {seed}");
-    }
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(play);
+    SIMULATION.check(1..=20);
 }

@@ -1,7 +1,7 @@
 //! The episodes and random runs with `quorum.acks`, and the faults that then delay no write.
 
 use super::{EPISODES, HANGS, HealthMutation, HealthWorld, Network, random_run};
-use crate::soak;
+use crate::runner::{Simulation, soak_and_replay};
 
 /// A healthy cluster needs up to 6 ms.
 const MAX_GAP_MS: u64 = 10;
@@ -27,6 +27,9 @@ fn longest_gap(world: &mut HealthWorld, ms: u64, network: Network) -> u64 {
     });
     gaps.max().unwrap()
 }
+
+static SIMULATION: Simulation = Simulation::new(&|seed, ()| random_run(seed, true));
+soak_and_replay!(SIMULATION);
 
 #[test]
 fn one_slow_disk_delays_writes_only_while_the_option_is_disabled() {
@@ -69,7 +72,7 @@ fn a_leader_whose_disk_hangs_hands_over() {
 #[test]
 fn the_episodes_also_pass_with_the_option() {
     let mut failed = Vec::new();
-    for (episode, name, _) in EPISODES {
+    for (episode, name, ..) in EPISODES {
         let mut world = with_quorum_acks(1, HealthMutation::None).unwrap();
         failed.extend(episode(&mut world).err().map(|error| (name, error)));
     }
@@ -78,13 +81,5 @@ fn the_episodes_also_pass_with_the_option() {
 
 #[test]
 fn bad_disks_and_handovers_lose_no_record() {
-    for seed in 1..=4 {
-        assert_eq!(random_run(seed, true).map(drop), Ok(()), "seed {seed}");
-    }
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| random_run(seed, true).map(drop));
+    SIMULATION.check(1..=4);
 }

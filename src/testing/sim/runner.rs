@@ -1,0 +1,301 @@
+//! Runs the seeds of every simulation: coverage, determinism, mutations, soak and replay. The README lists the environment variables.
+//!
+//! A run stays on one thread, so `count` and `trace` record into thread-local state. A run cannot read that state.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fmt::{Debug, Display};
+use std::panic::{AssertUnwindSafe, Location, catch_unwind};
+use std::str::FromStr;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+
+pub(crate) type Check<T = ()> = Result<T, String>;
+
+const PANIC: &str = "panic: ";
+const FAILURE_TRACE_LINES: usize = 120;
+const MAX_SOAK_FAILURES: usize = 10;
+
+thread_local! {
+    static COUNTS: RefCell<Counts> = const { RefCell::new(Counts(BTreeMap::new())) };
+    static TRACE: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
+}
+
+pub(crate) fn from_environment<T: FromStr>(name: &str) -> Option<T> {
+    std::env::var(name).ok()?.parse().ok()
+}
+
+/// Adds to a coverage count of the current run.
+pub(crate) fn count(name: &'static str, amount: u64) {
+    COUNTS.with_borrow_mut(|counts| *counts.0.entry(name).or_default() += amount);
+}
+
+/// Calls `line` only if the current run is traced.
+pub(crate) fn trace(now: impl Display, line: impl FnOnce() -> String) {
+    TRACE.with_borrow_mut(|trace| {
+        if let Some(trace) = trace {
+            trace.push(format!("{now:>8} {}", line()));
+        }
+    });
+}
+
+/// Converts a panic into an error.
+pub(crate) fn catch_panic(run: impl FnOnce() -> Check) -> Check {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        let message = panic.downcast_ref::<String>().map(String::as_str);
+        let message = message.or(panic.downcast_ref::<&str>().copied());
+        Err(format!("{PANIC}{}", message.unwrap_or_default()))
+    })
+}
+
+#[derive(Debug, Default, Clone, PartialEq)]
+pub(crate) struct Counts(BTreeMap<&'static str, u64>);
+
+impl Counts {
+    pub(crate) fn get(&self, name: &str) -> u64 {
+        self.0.get(name).copied().unwrap_or(0)
+    }
+
+    fn merge(&mut self, other: &Self) {
+        for (name, amount) in &other.0 {
+            *self.0.entry(*name).or_default() += amount;
+        }
+    }
+
+    /// Fails if the runs were too uneventful to prove anything.
+    pub(crate) fn require(&self, minimums: &[(&str, u64)]) {
+        println!("{self:?}");
+        for &(name, minimum) in minimums {
+            assert!(self.get(name) >= minimum, "fewer than {minimum}: {name}");
+        }
+    }
+}
+
+#[derive(Clone, PartialEq)]
+struct Outcome {
+    result: Check,
+    counts: Counts,
+    trace: Vec<String>,
+}
+
+/// `M` is the type of the mutations. Its default is the correct code.
+pub(crate) struct Simulation<'a, M = ()> {
+    run: &'a (dyn Fn(u64, M) -> Check + Sync),
+    /// The number of seeds to try before a mutation counts as undetected.
+    search_seeds: u64,
+    /// The runs without a mutation, by seed. The tests that share a `static` simulation run each seed once.
+    baselines: Mutex<BTreeMap<u64, Arc<OnceLock<Outcome>>>>,
+}
+
+impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
+    pub(crate) const fn new(run: &'a (dyn Fn(u64, M) -> Check + Sync)) -> Self {
+        Self::searching(400, run)
+    }
+
+    pub(crate) const fn searching(
+        search_seeds: u64,
+        run: &'a (dyn Fn(u64, M) -> Check + Sync),
+    ) -> Self {
+        Self {
+            run,
+            search_seeds,
+            baselines: Mutex::new(BTreeMap::new()),
+        }
+    }
+
+    fn execute(&self, seed: u64, mutation: M, is_traced: bool) -> Outcome {
+        COUNTS.set(Counts([("seeds", 1)].into()));
+        TRACE.set(is_traced.then(Vec::new));
+        let result = catch_panic(|| (self.run)(seed, mutation));
+        Outcome {
+            result,
+            counts: COUNTS.take(),
+            trace: TRACE.take().unwrap_or_default(),
+        }
+    }
+
+    /// Runs a seed, and prints the end of its trace.
+    fn print_trace(&self, seed: u64, lines: usize) -> Check {
+        let Outcome {
+            result,
+            counts,
+            trace,
+        } = self.execute(seed, M::default(), true);
+        let lines = from_environment("DOHLE_SIM_LINES").unwrap_or(lines);
+        let end = trace[trace.len().saturating_sub(lines)..].join("\n");
+        println!("{end}\n{counts:?}");
+        result
+    }
+
+    fn explain(&self, seed: u64, error: &str) -> String {
+        let remark = match self.print_trace(seed, FAILURE_TRACE_LINES) {
+            Ok(()) => " (passed when repeated)",
+            Err(_) => "",
+        };
+        format!("DOHLE_SIM_SEED={seed} {error}{remark}")
+    }
+
+    /// Requires that these seeds pass, and returns their total counts.
+    pub(crate) fn check(&self, seeds: impl IntoIterator<Item = u64>) -> Counts {
+        let mut total = Counts::default();
+        for seed in seeds {
+            let baseline = Arc::clone(self.baselines.lock().entry(seed).or_default());
+            let outcome = baseline.get_or_init(|| self.execute(seed, M::default(), false));
+            if let Err(error) = &outcome.result {
+                panic!("{}", self.explain(seed, error));
+            }
+            total.merge(&outcome.counts);
+        }
+        total
+    }
+
+    /// Checks consecutive seeds until their count "steps" reaches `steps`.
+    pub(crate) fn check_steps(&self, first: u64, steps: u64) -> Counts {
+        let mut total = Counts::default();
+        while total.get("steps") < steps {
+            total.merge(&self.check([first + total.get("seeds")]));
+        }
+        total
+    }
+
+    /// Requires that a seed repeats its trace, and that tracing changes no count. Returns the length of the trace.
+    pub(crate) fn check_determinism(&self, seed: u64) -> usize {
+        let [first, second] = [(); 2].map(|()| self.execute(seed, M::default(), true));
+        for (one, other) in first.trace.iter().zip(&second.trace) {
+            assert_eq!(one, other, "seed {seed}");
+        }
+        assert!(first == second && !first.trace.is_empty(), "seed {seed}");
+        assert_eq!(self.check([seed]), first.counts, "seed {seed}");
+        first.trace.len()
+    }
+
+    /// An assertion in the production code may detect a mutation before the expected check does.
+    fn detection(&self, seed: u64, mutation: M, expected: &str) -> Option<String> {
+        let error = self.execute(seed, mutation, false).result.err()?;
+        (error.contains(expected) || error.contains(PANIC)).then_some(error)
+    }
+
+    /// Finds a seed that fails with each mutation, and passes without it. An entry has the first seed to try, and a part of the expected error.
+    #[track_caller]
+    pub(crate) fn detect(&self, mutations: &[(M, u64, &str)]) {
+        let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
+        let seeds = from_environment("DOHLE_SIM_SEEDS").unwrap_or(self.search_seeds);
+        let (file, mut missed) = (Location::caller().file(), Vec::new());
+        for &(mutation, hint, expected) in mutations {
+            if !format!("{mutation:?}").contains(&only) {
+                continue;
+            }
+            let first = from_environment("DOHLE_SIM_SEED").unwrap_or(hint);
+            let detects = |seed| Some((seed, self.detection(seed, mutation, expected)?));
+            let Some((seed, error)) = (first..first + seeds).find_map(detects) else {
+                missed.push(mutation);
+                continue;
+            };
+            println!("{mutation:?} is detected by seed {seed}: {error:.200}");
+            if seed != hint {
+                println!("stale hint: {file}: {mutation:?} {hint} -> {seed}");
+            }
+            self.check([seed]);
+        }
+        assert!(
+            missed.is_empty(),
+            "not detected in {seeds} seeds: {missed:?}"
+        );
+    }
+
+    pub(crate) fn replay(&self) {
+        let seed = from_environment("DOHLE_SIM_SEED").unwrap_or(1);
+        assert_eq!(self.print_trace(seed, usize::MAX), Ok(()));
+    }
+
+    /// By default, starts at a seed that no earlier soak has reached.
+    pub(crate) fn soak(&self) {
+        let seconds = from_environment("DOHLE_SIM_SECONDS").unwrap_or(60);
+        let first: u64 = from_environment("DOHLE_SIM_SEED")
+            .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() << 20);
+        let threads: u64 = from_environment("DOHLE_SIM_THREADS").unwrap_or(1);
+        println!("from seed {first}, {seconds} s, {threads} threads");
+        let until = Instant::now() + Duration::from_secs(seconds);
+        let (seeds, total) = (Mutex::new(first..), Mutex::new(Counts::default()));
+        let failed = Mutex::new(Vec::<u64>::new());
+        let work = || {
+            while Instant::now() < until && failed.lock().len() < MAX_SOAK_FAILURES {
+                let seed = seeds.lock().next().unwrap();
+                let outcome = self.execute(seed, M::default(), false);
+                total.lock().merge(&outcome.counts);
+                if let Err(error) = outcome.result {
+                    println!("{}", self.explain(seed, &error));
+                    failed.lock().push(seed);
+                }
+            }
+        };
+        std::thread::scope(|scope| {
+            for _ in 0..threads {
+                scope.spawn(work);
+            }
+        });
+        let (total, failed) = (total.into_inner(), failed.into_inner());
+        println!(
+            "{total:?}\n{} seeds, {} failed",
+            total.get("seeds"),
+            failed.len()
+        );
+        assert!(failed.is_empty(), "failed seeds: {failed:?}");
+    }
+}
+
+/// Requires that a scripted run passes without the mutation, and fails with it.
+pub(crate) fn check_script<M: Copy + Debug + Default>(
+    mutation: M,
+    expected: &str,
+    script: impl Fn(M) -> Check + Sync,
+) {
+    println!("the script for {mutation:?}");
+    let run = |_: u64, mutation: M| script(mutation);
+    let simulation = Simulation::new(&run);
+    simulation.check([0]);
+    let error = simulation.detection(0, mutation, expected);
+    println!("{:.200}", error.expect("the mutation is not detected"));
+}
+
+/// Defines the two ignored tests of a simulation.
+macro_rules! soak_and_replay {
+    ($simulation:expr) => {
+        soak_and_replay!($simulation, soak, replay);
+    };
+    ($simulation:expr, $soak:ident, $replay:ident) => {
+        #[test]
+        #[ignore = "runs for DOHLE_SIM_SECONDS"]
+        fn $soak() {
+            $simulation.soak();
+        }
+
+        #[test]
+        #[ignore = "runs the seed of DOHLE_SIM_SEED"]
+        fn $replay() {
+            $simulation.replay();
+        }
+    };
+}
+pub(crate) use soak_and_replay;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "not detected")]
+    fn another_error_detects_no_mutation() {
+        check_script(Some("late"), "lost", |error| {
+            error.map_or(Ok(()), |error| Err(error.into()))
+        });
+    }
+
+    #[test]
+    #[should_panic(expected = "DOHLE_SIM_SEED=3 panic: broken")]
+    fn a_detecting_seed_must_pass_without_the_mutation() {
+        Simulation::new(&|_, _: bool| panic!("broken")).detect(&[(true, 3, "lost")]);
+    }
+}
