@@ -10,7 +10,7 @@ use super::mutation::Mutation;
 use super::node::{SimNode, bytes_of};
 use crate::runner::count;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicId};
 use dohle_controller::quorum::mutation::QuorumMutation;
 use dohle_host::monotonic_clock;
 use dohle_partition_driver::partition::following::{FollowError, FromLeader};
@@ -22,6 +22,7 @@ use dohle_partition_logic::flush_pipeline::{MIN_UNFLUSHED_BYTES, Refreshed};
 use dohle_partition_logic::repair::FollowerAlert;
 use dohle_partition_logic::replicas::{Durable, FollowerFetch};
 use dohle_protocol::durable_offsets::FetchId;
+use dohle_zones_logic::pointer::has_stubs;
 
 /// A fetch response.
 #[derive(Debug)]
@@ -76,7 +77,14 @@ impl Cluster {
             Fetch::Sent(leader, broker_epoch, request) => {
                 self.deliver_fetch(at, leader, broker_epoch, request);
             }
-            Fetch::Answered(answer) => {
+            Fetch::Answered(mut answer) => {
+                if self.zone_of(self.nodes[at].id).is_some() && has_stubs(&answer.records) {
+                    count("fetches with stubs", 1);
+                    let (pieces, _) = self.nodes[at]
+                        .cache
+                        .restore_batches(&bytes::Bytes::from(answer.records));
+                    answer.records = pieces.concat();
+                }
                 let now = self.time();
                 self.nodes[at].take(answer, now, self.mutation);
             }
@@ -156,6 +164,10 @@ impl Cluster {
             && self.drops_producer_state
         {
             *producers = None;
+        }
+        let (cache, partition) = (&mut self.nodes[to].cache, (request.topic, PartitionId(0)));
+        if !cache.is_empty() {
+            answer.records = cache.replace_batches(partition, me, &answer.records);
         }
         let may_wait =
             request.durable.is_some() && answer.records.is_empty() && answer.cut.is_none();

@@ -28,6 +28,7 @@ use dohle_partition_driver::partition::{Appended, Partition, ProduceError, ReadR
 use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_logic::flush_pipeline::FlushPipeline;
 use dohle_protocol::record_batch::{Batches, Records};
+use dohle_zones_logic::cache::BatchCache;
 
 const MAX_BATCH: usize = 1 << 20;
 /// The limit on the changes that still reach the disk when the power fails during an operation.
@@ -74,6 +75,8 @@ pub(crate) struct SimNode {
     /// `None` while the node is down or has no replica of the partition.
     pub(crate) partition: Option<Arc<Partition>>,
     pub(super) fetch: Fetch,
+    /// The batches that have arrived through the bucket.
+    pub(super) cache: BatchCache,
     /// The epoch in which the log was last compared with the leader's.
     pub(super) compared: LeaderEpoch,
     pub(super) pipeline: FlushPipeline,
@@ -119,6 +122,7 @@ impl SimNode {
             broker: None,
             partition: None,
             fetch: Fetch::Idle,
+            cache: BatchCache::default(),
             compared: LeaderEpoch::UNKNOWN,
             pipeline: FlushPipeline::default(),
             tracked: Offset::ZERO,
@@ -272,6 +276,7 @@ impl SimNode {
             partition.close(ErrorCode::NotLeaderOrFollower);
         }
         self.broker = None;
+        self.cache = BatchCache::default();
         self.fetch = Fetch::Idle;
         self.isr_response_at = None;
         self.is_running = false;

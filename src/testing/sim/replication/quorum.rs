@@ -1,9 +1,12 @@
 //! Adds `quorum.acks` to a cluster: the faults that make members lag, and the invariants of the quorum set.
 //!
-//! `scenarios` has a script for each `QuorumMutation`, and `runs` has the random runs. `damage`, `health` and `testing/sim/tiered` also run with the option.
+//! `scenarios` has a script for each `QuorumMutation`, and `runs` has the random runs. `zones` adds proxies and the bucket transport.
+//! `damage`, `health` and `testing/sim/tiered` also run with the option.
 
 mod runs;
 mod scenarios;
+mod transfers;
+mod zones;
 
 use super::cluster::{Cluster, SESSION_MS};
 use super::node::SimNode;
@@ -14,6 +17,8 @@ use dohle_base::types::{NodeId, Offset, TopicId};
 use dohle_controller::command::{Command, RegisterBroker};
 use dohle_controller::testing::registration;
 use dohle_log::PartitionLog;
+
+const ZONES: [&str; 3] = ["a", "b", "c"];
 
 #[derive(Debug)]
 pub(super) struct QuorumRun {
@@ -47,7 +52,7 @@ impl Cluster {
 
     pub(super) fn zone_of(&self, id: i32) -> Option<&'static str> {
         let has_zones = self.quorum.as_ref()?.has_zones;
-        has_zones.then_some(["a", "b", "c"][id as usize % 3])
+        has_zones.then_some(ZONES[id as usize % ZONES.len()])
     }
 
     /// Without an ensemble, this skips the validation, as a broker's default does.

@@ -3,7 +3,9 @@
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::node_list::NodeList;
+use dohle_controller::partitions::proxies::candidate;
 use dohle_controller::{MetadataDelta, PartitionState};
+use dohle_zones_logic::proxy;
 
 /// The name of the simulated topic.
 pub(crate) const TOPIC: &str = "t";
@@ -28,6 +30,19 @@ impl Version {
             delta,
             at,
         }
+    }
+
+    /// The follower that serves a zone's clients, if the topic uses the bucket.
+    pub(super) fn proxy(&self, zone: &str) -> Option<NodeId> {
+        let state = &self.state;
+        proxy::choose(state.leader, &state.replicas, &state.isr, |id| {
+            candidate(&self.image, id).is_some_and(|(_, rack)| rack == zone)
+        })
+    }
+
+    /// The node that a zone's clients see as the leader.
+    pub(super) fn leader_for(&self, zone: &str) -> NodeId {
+        self.proxy(zone).unwrap_or(self.state.leader)
     }
 }
 
