@@ -5,8 +5,10 @@
 //! messages in both directions, so the receiver has seen a prefix of them. Time advances for one peer at a time, from one deadline to the next.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::{self, Write as _};
-use std::hash::{Hash, Hasher};
+use std::fmt;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, OnceLock};
 
 use stateright::{Checker, Model, Property};
 
@@ -56,12 +58,12 @@ struct Node {
 
 #[derive(Debug, Clone)]
 struct State {
-    nodes: BTreeMap<NodeId, Node>,
+    nodes: BTreeMap<NodeId, Shared<Node>>,
     /// The events in flight, by (sender, receiver).
     ways: BTreeMap<(NodeId, NodeId), VecDeque<NetworkEvent<Message>>>,
     /// By (sender, receiver): whether the sender has yet to learn that the connection was replaced.
     stale: BTreeMap<(NodeId, NodeId), bool>,
-    history: History,
+    history: Shared<History>,
     violation: Option<Violation>,
     left: EventBudget,
     mutation: Mutation,
@@ -90,17 +92,52 @@ struct Ensemble {
     is_established: bool,
 }
 
+/// A part of a state that is copied and hashed only after a change. Most actions change just one node.
+#[derive(Clone)]
+struct Shared<T> {
+    value: Arc<T>,
+    hash: OnceLock<u64>,
+}
+
+impl<T> Shared<T> {
+    fn new(value: T) -> Self {
+        Self {
+            value: Arc::new(value),
+            hash: OnceLock::new(),
+        }
+    }
+}
+
+impl<T> Deref for Shared<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T: Clone> DerefMut for Shared<T> {
+    fn deref_mut(&mut self) -> &mut T {
+        self.hash.take();
+        Arc::make_mut(&mut self.value)
+    }
+}
+
+impl<T: fmt::Debug> fmt::Debug for Shared<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let hash = self.hash.get_or_init(|| {
+            let mut hasher = DefaultHasher::new();
+            format!("{:?}", self.value).hash(&mut hasher);
+            hasher.finish()
+        });
+        write!(f, "{hash:x}")
+    }
+}
+
 /// States are hashed by their formatted text.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        struct Into<'a, H>(&'a mut H);
-        impl<H: Hasher> fmt::Write for Into<'_, H> {
-            fn write_str(&mut self, text: &str) -> fmt::Result {
-                self.0.write(text.as_bytes());
-                Ok(())
-            }
-        }
-        write!(Into(hasher), "{self:?}").expect("a hasher takes everything");
+        format!("{self:?}").hash(hasher);
     }
 }
 
@@ -165,10 +202,10 @@ impl State {
             now: Tick(0),
         };
         let mut state = Self {
-            nodes: voters().map(|id| (id, node(id))).collect(),
+            nodes: voters().map(|id| (id, Shared::new(node(id)))).collect(),
             ways: BTreeMap::new(),
             stale: BTreeMap::new(),
-            history: History::default(),
+            history: Shared::new(History::default()),
             violation: None,
             left,
             mutation,

@@ -2,7 +2,7 @@
 //! that applies committed metadata. The simulation calls the background work directly instead of using threads.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use super::versions::Version;
 use dohle_base::config::BrokerConfig;
@@ -24,6 +24,8 @@ use dohle_partition_driver::storage::replica_mover::MoveContext;
 /// The size of each of the two journal files, enough for a few dozen flushes.
 const JOURNAL_BYTES: u64 = 8 << 10;
 
+static CONFIG: LazyLock<BrokerConfig> = LazyLock::new(BrokerConfig::default);
+
 pub(super) struct LogDirs<'a> {
     pub disk: &'a CrashStorage,
     pub dirs: &'a [PathBuf],
@@ -32,7 +34,6 @@ pub(super) struct LogDirs<'a> {
 pub(super) struct SimBroker {
     partitions: Partitions,
     flushers: Vec<ManualFlusher>,
-    config: BrokerConfig,
 }
 
 impl SimBroker {
@@ -45,11 +46,10 @@ impl SimBroker {
         lease: &Arc<HeldLease>,
         mut look: impl FnMut(&PartitionLog),
     ) -> Self {
-        let config = BrokerConfig::default();
         let storage: Arc<dyn Storage> = Arc::new(disk.clone());
         let logs = LogManager::open(storage, dirs.to_vec()).unwrap();
         logs.claim(me, Some(version.image.cluster_id())).unwrap();
-        let configs = TopicConfigs::new(&version.image, &config);
+        let configs = TopicConfigs::new(&version.image, &CONFIG);
         let config_of = |topic: &str| LogConfig::from(&*configs.of(topic));
         let found = logs.load(&config_of, 1, &RecoveryProgress::default());
         let found = found.unwrap();
@@ -62,7 +62,6 @@ impl SimBroker {
         let broker = Self {
             flushers: flushers.collect(),
             partitions,
-            config,
         };
         let all = MetadataDelta::whole(&version.image);
         broker.apply(version, &all);
@@ -76,7 +75,7 @@ impl SimBroker {
 
     fn apply(&self, version: &Version, delta: &MetadataDelta) {
         let (image, now) = (&version.image, version.at);
-        self.partitions.apply(image, delta, &self.config, now);
+        self.partitions.apply(image, delta, &CONFIG, now);
     }
 
     pub(super) fn partition(&self, topic: TopicId) -> Option<Arc<Partition>> {

@@ -353,8 +353,9 @@ impl Cluster {
     pub(super) fn is_durable(&self) -> bool {
         let options = self.image.configs(ConfigResourceType::Topic, TOPIC);
         let option = options.get(DURABLE_ACKS).map(ToString::to_string);
-        let has_topic = !self.state().replicas.is_empty();
-        self.durable && !has_topic || option.as_deref() == Some("true") && !self.state().volatile
+        let state = self.state();
+        self.durable && state.replicas.is_empty()
+            || option.as_deref() == Some("true") && !state.volatile
     }
 
     /// Crashes a node, or sometimes stops it cleanly without a handover.

@@ -130,6 +130,9 @@ impl History {
         if high_watermark < node.shown && (self.is_lossy(topic) || node.is_damaged) {
             node.shown = high_watermark;
         }
+        if high_watermark == node.shown {
+            return Ok(());
+        }
         if high_watermark < node.shown {
             return Err(format!(
                 "the high watermark of node {} went from {} back to {high_watermark}",

@@ -103,6 +103,9 @@ impl History {
     /// Fails with `problem` if a record in `offsets` must still exist.
     pub(super) fn check_deleted(&self, offsets: Range<i64>, problem: &str) -> Result<(), String> {
         let from = offsets.start.max(self.deletable_below);
+        if from >= offsets.end {
+            return Ok(());
+        }
         match self.records.range(from..).next() {
             Some((offset, _)) if *offset < offsets.end => Err(format!(
                 "{problem}: offset {offset} of {offsets:?} must still exist"
