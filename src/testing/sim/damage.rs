@@ -9,12 +9,14 @@ use std::path::{Path, PathBuf};
 
 use crate::app::App;
 use crate::chance::Chance;
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::{CrashOutcome, new_disk};
 use crate::history::{Property, Violation, violated};
 use crate::plan::{Fault, InitialCluster, Plan};
 use crate::run::Run;
+use crate::runner::{Simulation, count, soak_and_replay};
 use crate::server::DIR;
 use crate::world::{Event, World};
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_zab::mutation::Mutation;
@@ -69,7 +71,7 @@ pub(crate) struct Damages {
 }
 
 impl World {
-    pub(crate) fn with_damage(run: Run, mut chance: Chance, traced: bool) -> Self {
+    pub(crate) fn with_damage(run: Run, mut chance: Chance) -> Self {
         let mut plan = Plan::new(run.voters, &mut chance);
         let forks = run.voters == 3 && chance.permille(200);
         let founds = chance.permille(500);
@@ -83,7 +85,7 @@ impl World {
             plan.beginning = InitialCluster::Founded;
         }
         plan.faults_until += 20 * plan.settings.timeout_ms * 1000;
-        let mut world = Self::of(plan, chance, run.mutation, traced);
+        let mut world = Self::of(plan, chance, run.mutation, true);
         world.damages.forks = forks;
         for server in world.servers.values_mut() {
             server.has_checks = true;
@@ -146,7 +148,7 @@ impl World {
         };
         let Some(path) = path else { return };
         self.note(|| format!("{node}: {damage:?} {}", path.display()));
-        self.stats.damaged_files += 1;
+        count("damaged files", 1);
         self.damages.victim = Some(node);
         self.history.forget(node);
         let mut bytes = files[path].clone();
@@ -205,7 +207,7 @@ impl World {
         for node in self.nodes() {
             self.crash(node, CrashOutcome::Everything);
         }
-        let disk = SimDisk::default();
+        let disk = new_disk();
         disk.create_dir_all(Path::new(DIR)).expect("the disk works");
         for (path, bytes) in copy {
             write_atomically(&disk, &path, &bytes).expect("the disk works");
@@ -227,7 +229,7 @@ impl World {
     }
 
     pub(crate) fn on_divergence(&mut self, node: NodeId) -> Result<(), Violation> {
-        self.stats.divergences += 1;
+        count("divergences", 1);
         match self.damages.is_forked {
             true => Ok(()),
             false => violated(
@@ -243,7 +245,7 @@ impl World {
             return Ok(());
         }
         let dir = Path::new(DIR);
-        let attempt = |disk: &SimDisk| {
+        let attempt = |disk: &CrashStorage| {
             let inspection = inspect(disk, dir)?;
             repair(disk, dir, &inspection, Source::Peers).map(|_| inspection)
         };
@@ -257,9 +259,9 @@ impl World {
             }
         }
         if self.chance.permille(200) {
-            disk.stop_after(self.chance.below(40) as usize);
+            disk.fail_after(Some(self.chance.below(40) as usize));
             let _ = attempt(&disk);
-            disk = disk.after_crash(CrashOutcome::Some, &mut self.chance);
+            disk = CrashOutcome::Some.apply(&disk, &mut self.chance);
             self.server(node).disk = disk.clone();
         }
         let inspection = match attempt(&disk) {
@@ -292,33 +294,18 @@ fn run(seed: u64, voters: i32) -> Run {
     }
 }
 
+static SIMULATION: Simulation =
+    Simulation::new(&|seed, ()| run(seed, [3, 3, 5][seed as usize % 3]).play());
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn one_bad_disk_loses_nothing_and_heals() {
-    let mut sum = crate::stats::Stats::default();
-    for seed in 1.. {
-        if sum.steps >= 400_000 {
-            break;
-        }
-        let run = run(seed, [3, 3, 5][seed as usize % 3]);
-        let outcome = run.go();
-        assert!(outcome.violation.is_none(), "{}", run.explain());
-        sum.add(&outcome.stats);
-    }
-    println!("{sum}");
-    assert!(sum.damaged_files > 50, "{sum}");
+    SIMULATION
+        .check_steps(1, 400_000)
+        .require(&[("damaged files", 50)]);
 }
 
 #[test]
 fn every_mutation_of_damage_is_found() {
     crate::mutations::find_all(FOUND, run);
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    crate::soak::count(|seed| {
-        let run = run(seed, [3, 3, 5][seed as usize % 3]);
-        let violation = run.go().violation;
-        violation.map_or(Ok(()), |violation| Err(format!("{run}: {violation}")))
-    });
 }

@@ -11,10 +11,11 @@ use std::sync::Arc;
 use super::{MetadataWorld, format_cluster, stored_state};
 use crate::app;
 use crate::chance::Chance;
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::{CrashOutcome, new_disk};
 use crate::history::RequestId;
+use crate::runner::{Simulation, soak_and_replay};
 use crate::server::DIR;
-use crate::soak;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, Zxid};
 use dohle_controller::command::{AllocateProducerIds, ChangeBroker, CreateTopics};
@@ -204,7 +205,7 @@ impl RestoreWorld {
         }
         // The changes after the backup are lost, so the ensemble's history no longer applies.
         world.damages.is_forked = true;
-        let disk = SimDisk::default();
+        let disk = new_disk();
         disk.create_dir_all(Path::new(DIR)).unwrap();
         for (path, bytes) in backup {
             write_atomically(&disk, &path, &bytes).unwrap();
@@ -216,7 +217,7 @@ impl RestoreWorld {
     }
 
     /// The steps of `dohle standalone`.
-    fn run_standalone(&mut self, disk: &SimDisk, random: u16) {
+    fn run_standalone(&mut self, disk: &CrashStorage, random: u16) {
         let (dir, directory) = (
             Path::new(DIR),
             self.metadata.world.servers[&BROKER].directory,
@@ -254,22 +255,19 @@ fn run(seed: u64, mutation: Mutation) -> Result<(), String> {
     world.issue_some_blocks()
 }
 
+static SIMULATION: Simulation<Mutation> = Simulation::new(&run);
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn a_restore_reissues_no_producer_id_and_no_leader_epoch() {
-    for seed in 1..=20 {
-        assert_eq!(run(seed, Mutation::None), Ok(()), "seed {seed}");
-    }
+    SIMULATION.check(1..=20);
 }
 
 #[test]
 fn every_mutation_is_found() {
-    soak::find(Mutation::NoSkip, 1, "issued twice", run);
-    soak::find(Mutation::FixedSkip, 2, "issued twice", run);
-    soak::find(Mutation::KeepLeaderEpochs, 1, "clients ignore", run);
-}
-
-#[test]
-#[ignore = "runs for DOHLE_SIM_SECONDS"]
-fn soak() {
-    soak::count(|seed| run(seed, Mutation::None));
+    SIMULATION.detect(&[
+        (Mutation::NoSkip, 1, "issued twice"),
+        (Mutation::FixedSkip, 2, "issued twice"),
+        (Mutation::KeepLeaderEpochs, 1, "clients ignore"),
+    ]);
 }

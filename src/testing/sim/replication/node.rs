@@ -10,7 +10,8 @@ use super::fetches::Fetch;
 use super::mutation::Mutation;
 use super::versions::{TOPIC, Version};
 use crate::chance::{Chance, digest};
-use crate::disk::{CrashOutcome, SimDisk};
+use crate::disk::{CrashOutcome, new_disk};
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
@@ -27,6 +28,7 @@ use dohle_partition_driver::partition::{Appended, Partition, ProduceError, ReadR
 use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_logic::flush_pipeline::FlushPipeline;
 use dohle_protocol::record_batch::{Batches, Records};
+use dohle_zones_logic::cache::BatchCache;
 
 const MAX_BATCH: usize = 1 << 20;
 /// The limit on the changes that still reach the disk when the power fails during an operation.
@@ -60,7 +62,7 @@ pub(super) struct CrashRemains {
 
 pub(crate) struct SimNode {
     pub(crate) id: i32,
-    pub(super) disk: SimDisk,
+    pub(super) disk: CrashStorage,
     /// The node's log directories, each on its own disk.
     dirs: Vec<(PathBuf, DirectoryId)>,
     pub(crate) is_running: bool,
@@ -73,6 +75,8 @@ pub(crate) struct SimNode {
     /// `None` while the node is down or has no replica of the partition.
     pub(crate) partition: Option<Arc<Partition>>,
     pub(super) fetch: Fetch,
+    /// The batches that have arrived through the bucket.
+    pub(super) cache: BatchCache,
     /// The epoch in which the log was last compared with the leader's.
     pub(super) compared: LeaderEpoch,
     pub(super) pipeline: FlushPipeline,
@@ -110,7 +114,7 @@ impl SimNode {
     pub(super) fn new(id: i32, dirs: usize, lag_ms: i64) -> Self {
         let mut node = Self {
             id,
-            disk: SimDisk::default(),
+            disk: new_disk(),
             dirs: Vec::new(),
             is_running: false,
             deaths: 0,
@@ -118,6 +122,7 @@ impl SimNode {
             broker: None,
             partition: None,
             fetch: Fetch::Idle,
+            cache: BatchCache::default(),
             compared: LeaderEpoch::UNKNOWN,
             pipeline: FlushPipeline::default(),
             tracked: Offset::ZERO,
@@ -241,7 +246,8 @@ impl SimNode {
     /// Starts an operation that the coming crash will interrupt.
     pub(super) fn begins_something(&mut self, chance: &mut Chance) {
         if let Some(broker) = &mut self.broker {
-            self.disk.stop_after(chance.below(LAST_CHANGES) as usize);
+            self.disk
+                .fail_after(Some(chance.below(LAST_CHANGES) as usize));
             match chance.below(8) {
                 0..=3 => broker.flush(),
                 4 => broker.stop(None),
@@ -253,7 +259,7 @@ impl SimNode {
     /// Kills the process. `outcome` determines whether the machine also loses power.
     pub(super) fn crash(&mut self, outcome: CrashOutcome, chance: &mut Chance) {
         self.end();
-        self.disk = self.disk.after_crash(outcome, chance);
+        self.disk = outcome.apply(&self.disk, chance);
     }
 
     /// Flushes everything and records a clean shutdown. `outcome` determines whether the machine then loses power.
@@ -262,7 +268,7 @@ impl SimNode {
             broker.stop(epoch);
         }
         self.end();
-        self.disk = self.disk.after_crash(outcome, chance);
+        self.disk = outcome.apply(&self.disk, chance);
     }
 
     fn end(&mut self) {
@@ -270,6 +276,7 @@ impl SimNode {
             partition.close(ErrorCode::NotLeaderOrFollower);
         }
         self.broker = None;
+        self.cache = BatchCache::default();
         self.fetch = Fetch::Idle;
         self.isr_response_at = None;
         self.is_running = false;
