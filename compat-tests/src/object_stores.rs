@@ -13,8 +13,9 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use dohle_base::config::{BrokerConfig, Origin};
 use tempfile::TempDir;
 
-use crate::ports::free_port;
-use crate::{prepare, wait};
+use crate::prepare;
+use dohle_testkit::ports::free_port;
+use dohle_testkit::wait;
 use proxy::Proxy;
 
 /// The programs that MinIO and SeaweedFS need.

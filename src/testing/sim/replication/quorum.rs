@@ -1,18 +1,24 @@
 //! Adds `quorum.acks` to a cluster: the faults that make members lag, and the invariants of the quorum set.
 //!
-//! `scenarios` has a script for each `QuorumMutation`, and `runs` has the random runs. `damage`, `health` and `testing/sim/tiered` also run with the option.
+//! `scenarios` has a script for each `QuorumMutation`, and `runs` has the random runs. `zones` adds proxies and the bucket transport.
+//! `damage`, `health` and `testing/sim/tiered` also run with the option.
 
 mod runs;
 mod scenarios;
+mod transfers;
+mod zones;
 
 use super::cluster::{Cluster, SESSION_MS};
 use super::node::SimNode;
+use crate::runner::count;
 use dohle_base::config::quorum_options::QUORUM_ACKS;
 use dohle_base::config::transport_options::TRANSPORT;
 use dohle_base::types::{NodeId, Offset, TopicId};
 use dohle_controller::command::{Command, RegisterBroker};
 use dohle_controller::testing::registration;
 use dohle_log::PartitionLog;
+
+const ZONES: [&str; 3] = ["a", "b", "c"];
 
 #[derive(Debug)]
 pub(super) struct QuorumRun {
@@ -21,8 +27,6 @@ pub(super) struct QuorumRun {
     /// The node whose flushes do not complete, and until when.
     slow_disk: Option<(usize, u64)>,
     has_zones: bool,
-    /// The checks that found a member without a committed record.
-    lagging: u64,
 }
 
 impl Cluster {
@@ -32,7 +36,6 @@ impl Cluster {
             committed: (TopicId::ZERO, Offset::ZERO),
             slow_disk: None,
             has_zones,
-            lagging: 0,
         });
         self.switch_quorum_acks(true);
         if has_zones {
@@ -49,7 +52,7 @@ impl Cluster {
 
     pub(super) fn zone_of(&self, id: i32) -> Option<&'static str> {
         let has_zones = self.quorum.as_ref()?.has_zones;
-        has_zones.then_some(["a", "b", "c"][id as usize % 3])
+        has_zones.then_some(ZONES[id as usize % ZONES.len()])
     }
 
     /// Without an ensemble, this skips the validation, as a broker's default does.
@@ -119,7 +122,7 @@ impl Cluster {
                 lagging.push(id.0);
             }
         }
-        run.lagging += lagging.len() as u64;
+        count("lagging members", lagging.len() as u64);
         if lagging.len() > usize::from(state.quorum_set().is_some()) {
             return Err(format!(
                 "each of {lagging:?} lacks committed records below {committed}: {state:?}"
