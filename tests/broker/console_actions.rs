@@ -289,6 +289,20 @@ async fn every_action_works_and_is_refused_without_its_permissions() {
 
     one_denied_topic_blocks_the_whole_action(broker).await;
     buttons_need_permissions(broker).await;
+    hanging_transactions_need_permissions(broker).await;
+}
+
+async fn hanging_transactions_need_permissions(broker: &Broker) {
+    let rights = [
+        (Operation::Read, ResourceType::Topic),
+        (Operation::Alter, ResourceType::Cluster),
+    ];
+    let line = "POST /console/actions/abort-hanging";
+    for granted in [&rights[..1], &rights[1..], &rights[..]] {
+        set_rights(broker, granted).await;
+        let (status, page) = request(broker, line, &bob(), "name=t").await;
+        assert_eq!(status == 403, granted.len() == 1, "{page}");
+    }
 }
 
 async fn buttons_need_permissions(broker: &Broker) {

@@ -6,8 +6,10 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_broker::Broker;
 use dohle_client::key_placement::KeyPlacement;
+use dohle_client::log_position::before_now;
 use dohle_client::{Client, Committed, NewRecord, Partitioner, Producer, ProducerOptions, To};
-use dohle_protocol::messages::{InitProducerIdRequest, StrBytes, TransactionalId};
+use dohle_protocol::messages::{EndTxnRequest, InitProducerIdRequest, StrBytes, TransactionalId};
+use dohle_testkit::wait::until_some;
 
 use crate::console_actions::{commit, open, request, start_node};
 use crate::http_names::create;
@@ -170,6 +172,9 @@ async fn a_tombstone_does_not_silently_miss_its_key() {
     let unread = KeyPlacement::check_for_user(&client, "t", Partitioner::default(), false).await;
     assert_eq!(unread.detected(), None);
     assert!(unread.warning("t", true).is_some());
+    let empty_key = "key=&key_as=text&tombstone=on";
+    let page = expect(&broker, form, empty_key, (409, "at random")).await;
+    assert!(!page.contains("now filled in"), "{page}");
     let proposal = format!("name=\"partition\" value=\"{}\"", partition(7));
     expect(&broker, form, "key=7&tombstone=on", (409, &proposal)).await;
     expect(
@@ -388,5 +393,88 @@ async fn options_that_can_lose_records_get_a_warning() {
     ] {
         let line = format!("GET /console/actions/configure-broker?preview=true&more={option}");
         expect(&broker, &line, "", (200, "may permanently delete")).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_that_its_coordinator_has_closed_can_be_aborted() {
+    let broker = start_node(&[
+        ("transaction.state.log.num.partitions", "1"),
+        ("transaction.partition.verification.enable", "false"),
+    ]);
+    create(&broker, &["t"]).await;
+    let client = broker.node.client().unwrap();
+    let mut producer = Producer::new(&client, "t", ProducerOptions::default())
+        .await
+        .unwrap();
+    producer.in_transactions("tx").await.unwrap();
+    let record = NewRecord {
+        key: None,
+        value: Some(b"v"),
+        headers: &[],
+        timestamp: Some(before_now(3_600_000)),
+        partition: Some(0),
+    };
+    producer.add(&record).unwrap();
+    producer.flush(&mut Vec::new()).await.unwrap();
+    let preview = "GET /console/actions/abort-hanging?name=t";
+    expect(&broker, preview, "", (200, "No hanging")).await;
+
+    // EndTxn v3 keeps the epoch, so the partition accepts a late record.
+    let (_, state) = client.transaction("tx").await.unwrap();
+    let end = EndTxnRequest::default()
+        .with_transactional_id(state.transactional_id)
+        .with_producer_id(state.producer_id)
+        .with_producer_epoch(state.producer_epoch);
+    let mut connection = crate::connect(broker.listeners[0].address);
+    assert_eq!(connection.call(3, &end).unwrap().error_code, 0);
+    until_some("the abort completes", async || {
+        let (_, state) = client.transaction("tx").await.ok()?;
+        (state.transaction_state.as_str() == "CompleteAbort").then_some(())
+    })
+    .await;
+    producer.add(&record).unwrap();
+    producer.flush(&mut Vec::new()).await.unwrap();
+
+    expect(
+        &broker,
+        "GET /console/transactions",
+        "",
+        (200, "abort-hanging"),
+    )
+    .await;
+    let (line, body) = open(&broker, "abort-hanging?name=t", "", "").await;
+    expect(&broker, &line, &body, (303, "")).await;
+    expect(&broker, preview, "", (200, "No hanging")).await;
+    expect(&broker, &line, &body, (409, "since the preview")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_access_search_lists_the_acls_of_user_groups() {
+    let broker = start_node(&[
+        AUTHORIZER.split_once('=').unwrap(),
+        ("super.users", "User:ANONYMOUS"),
+        ("http.token", "hush"),
+    ]);
+    let (token, groups) = ("Authorization: Bearer hush\r\n", ["Group:dev", "Group:*"]);
+    for group in groups {
+        let body = format!("name={group}&permission=3&operation=READ&type=TOPIC&resource=t&host=*");
+        let (status, page) = request(&broker, "POST /console/actions/add-acl", token, &body).await;
+        assert_eq!(status, 303, "{page}");
+    }
+    for (find, expected) in [
+        ("User:alice", [true, true]),
+        ("alice", [true, true]),
+        ("Group:ops", [false, true]),
+        ("topic/other", [false, false]),
+    ] {
+        for path in ["/console/access", "/access"] {
+            let (_, page) = request(&broker, &format!("GET {path}?find={find}"), token, "").await;
+            assert_eq!(
+                groups.map(|group| page.contains(group)),
+                expected,
+                "{path} {find}"
+            );
+        }
     }
 }
