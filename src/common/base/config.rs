@@ -1,7 +1,7 @@
 //! Configuration: the option tables (broker, topic and group), and everything derived from them.
 //!
 //! To add an option, add one row to `core_options`, `topic_options` or `group_options`, or to a service's own table
-//! (`service_options`). Loading, validation, `dohle config`, the reference file and DescribeConfigs all use those tables.
+//! (`service_options`, `service_topic_options`). Loading, validation, `dohle config`, the reference file and DescribeConfigs all use those tables.
 
 pub mod access_lists;
 pub mod broker;
@@ -32,11 +32,11 @@ pub mod retention_hold;
 pub mod schema_options;
 mod security;
 pub mod service_options;
+pub mod service_topic_options;
 mod settings;
 mod stray_secrets;
 mod stream_tokenizer;
 pub mod table_options;
-mod table_partitioning;
 mod text;
 pub mod tiered_topic;
 mod toml_file;
@@ -66,7 +66,6 @@ pub use topic_options::{TOPIC_OPTIONS, TopicConfig};
 pub use value::without_unit;
 pub use value::{
     CleanupPolicy, CompressionType, ConfigType, LegacyVersions, LogFormat, MigrationPolicy,
-    RebalanceMode, ReplicaSelector, ReplicationTransport, ThrottledReplicas, TimestampType,
-    TopicPattern, Unit,
+    RebalanceMode, ReplicaSelector, ThrottledReplicas, TimestampType, TopicPattern, Unit,
 };
 pub use value_warnings::{has_groups_claim, warnings};

@@ -3,7 +3,7 @@
 //! Every topic here is exempt from the topic policy. It is created with at most one replica per broker, so a single node works without
 //! configuration, and it gets the missing replicas when brokers join (`metadata/controller/partitions/balance/coordinators.rs`).
 
-use crate::config::schema_options::{SchemaOptions, WRITABLE};
+use crate::config::schema_options::{SchemasTopicOptions, WRITABLE};
 use crate::config::{BrokerConfig, ConfigOverrides};
 
 pub const CONSUMER_OFFSETS: &str = "__consumer_offsets";
@@ -188,6 +188,6 @@ impl InternalTopic {
     /// Whether dohle chooses the number of replicas of an existing topic with these configs. A `_schemas` topic from an operator or
     /// another registry is left alone until `dohle schemas take-over`.
     pub fn is_managed(&self, configs: &ConfigOverrides) -> bool {
-        self.owner != Owner::Registry || SchemaOptions::of(configs).is_writable
+        self.owner != Owner::Registry || SchemasTopicOptions::of(configs).is_writable
     }
 }

@@ -222,10 +222,6 @@ mod tests {
     fn entries_are_parsed() {
         for (text, expected) in [
             ("", ""),
-            (
-                "a:iceberg.partition.by=[x,bucket(2,y)],b",
-                "a [0, 0] iceberg.partition.by=x,bucket(2,y); b [0, 0]",
-            ),
             ("a, b:3,\n c::2,", "a [0, 0]; b [3, 0]; c [0, 2]"),
             (
                 "a:1:3,b:1:1:compact",

@@ -4,10 +4,8 @@ use super::broker_options;
 use super::options::{OptionSpec, UpdateMode};
 use super::overrides::ConfigOverrides;
 use super::quorum_options::{QUORUM_OPTIONS, QuorumOptions};
-use super::schema_options::{SCHEMA_OPTIONS, SchemaOptions};
-use super::table_options::{TABLE_OPTIONS, TableOptions};
+use super::service_topic_options;
 use super::topic_options::TOPIC_OPTIONS;
-use super::transport_options::{TRANSPORT_OPTIONS, TransportOptions};
 use super::value::ConfigType;
 use super::{BrokerConfig, topic};
 use crate::url_credentials::hide_in_option;
@@ -56,28 +54,17 @@ pub struct ConfigEntry {
 /// Describes every option of a topic with these `overrides`.
 pub fn topic(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Vec<ConfigEntry> {
     let resolved = topic::resolve(broker, overrides);
-    let schemas = SchemaOptions::of(overrides);
-    let table = TableOptions::of(overrides);
     let quorum = QuorumOptions::of(broker, overrides);
-    let transport = TransportOptions::parse(overrides).unwrap_or_default();
     let value = |name: &str| {
         resolved
             .get(name)
-            .or_else(|| schemas.get(name))
-            .or_else(|| transport.get(name))
-            .or_else(|| table.get(name))
+            .or_else(|| service_topic_options::get(overrides, name))
             .or_else(|| quorum.get(name))
     };
     TOPIC_OPTIONS
         .iter()
         .filter(|spec| !spec.is_internal() || overrides.contains_key(spec.name))
-        .chain(
-            SCHEMA_OPTIONS
-                .iter()
-                .chain(TRANSPORT_OPTIONS)
-                .chain(TABLE_OPTIONS)
-                .filter(|spec| overrides.contains_key(spec.name)),
-        )
+        .chain(service_topic_options::specs().filter(|spec| overrides.contains_key(spec.name)))
         .chain(
             QUORUM_OPTIONS
                 .iter()

@@ -137,7 +137,7 @@ pub enum InvalidConfig {
 }
 
 impl InvalidConfig {
-    pub(super) fn value(name: &str, value: &str, reason: impl Into<String>) -> Self {
+    pub fn value(name: &str, value: &str, reason: impl Into<String>) -> Self {
         InvalidConfig::Value {
             name: name.to_owned(),
             value: value.to_owned(),

@@ -1,12 +1,14 @@
-//! Generates the reference file under `common/base/config/` and the output of `dohle config` from the option tables.
+//! Generates the reference file under `config/` and the output of `dohle config` from the option tables.
 
 use std::fmt::Write as _;
 
 use super::broker_options;
 use super::group_options::GROUP_OPTIONS;
+use super::quorum_options::QUORUM_OPTIONS;
+use super::service_topic_options::SERVICES;
 use super::topic_options::TOPIC_OPTIONS;
 use super::value::ConfigType;
-use super::{BrokerConfig, Origin, kafka_only};
+use super::{BrokerConfig, OptionSpec, Origin, kafka_only};
 use crate::url_credentials::hide_in_option;
 
 /// A usable config file that lists every option and its default in comments.
@@ -34,41 +36,33 @@ pub fn reference() -> String {
             spec.default
         );
     }
-    let others = [
-        (
-            "Topic options, set at topic creation or with kafka-configs",
-            TOPIC_OPTIONS,
-        ),
-        (
-            "Topic options for quorum acknowledgments, which are described only where they are set",
-            super::quorum_options::QUORUM_OPTIONS,
-        ),
-        (
-            "Topic options for schemas, which are described only where they are set",
-            super::schema_options::SCHEMA_OPTIONS,
-        ),
-        (
-            "Topic options for zones, which are described only where they are set",
-            super::transport_options::TRANSPORT_OPTIONS,
-        ),
-        (
-            "Topic options for Iceberg tables, which are described only where they are set",
-            super::table_options::TABLE_OPTIONS,
-        ),
-        (
-            "Group options, set with dohle configs set group/NAME or with kafka-configs",
-            GROUP_OPTIONS,
-        ),
-    ];
-    for (heading, specs) in others {
-        let _ = writeln!(text, "\n# {heading}:");
-        for spec in specs {
-            let default = match spec.synonyms {
-                [] => format!("default {:?}", spec.default),
-                names => format!("default from {}", names.join(", ")),
-            };
-            let _ = writeln!(text, "#   {}: {} ({default})", spec.name, spec.doc);
-        }
+    let if_set = |title: &str| {
+        format!("Topic options for {title}, which are described only where they are set")
+    };
+    text += &section(
+        "Topic options, set at topic creation or with kafka-configs",
+        TOPIC_OPTIONS,
+    );
+    text += &section(&if_set("quorum acknowledgments"), QUORUM_OPTIONS);
+    for services in SERVICES.chunk_by(|a, b| a.handling.title == b.handling.title) {
+        let title = services.first().map_or("", |first| first.handling.title);
+        let rows = services.iter().flat_map(|service| service.rows);
+        text += &section(&if_set(title), &Vec::from_iter(rows.map(|row| row.spec)));
+    }
+    text + &section(
+        "Group options, set with dohle configs set group/NAME or with kafka-configs",
+        GROUP_OPTIONS,
+    )
+}
+
+fn section(heading: &str, specs: &[OptionSpec]) -> String {
+    let mut text = format!("\n# {heading}:\n");
+    for spec in specs {
+        let default = match spec.synonyms {
+            [] => format!("default {:?}", spec.default),
+            names => format!("default from {}", names.join(", ")),
+        };
+        let _ = writeln!(text, "#   {}: {} ({default})", spec.name, spec.doc);
     }
     text
 }

@@ -10,7 +10,7 @@ pub use inventory::submit;
 use super::core_options::CORE_OPTIONS;
 use super::options::{self, InvalidConfig, OptionSpec, UpdateMode, Valid};
 pub use super::requirements::{Violation, require};
-pub use super::value::{OptionValue, Refusal};
+pub use super::value::{OptionValue, Refusal, trim};
 use super::{BrokerConfig, ConfigType, Unit};
 
 /// Declares a service's broker options. Generates a struct with a typed field for each option, whose `of` reads the values from a

@@ -4,18 +4,14 @@ use super::BrokerConfig;
 use super::options::{InvalidConfig, OptionSpec};
 use super::overrides::ConfigOverrides;
 use super::quorum_options::{QUORUM_OPTIONS, QuorumOptions};
-use super::schema_options::{SCHEMA_OPTIONS, SchemaOptions};
-use super::table_options::{TABLE_OPTIONS, TableOptions};
+use super::service_topic_options;
 use super::topic_options::{TOPIC_OPTIONS, TopicConfig};
-use super::transport_options::{TRANSPORT_OPTIONS, TransportOptions};
 use super::value::Unit;
 
 pub fn spec(name: &str) -> Option<&'static OptionSpec> {
     TOPIC_OPTIONS
         .iter()
-        .chain(SCHEMA_OPTIONS)
-        .chain(TRANSPORT_OPTIONS)
-        .chain(TABLE_OPTIONS)
+        .chain(service_topic_options::specs())
         .chain(QUORUM_OPTIONS)
         .find(|spec| spec.name == name)
 }
@@ -25,9 +21,7 @@ pub fn validate(overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
     if let Some(unknown) = overrides.keys().find(|name| spec(name).is_none()) {
         return Err(InvalidConfig::UnknownTopicOption(unknown.to_string()));
     }
-    SchemaOptions::validate(overrides)?;
-    TransportOptions::parse(overrides)?;
-    TableOptions::validate(overrides)?;
+    service_topic_options::validate(overrides)?;
     QuorumOptions::validate(overrides)?;
     let mut config = TopicConfig::default();
     for (name, value) in overrides {

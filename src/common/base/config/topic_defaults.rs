@@ -1,9 +1,7 @@
 //! How topic defaults (`metadata/controller/configs/defaults.rs`) appear in Kafka's protocol.
 
 use super::quorum_options::QUORUM_ACKS;
-use super::schema_options::is_schema_option;
-use super::table_options::is_table_option;
-use super::transport_options::TRANSPORT;
+use super::service_topic_options;
 
 /// In DescribeConfigs, a topic default is a synonym whose name is this prefix and the option's name.
 pub const SYNONYM_PREFIX: &str = "inherited.";
@@ -13,7 +11,5 @@ pub const DISCARD_TAG: i32 = 9494;
 
 /// Whether dohle has this topic option and Apache Kafka rejects it.
 pub fn is_unknown_to_kafka(name: &str) -> bool {
-    ["durable.acks", QUORUM_ACKS, TRANSPORT].contains(&name)
-        || is_schema_option(name)
-        || is_table_option(name)
+    ["durable.acks", QUORUM_ACKS].contains(&name) || service_topic_options::handling(name).is_some()
 }

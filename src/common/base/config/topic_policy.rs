@@ -7,9 +7,7 @@ use std::ops::RangeInclusive;
 
 use super::options::InvalidConfig;
 use super::quorum_options::QuorumOptions;
-use super::schema_options::SchemaOptions;
-use super::table_options::TableOptions;
-use super::transport_options::TransportOptions;
+use super::service_topic_options;
 use super::value::{ConfigType, OptionValue, Refusal, Unit, trim, without_unit};
 use super::{BrokerConfig, ConfigOverrides, OptionSpec, TopicConfig, topic};
 use crate::internal_topics;
@@ -183,9 +181,7 @@ fn word(name: &str, text: &str) -> Result<String, String> {
 #[derive(Debug)]
 pub struct EffectiveConfigs {
     core: TopicConfig,
-    schemas: SchemaOptions,
-    transport: TransportOptions,
-    table: TableOptions,
+    overrides: ConfigOverrides,
     quorum: QuorumOptions,
 }
 
@@ -193,10 +189,8 @@ impl EffectiveConfigs {
     pub fn new(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Self {
         Self {
             core: topic::resolve(broker, overrides),
-            schemas: SchemaOptions::of(overrides),
-            table: TableOptions::of(overrides),
+            overrides: overrides.clone(),
             quorum: QuorumOptions::of(broker, overrides),
-            transport: TransportOptions::parse(overrides).unwrap_or_default(),
         }
     }
 
@@ -204,9 +198,7 @@ impl EffectiveConfigs {
     pub fn get(&self, name: &str) -> Option<String> {
         self.core
             .get(name)
-            .or_else(|| self.schemas.get(name))
-            .or_else(|| self.transport.get(name))
-            .or_else(|| self.table.get(name))
+            .or_else(|| service_topic_options::get(&self.overrides, name))
             .or_else(|| self.quorum.get(name))
     }
 
@@ -388,7 +380,7 @@ mod tests {
                 "remote.storage.enable=true",
                 false,
             ),
-            ("confluent.value.schema.validation=true", "", false),
+            ("schema.registry.writable=true", "", false),
         ] {
             let config = configured(&format!("configs={rule}")).unwrap();
             let overrides: ConfigOverrides = configs.split_once('=').into_iter().collect();

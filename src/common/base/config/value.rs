@@ -181,7 +181,7 @@ pub trait OptionValue: Sized {
 }
 
 /// Like Java's `trim`, this also removes control characters.
-pub(super) fn trim(text: &str) -> &str {
+pub fn trim(text: &str) -> &str {
     text.trim_matches(|c| c <= ' ')
 }
 
@@ -443,6 +443,8 @@ impl OptionValue for CleanupPolicy {
     }
 }
 
+/// Declares an enum whose variants are the values of an option. The last literal lists them in the error message.
+#[macro_export]
 macro_rules! choice {
     ($(#[$doc:meta])* $name:ident { $($variant:ident = $text:literal),* $(,)? } $all:literal) => {
         $(#[$doc])*
@@ -451,12 +453,12 @@ macro_rules! choice {
             $($variant,)*
         }
 
-        impl OptionValue for $name {
-            const TYPE: ConfigType = ConfigType::String;
-            fn parse(text: &str) -> Result<Self, Refusal> {
-                match trim(text) {
+        impl $crate::config::service_options::OptionValue for $name {
+            const TYPE: $crate::config::ConfigType = $crate::config::ConfigType::String;
+            fn parse(text: &str) -> Result<Self, $crate::config::service_options::Refusal> {
+                match $crate::config::service_options::trim(text) {
                     $($text => Ok($name::$variant),)*
-                    other => Err(Refusal::Value {
+                    other => Err($crate::config::service_options::Refusal::Value {
                         value: other.to_owned(),
                         reason: concat!("String must be one of: ", $all).to_owned(),
                     }),
@@ -473,26 +475,6 @@ choice! {
     /// `message.timestamp.type`.
     TimestampType { CreateTime = "CreateTime", LogAppendTime = "LogAppendTime" }
     "CreateTime, LogAppendTime"
-}
-choice! {
-    /// `replication.transport`.
-    ReplicationTransport { Direct = "direct", Bucket = "bucket" }
-    "direct, bucket"
-}
-choice! {
-    /// `iceberg.mode`.
-    TableMode { Auto = "auto", Append = "append", Upsert = "upsert" }
-    "auto, append, upsert"
-}
-choice! {
-    /// `iceberg.value.format`.
-    TableValueFormat { Auto = "auto", Schema = "schema", Bytes = "bytes", Latest = "latest" }
-    "auto, schema, bytes, latest"
-}
-choice! {
-    /// `iceberg.key.scope`.
-    TableKeyScope { Auto = "auto", Topic = "topic", Partition = "partition" }
-    "auto, topic, partition"
 }
 choice! {
     /// `compression.type`.

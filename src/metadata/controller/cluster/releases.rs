@@ -7,8 +7,7 @@ use crate::command::{Command, OpType};
 use crate::image::MetadataImage;
 use crate::links::{LinkCommand, Trouble};
 use crate::records::services::ServiceCommand;
-use dohle_base::config::schema_options::is_schema_option;
-use dohle_base::config::table_options::is_table_option;
+use dohle_base::config::service_topic_options::handling;
 use dohle_base::types::NodeId;
 
 /// The format that adds replication, elections, reassignments, logins, ACLs and quotas. Earlier releases reported no format.
@@ -24,13 +23,13 @@ pub(crate) const DELETED_OF_LINKS: u32 = 6;
 /// The heads of remote tiers.
 const TIERED_STORAGE: u32 = 7;
 /// The topic options of the schema registry.
-const SCHEMA_REGISTRY: u32 = 7;
+pub const SCHEMA_REGISTRY: u32 = 7;
 /// Rule sets and validation settings in the schema registry. An older leader of `_schemas` would drop them.
 pub const SCHEMA_RULES: u32 = 8;
 /// `replication.transport=bucket`. An older broker cannot resolve pointers to batches. `configs/transport.rs` checks this format.
 pub(crate) const BUCKET_TRANSPORT: u32 = 9;
 /// The topic options of Iceberg tables. An older broker would write no data files, and its retention would not wait for the table.
-const TABLES: u32 = 10;
+pub const TABLES: u32 = 10;
 /// Quorum sets. An older controller would elect a member that lacks committed records.
 pub const QUORUM_ACKS: u32 = 11;
 
@@ -89,9 +88,7 @@ impl Command {
             let is_true = value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
             match name {
                 "remote.storage.enable" if is_true => TIERED_STORAGE,
-                _ if is_schema_option(name) => SCHEMA_REGISTRY,
-                _ if is_table_option(name) => TABLES,
-                _ => 1,
+                _ => handling(name).map_or(1, |service| service.metadata_format),
             }
         };
         let newest = match self {

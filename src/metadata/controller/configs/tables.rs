@@ -7,7 +7,7 @@ use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::config::table_options::{
-    CATALOG_URL, ENABLE, TABLE_NAME, TableOptions, WAREHOUSE_URL,
+    CATALOG_URL, ENABLE, TABLE_NAME, WAREHOUSE_URL, has_table, table_name,
 };
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics;
@@ -19,17 +19,17 @@ pub(crate) fn check(
     after: &ConfigOverrides,
     schema: &dyn ConfigSchema,
 ) -> Result<(), ApiError> {
-    if !TableOptions::is_enabled(after) {
+    if !has_table(after) {
         return Ok(());
     }
-    let table = TableOptions::of(after).table_name(topic);
+    let table = table_name(after, topic);
     if table.ends_with("_dlq") {
         let message = format!(
             "The table name {table} is reserved for a dead-letter table. Set {TABLE_NAME} to a name that does not end with _dlq."
         );
         return Err(ApiError::new(ErrorCode::InvalidConfig, message));
     }
-    if TableOptions::is_enabled(image.configs(ConfigResourceType::Topic, topic)) {
+    if has_table(image.configs(ConfigResourceType::Topic, topic)) {
         return Ok(());
     }
     let has_store = schema.broker_config().is_none_or(|config| {
@@ -58,9 +58,7 @@ fn obstacle(image: &MetadataImage, topic: &str, has_store: bool) -> Option<Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, ConfigEntry, CreateTopics, RegisterBroker};
-    use crate::testing::{cluster_of, registration, run, topic};
-    use dohle_base::types::NodeId;
+    use crate::testing::cluster_of;
 
     #[test]
     fn each_obstacle_is_named() {
@@ -76,25 +74,5 @@ mod tests {
                 .unwrap()
                 .contains("internal")
         );
-    }
-
-    #[test]
-    fn an_older_node_prevents_every_table_option() {
-        let (mut image, mut new) = (cluster_of(&[(1, None)]), topic("t", 1, 1));
-        new.configs.push(ConfigEntry {
-            name: "iceberg.mode".into(),
-            value: Some("append".into()),
-        });
-        let create = Command::CreateTopics(CreateTopics {
-            topics: vec![new],
-            validate_only: false,
-        });
-        assert_eq!(image.too_old_for(&create), None);
-        let older = RegisterBroker {
-            reads: Some(9),
-            ..registration(2, None)
-        };
-        run(&mut image, Command::RegisterBroker(older));
-        assert_eq!(image.too_old_for(&create), Some(NodeId(2)));
     }
 }

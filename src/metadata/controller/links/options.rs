@@ -1,9 +1,7 @@
 //! Selects the topic configs of another cluster that are valid in this one. Used by cluster links and by imports.
 
 use dohle_base::config::quorum_options::QUORUM_ACKS;
-use dohle_base::config::schema_options::WRITABLE;
-use dohle_base::config::table_options::is_table_option;
-use dohle_base::config::transport_options::TRANSPORT;
+use dohle_base::config::service_topic_options::handling;
 use dohle_base::config::{ConfigOverrides, topic};
 
 /// These configs refer to brokers of the other cluster.
@@ -22,10 +20,10 @@ pub enum Fate {
 }
 
 pub fn fate(key: &str, value: &str) -> Fate {
-    // The operator sets `quorum.acks`, `schema.registry.writable`, `replication.transport` and `iceberg.*` separately in each cluster, so these options are not copied.
+    // The operator sets `quorum.acks` separately in each cluster.
     if OF_BROKERS.contains(&key)
-        || [QUORUM_ACKS, WRITABLE, TRANSPORT].contains(&key)
-        || is_table_option(key)
+        || key == QUORUM_ACKS
+        || handling(key).is_some_and(|service| !service.is_mirrored)
     {
         return Fate::Dropped;
     }
@@ -56,9 +54,8 @@ mod tests {
             ("message.format.version", "2.8-IV1", Fate::Named),
             ("remote.storage.enable", "true", Fate::Named),
             (OF_BROKERS[0], "0:1", Fate::Dropped),
-            (TRANSPORT, "bucket", Fate::Dropped),
             (QUORUM_ACKS, "true", Fate::Dropped),
-            ("iceberg.enable", "true", Fate::Dropped),
+            ("schema.registry.writable", "true", Fate::Dropped),
         ];
         for (key, value, expected) in table {
             assert_eq!(fate(key, value), expected, "{key}");

@@ -5,18 +5,17 @@ use std::sync::Arc;
 use super::{HeldTopic, Partitions};
 use crate::partition::Partition;
 use crate::table_wait::TableWait;
-use dohle_base::config::table_options::TableOptions;
+use dohle_base::config::table_options::{has_table, retention_wait_ms, table_name};
 use dohle_controller::records::ConfigResourceType::Topic;
 use dohle_controller::table_offsets::TableOffsets;
 use dohle_controller::{MetadataDelta, MetadataImage, TopicImage};
 
 pub(super) fn update(image: &MetadataImage, topic: &TopicImage, partitions: &[Arc<Partition>]) {
     let overrides = image.configs(Topic, &topic.name);
-    let table = TableOptions::is_enabled(overrides).then(|| {
-        let options = TableOptions::of(overrides);
+    let table = has_table(overrides).then(|| {
         (
-            TableOffsets::published(image, topic.id, options.table_name(&topic.name)),
-            options.retention_wait_ms,
+            TableOffsets::published(image, topic.id, table_name(overrides, &topic.name)),
+            retention_wait_ms(overrides),
         )
     });
     for partition in partitions {

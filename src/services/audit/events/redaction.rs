@@ -1,10 +1,9 @@
 //! Hides secrets. A value is shown only if its name is known to be harmless, so a new or misspelled name reveals nothing.
 
 use crate::json::Value;
-use dohle_base::config::table_options::TABLE_OPTIONS;
-use dohle_base::config::transport_options::TRANSPORT_OPTIONS;
+use dohle_base::config::service_topic_options::handling;
 use dohle_base::config::{
-    ConfigType, GROUP_OPTIONS, TOPIC_OPTIONS, broker_options, option_of_listener,
+    ConfigType, GROUP_OPTIONS, TOPIC_OPTIONS, broker_options, option_of_listener, topic,
 };
 use dohle_base::url_credentials;
 
@@ -55,11 +54,13 @@ pub fn config_name(name: &str) -> String {
 }
 
 pub fn config_value(name: &str, value: &str) -> String {
+    let of_service = handling(name)
+        .filter(|service| service.audits_values)
+        .and_then(|_| topic::spec(name));
     let mut specs = broker_options()
         .iter()
         .chain(TOPIC_OPTIONS.iter())
-        .chain(TRANSPORT_OPTIONS)
-        .chain(TABLE_OPTIONS);
+        .chain(of_service);
     let spec = specs.find(|spec| spec.name == name);
     let spec = spec.or_else(|| GROUP_OPTIONS.iter().find(|spec| spec.name == name));
     let is_shown = match spec.or_else(|| option_of_listener(name)) {

@@ -26,6 +26,7 @@ mod store;
 mod supervisor;
 mod table_task;
 mod topic;
+pub mod topic_options;
 mod warehouse;
 
 use std::io;

@@ -1,4 +1,4 @@
-//! The broker options of Iceberg tables. The topic options are in `dohle_base::config::table_options`.
+//! The broker options of Iceberg tables. The topic options are in `topic_options`.
 
 use std::io;
 use std::path::PathBuf;

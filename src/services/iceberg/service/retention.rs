@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use crate::source::exceeded_epoch;
 use crate::status::options_of;
-use dohle_base::config::table_options::TableOptions;
+use dohle_base::config::table_options::{has_table, table_name};
 use dohle_base::types::TopicId;
 use dohle_controller::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -21,8 +21,7 @@ const PUBLISH_INTERVAL_MS: (i64, i64) = (1000, 300_000);
 fn is_current(image: &MetadataImage, topic: TopicId, table: &str) -> bool {
     image.topic_by_id(topic).is_some_and(|topic| {
         let overrides = image.configs(ConfigResourceType::Topic, &topic.name);
-        TableOptions::is_enabled(overrides)
-            && TableOptions::of(overrides).table_name(&topic.name) == table
+        has_table(overrides) && table_name(overrides, &topic.name) == table
     })
 }
 

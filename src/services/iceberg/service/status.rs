@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use dohle_base::config::table_options::TableOptions;
+use crate::topic_options::TableOptions;
 use dohle_base::metrics::{Samples, table};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -39,7 +39,7 @@ impl Entry {
 }
 
 pub(crate) fn options_of(image: &MetadataImage, topic: &str) -> TableOptions {
-    TableOptions::of(image.configs(ConfigResourceType::Topic, topic))
+    TableOptions::effective(image.configs(ConfigResourceType::Topic, topic))
 }
 
 impl Statuses {
@@ -140,7 +140,11 @@ mod tests {
                 started_ms: 1000,
                 commit_requests: Arc::default(),
             };
-            let lag_at = |now_ms| entry.report(&TableOptions::default(), now_ms).lag_ms;
+            let lag_at = |now_ms| {
+                entry
+                    .report(&TableOptions::of(&Default::default()), now_ms)
+                    .lag_ms
+            };
             assert_eq!([3000, 9000].map(lag_at), expected);
         }
     }

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use dohle_base::config::table_options::{
+use crate::topic_options::{
     self, PartitionBy, TableKeyScope, TableMode, TableOptions, TableValueFormat,
 };
+use dohle_base::config::table_options::{has_table, table_name};
 use dohle_base::config::{BrokerConfig, ConfigOverrides, topic};
 use dohle_base::types::{NodeId, TopicId};
 use dohle_controller::records::ConfigResourceType;
@@ -37,11 +38,11 @@ impl TopicTable {
     pub(crate) fn of(image: &MetadataImage, id: TopicId) -> Option<Self> {
         let topic = image.topic_by_id(id)?;
         let overrides = image.configs(ConfigResourceType::Topic, &topic.name);
-        TableOptions::is_enabled(overrides).then(|| {
-            let options = TableOptions::of(overrides);
+        has_table(overrides).then(|| {
+            let options = TableOptions::effective(overrides);
             Self {
                 topic: Arc::clone(topic),
-                name: options.table_name(&topic.name),
+                name: table_name(overrides, &topic.name),
                 options,
                 overrides: overrides.clone(),
             }
@@ -98,8 +99,8 @@ impl TopicTable {
     }
 }
 
-fn partition_term(term: &table_options::PartitionTerm) -> PartitionTerm {
-    use table_options::Transform as Configured;
+fn partition_term(term: &topic_options::PartitionTerm) -> PartitionTerm {
+    use topic_options::Transform as Configured;
     let transform = match term.transform {
         Configured::Identity => Transform::Identity,
         Configured::Year => Transform::Year,

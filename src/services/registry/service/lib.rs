@@ -12,6 +12,7 @@ pub mod options;
 mod owner;
 mod peer;
 mod replica;
+mod topic_options;
 mod topic_schemas;
 mod validation;
 mod view;

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::peer::{self, RETRY_TIMEOUT};
 use crate::{Registry, TOPIC, unavailable};
-use dohle_base::config::schema_options::{SchemaOptions, WRITABLE};
+use dohle_base::config::schema_options::{SchemasTopicOptions, WRITABLE};
 use dohle_base::config::topic;
 use dohle_base::internal_topics::SCHEMAS_TOPIC;
 use dohle_controller::command::{
@@ -21,7 +21,7 @@ use dohle_registry_logic::{Change, Error};
 const POLICY: &str = "cleanup.policy";
 
 pub(crate) fn is_writable(image: &MetadataImage) -> bool {
-    SchemaOptions::of(image.configs(ConfigResourceType::Topic, TOPIC)).is_writable
+    SchemasTopicOptions::of(image.configs(ConfigResourceType::Topic, TOPIC)).is_writable
 }
 
 fn is_mirror(image: &MetadataImage) -> bool {

@@ -11,9 +11,9 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use crate::replica::Snapshot;
+use crate::topic_options::{SchemaOptions, SubjectStrategy};
 use crate::{Registry, memory};
 use dohle_base::config::ConfigOverrides;
-use dohle_base::config::schema_options::{SchemaOptions, SubjectStrategy};
 use dohle_base::error::ErrorCode;
 use dohle_host::long_work;
 use dohle_node::Node;

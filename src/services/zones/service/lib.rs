@@ -9,6 +9,7 @@ mod peers;
 mod session;
 mod shared;
 mod store;
+pub mod topic_options;
 mod traffic;
 mod transfers;
 

@@ -1,47 +1,35 @@
-//! The topic option that selects how records travel between zones. It is not in `TopicConfig`, which cannot get new fields, and DescribeConfigs lists it
-//! only where it is set.
+//! The topic option that selects how records travel between zones.
 
-use super::options::Valid::Any;
-use super::options::{InvalidConfig, option_table};
-use super::overrides::ConfigOverrides;
-use super::value::{ReplicationTransport, trim};
+use dohle_base::config::Valid::Any;
+use dohle_base::config::service_topic_options::Handling;
 
-pub const TRANSPORT: &str = "replication.transport";
-/// A broker option of the zone service, for crates that cannot depend on that service.
-pub const BUCKET_URL: &str = "zone.bucket.url";
-/// Like `BUCKET_URL`.
-pub const ADDRESS_RANGES: &str = "zone.client.address.ranges";
-
-option_table! {
+dohle_base::topic_options! {
     /// A topic's options for traffic between zones.
-    #[non_exhaustive]
-    pub struct TRANSPORT_OPTIONS as TransportOptions {
-        transport: ReplicationTransport = "replication.transport" "direct" Any, None, ClusterWide, [] "How records reach replicas in other zones: direct, or bucket to send them through the object store, which costs less and delays acknowledgments.";
+    pub struct TransportOptions {
+        transport: ReplicationTransport = "replication.transport" "direct" Any, None, "How records reach replicas in other zones: direct, or bucket to send them through the object store, which costs less and delays acknowledgments.";
     }
+    with Handling {
+        title: "zones",
+        position: 20,
+        // The controller checks the format only for the value `bucket`.
+        metadata_format: 1,
+        is_mirrored: false,
+        audits_values: true,
+    };
 }
 
-impl TransportOptions {
-    pub(super) fn parse(overrides: &ConfigOverrides) -> Result<Self, InvalidConfig> {
-        let mut options = Self::default();
-        for (name, value) in overrides {
-            options.set(name, value).transpose()?;
-        }
-        Ok(options)
-    }
-}
-
-/// Whether a topic has `replication.transport=bucket`. The option has no broker default.
-pub fn uses_bucket(overrides: &ConfigOverrides) -> bool {
-    overrides
-        .get(TRANSPORT)
-        .is_some_and(|value| trim(value.as_str()) == "bucket")
+dohle_base::choice! {
+    /// `replication.transport`.
+    ReplicationTransport { Direct = "direct", Bucket = "bucket" }
+    "direct, bucket"
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::config::topic_policy::EffectiveConfigs;
-    use crate::config::{BrokerConfig, describe, topic};
+    use dohle_base::config::topic_policy::EffectiveConfigs;
+    use dohle_base::config::transport_options::{TRANSPORT, uses_bucket};
+    use dohle_base::config::{BrokerConfig, ConfigOverrides, describe, topic};
+    use dohle_controller::links::options::{Fate, fate};
 
     #[test]
     fn only_direct_and_bucket_are_valid() {
@@ -79,5 +67,10 @@ mod tests {
                 .unwrap(),
             "direct"
         );
+    }
+
+    #[test]
+    fn cluster_links_drop_the_option() {
+        assert_eq!(fate(TRANSPORT, "bucket"), Fate::Dropped);
     }
 }

@@ -1,7 +1,7 @@
 //! Pure decisions about the records of tables: which topic may write, take over and drop a table.
 
 use crate::records::{self, TableRecord};
-use dohle_base::config::table_options::TableOptions;
+use crate::topic_options::TableOptions;
 use dohle_controller::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
 use dohle_iceberg_format::TableMetadata;
@@ -58,7 +58,7 @@ fn topic_options(
     if image.topic_id(&record.topic)?.to_string() != record.topic_id {
         return None;
     }
-    let options = TableOptions::of(image.configs(ConfigResourceType::Topic, &record.topic));
+    let options = TableOptions::effective(image.configs(ConfigResourceType::Topic, &record.topic));
     let suffix = table.strip_prefix(options.table_name(&record.topic).as_str());
     Some((options, matches!(suffix, Some("" | DEAD_LETTER_SUFFIX))))
 }

@@ -11,7 +11,7 @@ use super::{Statuses, options_of};
 use crate::committer_of;
 use crate::options::TablesOptions;
 use crate::records::{self, TableRecord};
-use dohle_base::config::table_options::TableOptions;
+use dohle_base::config::table_options::has_table;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -112,12 +112,12 @@ pub(crate) fn gather<'a>(
 
 pub(crate) fn enabled(image: &MetadataImage) -> Vec<TableStatus> {
     let kind = ConfigResourceType::Topic;
-    if !image.configs_of_kind(kind).any(TableOptions::is_enabled) {
+    if !image.configs_of_kind(kind).any(has_table) {
         return Vec::new();
     }
     let topics = image
         .topics()
-        .filter(|topic| TableOptions::is_enabled(image.configs(kind, &topic.name)));
+        .filter(|topic| has_table(image.configs(kind, &topic.name)));
     let statuses = topics.map(|topic| TableStatus {
         topic: topic.name.to_string(),
         table: options_of(image, &topic.name).table_name(&topic.name),

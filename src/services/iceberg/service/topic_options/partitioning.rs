@@ -1,6 +1,7 @@
 //! The syntax of `iceberg.partition.by`. The table's committer checks the columns, which may not exist yet.
 
-use super::value::{ConfigType, OptionValue, Refusal, trim};
+use dohle_base::config::ConfigType;
+use dohle_base::config::service_options::{OptionValue, Refusal, trim};
 
 const MAX_TERMS: usize = 16;
 
