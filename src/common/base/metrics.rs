@@ -6,6 +6,7 @@ pub mod events;
 mod memory;
 mod process;
 mod samples;
+pub mod service_metrics;
 mod stages;
 pub mod table;
 
@@ -25,7 +26,7 @@ pub use process::Process;
 pub use samples::{Collect, Samples, escape};
 use stages::StageTimes;
 pub use stages::Stages;
-pub use table::{METRICS, MetricSpec};
+pub use table::MetricSpec;
 
 use crate::error::ErrorCode;
 
@@ -126,14 +127,17 @@ impl Metrics {
     /// `apis` has the key and name of each supported API.
     pub fn new(apis: impl IntoIterator<Item = (i16, &'static str)>) -> Result<Self, BuildError> {
         let mut builder = PrometheusBuilder::new();
-        for spec in METRICS.iter().filter(|s| s.kind == MetricKind::Histogram) {
+        for spec in table::CORE_METRICS
+            .iter()
+            .filter(|s| s.kind == MetricKind::Histogram)
+        {
             builder = builder.set_buckets_for_metric(
                 Matcher::Full(spec.name.to_owned()),
                 table::LATENCY_BUCKETS,
             )?;
         }
         let recorder = builder.build_recorder();
-        for spec in METRICS {
+        for spec in table::CORE_METRICS {
             match spec.kind {
                 MetricKind::Counter => {
                     recorder.describe_counter(spec.name.into(), None, spec.help.into());

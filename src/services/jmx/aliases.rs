@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::page::Page;
 use dohle_base::metrics::{MetricSpec, Samples, table};
+use dohle_tiered_logic::metrics;
 
 /// Each is the sum of all series of a metric.
 const TOTALS: &[(MetricSpec, &str)] = &[
@@ -53,11 +54,11 @@ const TOTALS: &[(MetricSpec, &str)] = &[
         "server_replicamanager_straypartitionscount",
     ),
     (
-        table::REMOTE_COPY_LAG_BYTES,
+        metrics::REMOTE_COPY_LAG_BYTES,
         "tier_tasks_archive_tierarchiver_totallag",
     ),
     (
-        table::REMOTE_FAILING,
+        metrics::REMOTE_FAILING,
         "tier_tasks_tiertasks_numpartitionsinerror",
     ),
 ];
@@ -65,15 +66,15 @@ const TOTALS: &[(MetricSpec, &str)] = &[
 /// Each is the sum over a topic's partitions.
 const BY_TOPIC: &[(MetricSpec, &str)] = &[
     (
-        table::REMOTE_BYTES,
+        metrics::REMOTE_BYTES,
         "server_brokertopicmetrics_remotelogsizebytes",
     ),
     (
-        table::REMOTE_COPY_LAG_BYTES,
+        metrics::REMOTE_COPY_LAG_BYTES,
         "server_brokertopicmetrics_remotecopylagbytes",
     ),
     (
-        table::REMOTE_COPY_LAG_SEGMENTS,
+        metrics::REMOTE_COPY_LAG_SEGMENTS,
         "server_brokertopicmetrics_remotecopylagsegments",
     ),
 ];
@@ -122,7 +123,7 @@ pub(crate) fn render(samples: &Samples, page: &mut Page) {
             }
         }
     }
-    for ([topic, partition], bytes) in series(samples, table::REMOTE_BYTES) {
+    for ([topic, partition], bytes) in series(samples, metrics::REMOTE_BYTES) {
         if page.admit() {
             page.gauge(
                 "log_log_tiersize",

@@ -1,8 +1,8 @@
-//! The table of all metrics: names, types, labels and help texts.
+//! The table of the core's metrics: names, types, labels and help texts. Services declare theirs with `service_metrics!`.
 
-use super::MetricKind::{self, Counter, Gauge, Histogram};
+use super::MetricKind;
 
-/// One row of an option table.
+/// One row of a metric table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MetricSpec {
     pub name: &'static str,
@@ -11,21 +11,23 @@ pub struct MetricSpec {
     pub help: &'static str,
 }
 
-macro_rules! metrics {
-    ($($constant:ident: $kind:ident $name:literal [$($label:literal),*] $help:literal;)*) => {
-        $(pub const $constant: MetricSpec = MetricSpec {
+/// Generates a constant for each row, and a list of all rows. Each row reads: constant: kind "name" `[labels]` "help text".
+#[macro_export]
+macro_rules! metric_table {
+    ($vis:vis $all:ident; $($constant:ident: $kind:ident $name:literal [$($label:literal),*] $help:literal;)*) => {
+        $(pub const $constant: $crate::metrics::MetricSpec = $crate::metrics::MetricSpec {
             name: $name,
-            kind: $kind,
+            kind: $crate::metrics::MetricKind::$kind,
             labels: &[$($label),*],
             help: $help,
         };)*
 
-        /// All metrics.
-        pub const METRICS: &[MetricSpec] = &[$($constant,)*];
+        $vis const $all: &[$crate::metrics::MetricSpec] = &[$($constant,)*];
     };
 }
 
-metrics! {
+metric_table! {
+    pub(super) CORE_METRICS;
     BUILD_INFO: Gauge "dohle_build_info" ["version", "kafka_version"] "Always 1; the labels give the dohle version and the Kafka version that it is compatible with";
     REQUESTS: Counter "dohle_requests_total" ["api"] "Completed requests";
     REQUEST_DURATION: Histogram "dohle_request_duration_seconds" ["api"] "Time from fully reading a request until its response is ready";
@@ -55,17 +57,6 @@ metrics! {
     RECOVERY_LOGS: Gauge "dohle_recovery_logs_left" [] "Logs that remain to be opened before this node starts serving";
     RECOVERY_BYTES: Gauge "dohle_recovery_bytes_left" [] "Log bytes that remain to be read for recovery before this node starts serving";
     FETCH_SESSIONS: Gauge "dohle_fetch_sessions" [] "Cached incremental fetch sessions";
-    REGISTRY_REQUESTS: Counter "dohle_registry_requests_total" [] "HTTP requests to the schema registry";
-    REGISTRY_ERRORS: Counter "dohle_registry_errors_total" [] "Schema registry requests that failed with a status of 500 or above";
-    REGISTRY_SCHEMAS: Gauge "dohle_registry_schemas" [] "Schema versions, including soft-deleted ones, as of the last use of the registry on this broker";
-    REGISTRY_SUBJECTS: Gauge "dohle_registry_subjects" [] "Subjects that are not deleted, as of the last use of the registry on this broker";
-    REGISTRY_BYTES: Gauge "dohle_registry_bytes" [] "Estimated memory of the schema registry (see schema.registry.max.bytes)";
-    REGISTRY_SKIPPED_RECORDS: Gauge "dohle_registry_skipped_records" [] "Records in _schemas that are unknown, unreadable, or lost a race between Redpanda writers";
-    REGISTRY_REJECTED_RECORDS: Counter "dohle_registry_rejected_records_total" [] "Produced records that failed schema validation";
-    AUDIT_WRITTEN: Counter "dohle_audit_written_events_total" ["destination"] "Audit events that were written; a summary counts as one";
-    AUDIT_DROPPED: Counter "dohle_audit_dropped_events_total" ["destination"] "Audit events that were lost because the queue was full";
-    AUDIT_WRITE_ERRORS: Counter "dohle_audit_write_errors_total" ["destination"] "Failed attempts to write the audit log";
-    AUDIT_QUEUED_BYTES: Gauge "dohle_audit_queued_bytes" ["destination"] "The size of the audit events that wait to be written";
     CLIENT_GAUGE: Gauge "dohle_client_metric" ["client_id", "client_instance_id", "name", "attributes"] "A gauge that a client pushed to this broker for a kafka-client-metrics subscription";
     CLIENT_COUNTER: Counter "dohle_client_metric_total" ["client_id", "client_instance_id", "name", "attributes"] "A counter that a client pushed to this broker for a kafka-client-metrics subscription";
     CLIENT_VALUES_LEFT_OUT: Counter "dohle_client_metrics_left_out_total" [] "Client metric values dropped because they exceed a limit: 1,000 values per client, 50,000 in total, or 512 bytes of names per value";
@@ -143,37 +134,6 @@ metrics! {
     TRANSACTIONS: Gauge "dohle_transactional_ids" ["state"] "Transactional ids coordinated by this broker, by transaction state";
     TRANSACTIONS_OLDEST: Gauge "dohle_transactions_oldest_seconds" ["state"] "Age of the oldest unfinished transaction in each state";
     TRANSACTION_MARKERS: Gauge "dohle_transaction_markers_waiting" [] "Partitions still waiting for a commit or abort marker from this coordinator";
-    REMOTE_BYTES: Gauge "dohle_remote_log_size_bytes" ["topic", "partition"] "Size of the remote tier of a partition led by this broker";
-    REMOTE_SEGMENTS: Gauge "dohle_remote_log_segments" ["topic", "partition"] "Segments in the remote tier of a partition led by this broker";
-    REMOTE_COPY_LAG_BYTES: Gauge "dohle_remote_copy_lag_bytes" ["topic", "partition"] "Bytes that are due for upload to the remote tier";
-    REMOTE_COPY_LAG_SEGMENTS: Gauge "dohle_remote_copy_lag_segments" ["topic", "partition"] "Segments that are due for upload to the remote tier";
-    REMOTE_FAILING: Gauge "dohle_remote_failing_partitions" [] "Partitions whose last upload, verification or cleanup in the remote tier failed on this broker";
-    REMOTE_READ_ONLY: Gauge "dohle_remote_read_only" [] "1 while this broker neither writes nor deletes objects, because another cluster may own the bucket";
-    REMOTE_BACKUP_AGE: Gauge "dohle_remote_backup_age_seconds" ["data"] "Time since the backup in the object store was last known to be current, for the metadata and for the oldest partition led by this broker";
-    REMOTE_BACKUP_INTERVAL: Gauge "dohle_remote_backup_interval_seconds" [] "The configured time between backups to the object store";
-    REMOTE_UPLOADED: Counter "dohle_remote_uploaded_bytes_total" [] "Bytes uploaded to the object store";
-    REMOTE_DOWNLOADED: Counter "dohle_remote_downloaded_bytes_total" [] "Bytes downloaded from the object store, including those that verify an upload";
-    REMOTE_REQUESTS: Counter "dohle_remote_requests_total" ["operation"] "Operations on the object store: put, get, list or delete";
-    REMOTE_ERRORS: Counter "dohle_remote_errors_total" ["operation"] "Operations on the object store that failed after their retries";
-    REMOTE_DAMAGED: Counter "dohle_remote_damaged_objects_total" [] "Times that an object of a remote segment was missing or failed its checksum";
-    REMOTE_CACHE_BYTES: Gauge "dohle_remote_cache_bytes" [] "Space in use in the cache of downloaded data";
-    ZONE_BYTES: Counter "dohle_zone_bytes_total" ["purpose", "from", "to"] "Record bytes by purpose (produce, replicate, consume or rebalance) and zone, on brokers with a rack. A zone that is no broker's rack is reported as unknown";
-    ZONE_BUCKET_REQUESTS: Counter "dohle_zone_bucket_requests_total" ["operation"] "Store requests of the bucket transport: put, get, delete or list";
-    ZONE_BUCKET_BYTES: Counter "dohle_zone_bucket_bytes_total" ["operation"] "Bytes in the put and get requests of the bucket transport";
-    ZONE_FALLBACK_BYTES: Counter "dohle_zone_fallback_bytes_total" ["reason"] "Produced bytes that were replicated directly despite replication.transport=bucket, by reason: quiet, store, memory, timeout or mixed";
-    ZONE_UNRESOLVED_POINTERS: Counter "dohle_zone_unresolved_pointers_total" [] "Times that this broker received a pointer to a batch that was not in its cache, so that the batch was sent again directly";
-    TABLE_LAG: Gauge "dohle_table_lag" ["topic"] "Offsets of the topic that its Iceberg table has yet to commit; an upper bound until the table has been loaded. Only a table's committer reports the table's metrics";
-    TABLE_LAG_SECONDS: Gauge "dohle_table_lag_seconds" ["topic"] "Time since the table last had all records of its topic, or since its committer started if the table has not caught up since";
-    TABLE_COMMIT_INTERVAL_SECONDS: Gauge "dohle_table_commit_interval_seconds" ["topic"] "The topic's iceberg.commit.interval.ms";
-    TABLE_ROWS: Gauge "dohle_table_rows" ["topic"] "Rows in the table";
-    TABLE_FILES: Gauge "dohle_table_files" ["topic"] "Data files in the table's current snapshot";
-    TABLE_SIZE_BYTES: Gauge "dohle_table_size_bytes" ["topic"] "Size of the files in the table's current snapshot";
-    TABLE_DEAD_LETTERS: Gauge "dohle_table_dead_letters" ["topic"] "Records written to the dead-letter table over the table's lifetime";
-    TABLE_MISSING_OFFSETS: Gauge "dohle_table_missing_offsets" ["topic"] "Offsets that were deleted from the log before they reached the table, over the table's lifetime";
-    TABLE_FAILING: Gauge "dohle_table_failing" ["topic"] "1 while the table cannot be updated";
-    TABLE_ERRORS: Counter "dohle_table_errors_total" ["topic"] "Failed attempts to update the table";
-    LINK_LAG: Gauge "dohle_link_lag" ["link", "topic", "partition"] "Records that a mirror partition led by this broker has yet to copy from the source cluster";
-    LINK_FAILING: Gauge "dohle_link_failing" ["link"] "1 while the cluster link is failing on this broker";
     HELD_BACK: Gauge "dohle_last_stable_offset_lag" ["topic", "partition", "producer_id"] "Records that read_committed consumers cannot read yet because of an open transaction; producer_id identifies its producer";
     RETENTION_HOLD: Gauge "dohle_retention_hold" [] "1 while retention is on hold after a restore or an import. Nothing expires until you run dohle retention resume";
     CLUSTER_INFO: Gauge "dohle_cluster_info" ["cluster_uid"] "Always 1; the label has the cluster id, and a suffix that distinguishes clusters with the same id";
@@ -220,13 +180,13 @@ pub const LATENCY_BUCKETS: &[f64] = &[
     1.0, 2.5, 5.0, 10.0, 30.0,
 ];
 
-/// The reference list under `common/base/config/`.
+/// The reference list under `config/`.
 pub fn reference() -> String {
     use std::fmt::Write as _;
     let mut text = String::from(
         "# Metrics\n\nThe metrics served at `/metrics`. Generated from the metrics table.\n\n| name | kind | labels | meaning |\n| --- | --- | --- | --- |\n",
     );
-    for spec in METRICS {
+    for spec in super::service_metrics::all() {
         // Writing to a string cannot fail.
         let _ = writeln!(
             text,
@@ -238,100 +198,4 @@ pub fn reference() -> String {
         );
     }
     text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_reference_list_is_the_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../config/metrics.md");
-        if std::env::var_os("DOHLE_BLESS").is_some() {
-            std::fs::write(path, reference()).unwrap();
-        }
-        let stored = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(
-            stored == reference(),
-            "config/metrics.md is out of date: run DOHLE_BLESS=1 cargo test to regenerate it"
-        );
-    }
-
-    /// The names of dohle's metrics that occur in `text`.
-    fn named(text: &str) -> Vec<&str> {
-        let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_';
-        let words = text.split(|c| !is_word(c));
-        let ours = words.filter(|word| word.starts_with("dohle_") || word.starts_with("process_"));
-        ours.collect()
-    }
-
-    #[test]
-    fn alerts_and_dashboard_name_metrics_that_exist() {
-        for (file, text) in [
-            ("alerts.yml", include_str!("../../../../config/alerts.yml")),
-            (
-                "grafana-dashboard.json",
-                include_str!("../../../../config/grafana-dashboard.json"),
-            ),
-        ] {
-            let named = named(text);
-            assert!(named.len() > 10, "{file}");
-            for name in named {
-                let histogram = |spec: &MetricSpec| {
-                    let part = name.strip_prefix(spec.name);
-                    spec.kind == Histogram && part == Some("_bucket")
-                };
-                let exists = METRICS
-                    .iter()
-                    .any(|spec| histogram(spec) || spec.kind != Histogram && spec.name == name);
-                assert!(exists, "{file} names {name}");
-            }
-        }
-    }
-
-    /// Checks every `by (…)` and legend in the dashboard against the labels of its metrics.
-    #[test]
-    fn the_dashboard_goes_by_labels_that_exist() {
-        let text = include_str!("../../../../config/grafana-dashboard.json");
-        let dashboard: serde_json::Value = serde_json::from_str(text).unwrap();
-        let panels = dashboard["panels"].as_array().unwrap();
-        let targets = panels
-            .iter()
-            .filter_map(|panel| panel["targets"].as_array());
-        let mut seen = 0;
-        for target in targets.flatten() {
-            let (expr, legend) = (&target["expr"], &target["legendFormat"]);
-            let (expr, legend) = (expr.as_str().unwrap(), legend.as_str().unwrap());
-            assert!(expr.contains("$cluster"), "{expr} mixes clusters");
-            let of_metrics = METRICS.iter().filter(|spec| expr.contains(spec.name));
-            let mut known: Vec<&str> = of_metrics.flat_map(|spec| spec.labels).copied().collect();
-            known.extend(["instance", "le"]);
-            let groups = expr.split("by (").skip(1);
-            let groups = groups.flat_map(|rest| rest.split(')').next().unwrap().split(", "));
-            let shown = legend.split("{{").skip(1);
-            let shown = shown.map(|rest| rest.split("}}").next().unwrap());
-            for label in groups.chain(shown) {
-                assert!(known.contains(&label), "{label} in {expr} ({legend})");
-                seen += 1;
-            }
-        }
-        assert!(seen > 50, "{seen}");
-    }
-
-    #[test]
-    fn names_are_as_prometheus_wants_them() {
-        for spec in METRICS {
-            let counter = spec.kind == Counter;
-            assert_eq!(spec.name.ends_with("_total"), counter, "{}", spec.name);
-            assert!(
-                !spec.help.is_empty() && !spec.help.ends_with('.'),
-                "{}",
-                spec.name
-            );
-        }
-        let mut names: Vec<_> = METRICS.iter().map(|spec| spec.name).collect();
-        names.sort_unstable();
-        names.dedup();
-        assert_eq!(names.len(), METRICS.len());
-    }
 }

@@ -5,6 +5,7 @@
 mod backlog;
 mod file;
 mod hooks;
+pub mod metrics;
 pub mod options;
 mod stream;
 mod topic;
@@ -19,7 +20,7 @@ use tokio::sync::oneshot;
 use backlog::Backlog;
 use dohle_audit_events::Event;
 use dohle_base::config::BrokerConfig;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_node::Node;
 use dohle_node::hooks::{EventHook as _, Hooks};
 use dohle_service::{Context, Service, Stop};
@@ -102,10 +103,10 @@ impl Service for AuditLog {
             };
             let statistics = queue.lock().statistics();
             for (spec, value) in [
-                (table::AUDIT_WRITTEN, statistics.written_lines as f64),
-                (table::AUDIT_DROPPED, statistics.dropped_events as f64),
-                (table::AUDIT_WRITE_ERRORS, statistics.write_errors as f64),
-                (table::AUDIT_QUEUED_BYTES, statistics.queued_bytes as f64),
+                (metrics::AUDIT_WRITTEN, statistics.written_lines as f64),
+                (metrics::AUDIT_DROPPED, statistics.dropped_events as f64),
+                (metrics::AUDIT_WRITE_ERRORS, statistics.write_errors as f64),
+                (metrics::AUDIT_QUEUED_BYTES, statistics.queued_bytes as f64),
             ] {
                 samples.push(spec, &[destination], value);
             }

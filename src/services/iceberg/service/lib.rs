@@ -12,6 +12,7 @@ mod host;
 mod isolation;
 mod jobs;
 mod key_index;
+pub mod metrics;
 mod omissions;
 pub mod options;
 mod ownership;

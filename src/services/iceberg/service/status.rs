@@ -10,8 +10,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::metrics;
 use crate::topic_options::TableOptions;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::tables::TableStatus;
@@ -80,9 +81,9 @@ impl Statuses {
             let status = entry.report(&options, now_ms);
             let labels = [topic.as_str()];
             for (spec, ms) in [
-                (table::TABLE_LAG_SECONDS, status.lag_ms),
+                (metrics::TABLE_LAG_SECONDS, status.lag_ms),
                 (
-                    table::TABLE_COMMIT_INTERVAL_SECONDS,
+                    metrics::TABLE_COMMIT_INTERVAL_SECONDS,
                     options.commit_interval_ms,
                 ),
             ] {
@@ -91,17 +92,20 @@ impl Statuses {
             // Unknown counts are omitted. A jump from zero after a restart would fire alerts.
             for (spec, count) in [
                 (
-                    table::TABLE_FAILING,
+                    metrics::TABLE_FAILING,
                     Some(u64::from(status.error.is_some())),
                 ),
-                (table::TABLE_ERRORS, Some(status.errors)),
-                (table::TABLE_LAG, status.known_lag()),
-                (table::TABLE_ROWS, status.known(status.rows)),
-                (table::TABLE_FILES, status.known(status.files)),
-                (table::TABLE_SIZE_BYTES, status.known(status.size_bytes)),
-                (table::TABLE_DEAD_LETTERS, status.known(status.dead_letters)),
+                (metrics::TABLE_ERRORS, Some(status.errors)),
+                (metrics::TABLE_LAG, status.known_lag()),
+                (metrics::TABLE_ROWS, status.known(status.rows)),
+                (metrics::TABLE_FILES, status.known(status.files)),
+                (metrics::TABLE_SIZE_BYTES, status.known(status.size_bytes)),
                 (
-                    table::TABLE_MISSING_OFFSETS,
+                    metrics::TABLE_DEAD_LETTERS,
+                    status.known(status.dead_letters),
+                ),
+                (
+                    metrics::TABLE_MISSING_OFFSETS,
                     status.known(status.missing_offsets),
                 ),
             ] {

@@ -21,6 +21,7 @@ mod imported;
 mod key_comparison;
 mod lifecycle;
 mod memory;
+pub mod metrics;
 mod offset_lookup;
 mod promotion;
 mod reverse_checkpoints;
@@ -53,7 +54,7 @@ use self::copying::Copying;
 use self::groups::Groups;
 pub use self::http::authorize as authorize_promotion;
 pub use self::visibility::filter as filter_status;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
@@ -156,11 +157,11 @@ impl Service for ClusterLinks {
             let is_failing =
                 state.error_of(&link.name).is_some() || topics.any(|topic| topic.has_stopped());
             let failing = f64::from(u8::from(is_failing));
-            samples.push(table::LINK_FAILING, &[&link.name], failing);
+            samples.push(metrics::LINK_FAILING, &[&link.name], failing);
             for (partition, lag) in state.lags_of(&link.name) {
                 let index = partition.partition.to_string();
                 let labels: [&str; 3] = [&link.name, &partition.topic, &index];
-                samples.push(table::LINK_LAG, &labels, lag as f64);
+                samples.push(metrics::LINK_LAG, &labels, lag as f64);
             }
         }
     }

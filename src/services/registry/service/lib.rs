@@ -8,6 +8,7 @@ mod changes;
 mod http;
 mod leader;
 mod memory;
+pub mod metrics;
 pub mod options;
 mod owner;
 mod peer;
@@ -21,7 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
@@ -94,23 +95,23 @@ impl Service for SchemaRegistry {
             return;
         }
         for (spec, value) in [
-            (table::REGISTRY_REQUESTS, count(&registry.requests)),
-            (table::REGISTRY_ERRORS, count(&registry.errors)),
+            (metrics::REGISTRY_REQUESTS, count(&registry.requests)),
+            (metrics::REGISTRY_ERRORS, count(&registry.errors)),
             (
-                table::REGISTRY_SCHEMAS,
+                metrics::REGISTRY_SCHEMAS,
                 snapshot.state.schema_count() as f64,
             ),
             (
-                table::REGISTRY_SUBJECTS,
+                metrics::REGISTRY_SUBJECTS,
                 snapshot.state.subject_count() as f64,
             ),
-            (table::REGISTRY_BYTES, snapshot.state.size_bytes() as f64),
+            (metrics::REGISTRY_BYTES, snapshot.state.size_bytes() as f64),
             (
-                table::REGISTRY_SKIPPED_RECORDS,
+                metrics::REGISTRY_SKIPPED_RECORDS,
                 snapshot.state.skipped_records() as f64,
             ),
             (
-                table::REGISTRY_REJECTED_RECORDS,
+                metrics::REGISTRY_REJECTED_RECORDS,
                 count(&registry.rejected_records),
             ),
         ] {

@@ -13,6 +13,7 @@ pub mod leader;
 pub mod list;
 mod list_versions;
 pub mod location;
+pub mod metrics;
 pub mod objects;
 pub mod ownership;
 pub mod pace;

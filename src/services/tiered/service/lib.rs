@@ -36,7 +36,7 @@ use self::reader::Reader;
 use self::status::Statuses;
 use self::supervisor::Supervisor;
 use dohle_base::config::BrokerConfig;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_bucket::Bucket;
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_net::http::HttpState;
@@ -44,6 +44,7 @@ use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
 use dohle_service::{Context, Service, Stop};
+use dohle_tiered_logic::metrics;
 
 /// The URL of an import's temporary node. That node has empty logs and lacks the real options, so the service does not start on it.
 pub const IMPORT_URL: &str = "file:///dev/null/import";
@@ -170,12 +171,16 @@ impl Service for TieredStorage {
         let interval_ms = node.config().remote_log_backup_interval_ms;
         if interval_ms >= 0 {
             samples.push(
-                table::REMOTE_BACKUP_INTERVAL,
+                metrics::REMOTE_BACKUP_INTERVAL,
                 &[],
                 interval_ms as f64 / 1000.0,
             );
         }
         reader.store.collect(samples);
-        samples.push(table::REMOTE_CACHE_BYTES, &[], reader.chunks.bytes() as f64);
+        samples.push(
+            metrics::REMOTE_CACHE_BYTES,
+            &[],
+            reader.chunks.bytes() as f64,
+        );
     }
 }

@@ -8,12 +8,13 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use dohle_base::disk::LogDir;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_base::types::{Offset, TimestampMs, TopicPartition};
 use dohle_explain::tiers::{DiskTrend, Query};
 use dohle_host::log_limit::Repeated;
 use dohle_partition_driver::partition::Partition;
 use dohle_tiered_logic::backlog::{self, Backlog};
+use dohle_tiered_logic::metrics;
 use dohle_tiered_logic::policy::LeaderView;
 use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
 
@@ -149,25 +150,25 @@ impl Statuses {
         for status in led.values() {
             let index = status.partition.partition.to_string();
             let labels = [&*status.partition.topic, &index];
-            samples.push(table::REMOTE_BYTES, &labels, status.remote_bytes as f64);
+            samples.push(metrics::REMOTE_BYTES, &labels, status.remote_bytes as f64);
             samples.push(
-                table::REMOTE_SEGMENTS,
+                metrics::REMOTE_SEGMENTS,
                 &labels,
                 status.remote_segments as f64,
             );
             samples.push(
-                table::REMOTE_COPY_LAG_BYTES,
+                metrics::REMOTE_COPY_LAG_BYTES,
                 &labels,
                 status.lag_bytes as f64,
             );
             samples.push(
-                table::REMOTE_COPY_LAG_SEGMENTS,
+                metrics::REMOTE_COPY_LAG_SEGMENTS,
                 &labels,
                 status.lag_segments as f64,
             );
         }
         let failing = led.values().filter(|status| status.error.is_some()).count();
-        samples.push(table::REMOTE_FAILING, &[], failing as f64);
+        samples.push(metrics::REMOTE_FAILING, &[], failing as f64);
     }
 
     /// Logs each kind of failure at most once a minute, however many partitions have it.

@@ -16,11 +16,12 @@ use crate::memory::UploadBuffers;
 use crate::options::TieredOptions;
 use crate::ownership::Gate;
 use dohle_base::config::BrokerConfig;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_bucket::{Bucket, BucketError};
 use dohle_host::monotonic_clock;
 use dohle_tiered_logic::backup::BackupStore;
 use dohle_tiered_logic::list::Segment;
+use dohle_tiered_logic::metrics;
 use dohle_tiered_logic::objects::Objects;
 use dohle_tiered_logic::ownership::{Access, Reason};
 use dohle_tiered_logic::pace::Pace;
@@ -261,18 +262,22 @@ impl Store {
             counter.load(Relaxed) as f64
         });
         for (name, (requests, errors)) in OPERATION_NAMES.into_iter().zip(&counters.operations) {
-            samples.push(table::REMOTE_REQUESTS, &[name], value(requests));
-            samples.push(table::REMOTE_ERRORS, &[name], value(errors));
+            samples.push(metrics::REMOTE_REQUESTS, &[name], value(requests));
+            samples.push(metrics::REMOTE_ERRORS, &[name], value(errors));
         }
-        samples.push(table::REMOTE_UPLOADED, &[], value(&counters.uploaded_bytes));
         samples.push(
-            table::REMOTE_DOWNLOADED,
+            metrics::REMOTE_UPLOADED,
+            &[],
+            value(&counters.uploaded_bytes),
+        );
+        samples.push(
+            metrics::REMOTE_DOWNLOADED,
             &[],
             value(&counters.downloaded_bytes),
         );
         let is_read_only = self.read_only_reason().is_some();
-        samples.push(table::REMOTE_READ_ONLY, &[], f64::from(is_read_only));
-        samples.push(table::REMOTE_DAMAGED, &[], value(&counters.damaged));
+        samples.push(metrics::REMOTE_READ_ONLY, &[], f64::from(is_read_only));
+        samples.push(metrics::REMOTE_DAMAGED, &[], value(&counters.damaged));
     }
 }
 

@@ -4,6 +4,7 @@ mod client_zones;
 mod failure;
 mod hook;
 mod leased;
+pub mod metrics;
 pub mod options;
 mod peers;
 mod session;

@@ -15,11 +15,12 @@ use std::time::Instant;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::failure::{Failure, Failures};
+use crate::metrics;
 use crate::options::ZoneOptions;
 use classify::{Peer, classify};
 use dohle_base::config::transport_options::uses_bucket;
 use dohle_base::config::{CompressionType, ReplicaSelector, topic};
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
@@ -208,7 +209,7 @@ impl Traffic {
         use StoreRequest::{Delete, Get, List, Put};
         let meter = self.snapshot();
         for (labels, bytes) in meter.flow_totals() {
-            samples.push(table::ZONE_BYTES, &labels, bytes);
+            samples.push(metrics::ZONE_BYTES, &labels, bytes);
         }
         for (request, label) in [
             (Put, "put"),
@@ -217,13 +218,13 @@ impl Traffic {
             (List, "list"),
         ] {
             samples.push(
-                table::ZONE_BUCKET_REQUESTS,
+                metrics::ZONE_BUCKET_REQUESTS,
                 &[label],
                 meter.total(Event::Request(request)),
             );
             if matches!(request, Put | Get) {
                 samples.push(
-                    table::ZONE_BUCKET_BYTES,
+                    metrics::ZONE_BUCKET_BYTES,
                     &[label],
                     meter.total(Event::Bytes(request)),
                 );
@@ -231,13 +232,13 @@ impl Traffic {
         }
         for (reason, label) in FALLBACKS {
             samples.push(
-                table::ZONE_FALLBACK_BYTES,
+                metrics::ZONE_FALLBACK_BYTES,
                 &[label],
                 meter.total(Event::Fallback(reason)),
             );
         }
         samples.push(
-            table::ZONE_UNRESOLVED_POINTERS,
+            metrics::ZONE_UNRESOLVED_POINTERS,
             &[],
             meter.total(Event::UnresolvedPointer),
         );

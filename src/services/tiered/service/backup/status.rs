@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::covered_topics;
 use crate::monitor::problem;
 use crate::restore::age;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId};
 use dohle_explain::tiers::{Problem, ProblemKind, Query};
 use dohle_host::log_limit::Repeated;
@@ -16,6 +16,7 @@ use dohle_node::Node;
 use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_tiered_logic::backup::health::{Condition, Health};
 use dohle_tiered_logic::backup::writer::Loss;
+use dohle_tiered_logic::metrics;
 use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
 
 /// How long `dohle explain` reports that a log has lost records.
@@ -116,7 +117,7 @@ impl BackupStatus {
         for (data, time) in [("metadata", metadata), ("partitions", oldest)] {
             if let Some(time) = time {
                 let seconds = (now.0 - time.0).max(0) as f64 / 1000.0;
-                samples.push(table::REMOTE_BACKUP_AGE, &[data], seconds);
+                samples.push(metrics::REMOTE_BACKUP_AGE, &[data], seconds);
             }
         }
     }
