@@ -32,6 +32,7 @@ def routes() -> set[str]:
     for file in SOURCES.rglob("*.rs"):
         if not {"tests", "tests.rs"} & set(file.relative_to(SOURCES).parts):
             code = file.read_text().partition("\nmod tests {")[0]
+            found |= {f"POST /console/actions/{slug}" for slug in re.findall(r'^    slug: "([a-z-]+)",', code, re.MULTILINE)}
             for path, handlers in re.findall(r'\.route\(\s*"(/[^"]*)",(.*?)(?=\.route\(|;|\n})', code, re.DOTALL):
                 found |= {f"{method.upper()} {path}" for method in re.findall(r"\b(get|put|post|patch|delete)\(", handlers) or ["any"]}
     actions = re.findall(r'^    \w+ "([a-z-]+)" "', (SOURCES / "services/console/actions/action.rs").read_text(), re.MULTILINE)

@@ -1,77 +1,12 @@
-//! The page frame and the components that pages share. Templates escape every interpolated value.
+//! The components that pages share. Templates escape every interpolated value.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{Markup, html};
 
-use crate::admission::viewer::Viewer;
-
-/// A section in the console's navigation.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Section {
-    Overview,
-    Topics,
-    Schemas,
-    Tables,
-    Groups,
-    Transactions,
-    Brokers,
-    Links,
-    Clients,
-    Access,
-}
-
-const SECTIONS: [(Section, &str, &str); 10] = [
-    (Section::Overview, "Overview", "/console"),
-    (Section::Topics, "Topics", "/console/topics"),
-    (Section::Schemas, "Schemas", "/console/schemas"),
-    (Section::Tables, "Tables", "/console/tables"),
-    (Section::Groups, "Groups", "/console/groups"),
-    (
-        Section::Transactions,
-        "Transactions",
-        crate::transactions::PATH,
-    ),
-    (Section::Brokers, "Brokers", "/console/brokers"),
-    (Section::Links, "Links", "/console/links"),
-    (Section::Clients, "Clients", "/console/clients"),
-    (Section::Access, "Access", "/console/access"),
-];
-
-/// Renders a complete page. `title` is also its heading.
-pub(crate) fn page(viewer: &Viewer, here: Section, title: &str, body: Markup) -> Markup {
-    html! {
-        (DOCTYPE)
-        html lang="en" {
-            head {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width, initial-scale=1";
-                meta name="color-scheme" content="light dark";
-                title { (title) " · dohle" }
-                link rel="icon" href="/console/icon.svg" type="image/svg+xml";
-                (crate::assets::head_elements())
-            }
-            body {
-                a.skip href="#main" { "Skip to content" }
-                header.top {
-                    a.brand href="/console" { img src="/console/icon.svg" alt="" width="24" height="24"; "dohle" }
-                    nav aria-label="Sections" {
-                        @for (section, name, href) in SECTIONS {
-                            a href=(href) aria-current=[(section == here).then_some("page")] { (name) }
-                        }
-                    }
-                    button.zone type="button" title="Switch between local time and UTC" hidden {}
-                    @if let Some(name) = viewer.name() { span.who title="Logged in as" { (name) } }
-                    @if viewer.has_session() { form method="post" action="/console/logout" { button { "Log out" } } }
-                }
-                p.note id="done" role="status" { "The change was applied." }
-                main #main { h1 { (title) } (body) }
-            }
-        }
-    }
-}
+use crate::response::PageError;
 
 /// The severity of a status, which selects its color.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Tone {
+pub enum Tone {
     Plain,
     Good,
     Warn,
@@ -89,7 +24,7 @@ impl Tone {
     }
 
     /// The tone for a count of problems.
-    pub(crate) fn of_problems(count: usize) -> Self {
+    pub fn of_problems(count: usize) -> Self {
         match count {
             0 => Self::Plain,
             _ => Self::Bad,
@@ -97,12 +32,12 @@ impl Tone {
     }
 }
 
-pub(crate) fn badge(tone: Tone, text: &str) -> Markup {
+pub fn badge(tone: Tone, text: &str) -> Markup {
     html! { span class=(tone.class()) { (text) } }
 }
 
 /// A number with a label below it. `field` names the value in the page's JSON from which `live.js` updates the number.
-pub(crate) fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
+pub fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
     let class = match tone {
         Tone::Plain => "tile",
         Tone::Good => "tile good",
@@ -114,23 +49,23 @@ pub(crate) fn tile(name: &str, value: &str, tone: Tone, field: &str) -> Markup {
 }
 
 /// A count of problems, highlighted unless it is zero.
-pub(crate) fn trouble(count: usize) -> Markup {
+pub fn trouble(count: usize) -> Markup {
     html! { @if count > 0 { strong.bad { (grouped(count)) } } @else { span.quiet { "0" } } }
 }
 
 /// A live tile for a count of problems, highlighted whenever it is not zero.
-pub(crate) fn problem_tile(name: &str, count: usize, field: &str) -> Markup {
+pub fn problem_tile(name: &str, count: usize, field: &str) -> Markup {
     let class = if count > 0 { "tile bad" } else { "tile" };
     html! { div class=(class) data-trouble { dd data-field=(field) { (grouped(count)) } dt { (name) } } }
 }
 
 /// The placeholder for an empty list, with a hint about the likely cause.
-pub(crate) fn empty(what: &str, hint: &str) -> Markup {
+pub fn empty(what: &str, hint: &str) -> Markup {
     html! { div.empty { p { strong { (what) } } p { (hint) } } }
 }
 
 /// A form to search by name, filled with the current query.
-pub(crate) fn finder(hint: &str, find: &str) -> Markup {
+pub fn finder(hint: &str, find: &str) -> Markup {
     html! {
         form.finder role="search" {
             input type="search" name="find" value=(find) placeholder=(hint) aria-label=(hint) data-shortcut="/";
@@ -140,12 +75,12 @@ pub(crate) fn finder(hint: &str, find: &str) -> Markup {
 }
 
 /// Whether a search for `find` lists `name`. Case is ignored.
-pub(crate) fn is_found(name: &str, find: &str) -> bool {
+pub fn is_found(name: &str, find: &str) -> bool {
     find.is_empty() || name.to_lowercase().contains(&find.to_lowercase())
 }
 
 /// A link to the next page of a long list.
-pub(crate) fn more(find: &str, next: Option<&String>) -> Markup {
+pub fn more(find: &str, next: Option<&String>) -> Markup {
     html! {
         @if let Some(next) = next {
             form.more {
@@ -157,8 +92,20 @@ pub(crate) fn more(find: &str, next: Option<&String>) -> Markup {
     }
 }
 
+/// The preview, or the error that explains why the form's inputs cannot be previewed.
+pub fn preview_or_error(preview: Result<Markup, PageError>) -> Markup {
+    preview.unwrap_or_else(|error| {
+        let (_, message) = error.status_and_message();
+        html! { p.problem id="preview" role="alert" { (message) } }
+    })
+}
+
+pub fn warning(text: &str) -> Markup {
+    html! { p.warning { (text) } }
+}
+
 /// Formats a number with thousands separators: `1,234,567`.
-pub(crate) fn grouped(number: impl ToString) -> String {
+pub fn grouped(number: impl ToString) -> String {
     let digits = number.to_string();
     let (sign, digits) = match digits.strip_prefix('-') {
         Some(digits) => ("-", digits),
@@ -174,12 +121,12 @@ pub(crate) fn grouped(number: impl ToString) -> String {
     text
 }
 
-pub(crate) fn or_dash<T: ToString>(number: Option<T>) -> String {
+pub fn or_dash<T: ToString>(number: Option<T>) -> String {
     number.map_or_else(|| "–".to_owned(), grouped)
 }
 
 /// Formats a size: `1.4 GB`.
-pub(crate) fn bytes(count: f64) -> String {
+pub fn bytes(count: f64) -> String {
     const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
     let mut left = count;
     let mut units = UNITS.iter();
@@ -195,7 +142,7 @@ pub(crate) fn bytes(count: f64) -> String {
 }
 
 /// Encodes a name as one path segment.
-pub(crate) fn segment(name: &str) -> String {
+pub fn segment(name: &str) -> String {
     let mut path = String::new();
     for byte in name.bytes() {
         match byte {

@@ -4,36 +4,36 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::str::FromStr;
 
-use crate::render::response::PageError;
+use crate::response::PageError;
 
 /// The field with the version of the previewed object.
-pub(super) const VERSION: &str = "version";
+pub const VERSION: &str = "version";
 /// The field with the previewed offsets.
-pub(super) const OFFSETS: &str = "offsets";
+pub const OFFSETS: &str = "offsets";
 /// The field that distinguishes two previews of the same copy.
-pub(super) const NONCE: &str = "nonce";
+pub const NONCE: &str = "nonce";
 /// The field in which the user types the object's name.
-pub(super) const CONFIRM: &str = "confirm";
+pub const CONFIRM: &str = "confirm";
 /// The field `select.NAME` selects an object for a bulk action.
-pub(super) const SELECT: &str = "select.";
+pub const SELECT: &str = "select.";
 
 /// Does not implement `Debug`, because a field can be a password.
 #[derive(Clone, Default)]
-pub(super) struct Fields {
-    pub(super) values: BTreeMap<String, String>,
+pub struct Fields {
+    pub values: BTreeMap<String, String>,
     /// The position of the object, if these fields are one part of a bulk action.
-    pub(super) part: Option<usize>,
+    pub part: Option<usize>,
 }
 
 impl Fields {
-    pub(super) fn new(fields: BTreeMap<String, String>) -> Self {
+    pub fn new(fields: BTreeMap<String, String>) -> Self {
         Self {
             values: fields,
             part: None,
         }
     }
 
-    pub(super) fn selected(&self) -> Vec<&str> {
+    pub fn selected(&self) -> Vec<&str> {
         self.values
             .keys()
             .filter_map(|field| field.strip_prefix(SELECT))
@@ -41,14 +41,14 @@ impl Fields {
     }
 
     /// The fields of a bulk action that apply to all of its objects.
-    pub(super) fn shared(&self) -> impl Iterator<Item = (&String, &String)> {
+    pub fn shared(&self) -> impl Iterator<Item = (&String, &String)> {
         self.values
             .iter()
             .filter(|(field, _)| !is_pin(field) && !field.starts_with(SELECT))
     }
 
     /// The fields of a bulk action, as the single action for its object at `index` expects them.
-    pub(super) fn for_part(&self, index: usize, name: &str) -> Self {
+    pub fn for_part(&self, index: usize, name: &str) -> Self {
         let mut values: BTreeMap<String, String> = self
             .shared()
             .map(|(field, value)| (field.clone(), value.clone()))
@@ -66,32 +66,32 @@ impl Fields {
         }
     }
 
-    pub(super) fn get(&self, field: &str) -> Option<&str> {
+    pub fn get(&self, field: &str) -> Option<&str> {
         self.values.get(field).map(String::as_str)
     }
 
     /// Empty if the field is missing.
-    pub(super) fn exact(&self, field: &str) -> &str {
+    pub fn exact(&self, field: &str) -> &str {
         self.get(field).unwrap_or_default()
     }
 
-    pub(super) fn trimmed(&self, field: &str) -> &str {
+    pub fn trimmed(&self, field: &str) -> &str {
         self.exact(field).trim()
     }
 
     /// The name of the object that the action applies to.
-    pub(super) fn name(&self) -> &str {
+    pub fn name(&self) -> &str {
         self.exact("name")
     }
 
-    pub(super) fn pairs(&self) -> Vec<(&str, &str)> {
+    pub fn pairs(&self) -> Vec<(&str, &str)> {
         let pairs = self.values.iter();
         pairs
             .map(|(field, value)| (field.as_str(), value.as_str()))
             .collect()
     }
 
-    pub(super) fn required(&self, field: &str, label: &str) -> Result<&str, PageError> {
+    pub fn required(&self, field: &str, label: &str) -> Result<&str, PageError> {
         match self.trimmed(field) {
             "" => Err(PageError::BadRequest(format!("enter the {label}"))),
             text => Ok(text),
@@ -99,11 +99,7 @@ impl Fields {
     }
 
     /// `None` if the field is empty.
-    pub(super) fn number<T: FromStr>(
-        &self,
-        field: &str,
-        label: &str,
-    ) -> Result<Option<T>, PageError> {
+    pub fn number<T: FromStr>(&self, field: &str, label: &str) -> Result<Option<T>, PageError> {
         match self.trimmed(field) {
             "" => Ok(None),
             text => text.parse().map(Some).map_err(|_| {
@@ -113,14 +109,14 @@ impl Fields {
     }
 
     /// Fails unless the object still has the version that the user saw.
-    pub(super) fn require_version(&self, current: &str) -> Result<(), PageError> {
+    pub fn require_version(&self, current: &str) -> Result<(), PageError> {
         match self.exact(VERSION) == current {
             true => Ok(()),
             false => Err(stale_preview()),
         }
     }
 
-    pub(super) fn require_typed_name(&self) -> Result<(), PageError> {
+    pub fn require_typed_name(&self) -> Result<(), PageError> {
         match self.trimmed(CONFIRM) == self.name() {
             true => Ok(()),
             false => Err(PageError::BadRequest(format!(
@@ -132,20 +128,20 @@ impl Fields {
 }
 
 /// Whether the field belongs to one confirmation, and so must not be copied to the next.
-pub(super) fn is_pin(field: &str) -> bool {
+pub fn is_pin(field: &str) -> bool {
     matches!(
         field.split('.').next(),
         Some(VERSION | OFFSETS | NONCE | CONFIRM)
     )
 }
 
-pub(super) fn stale_preview() -> PageError {
+pub fn stale_preview() -> PageError {
     let message = "nothing was changed, because the cluster has changed since the preview; review the new preview and confirm again";
     PageError::Conflict(message.to_owned())
 }
 
 /// Hashes `state` into a version, which is used to detect concurrent changes. A version is not a secret and grants no permission.
-pub(super) fn version_of(state: &impl Hash) -> String {
+pub fn version_of(state: &impl Hash) -> String {
     let mut hasher = DefaultHasher::new();
     state.hash(&mut hasher);
     format!("{:016x}", hasher.finish())

@@ -8,7 +8,7 @@ use dohle_client::json_text::affects_layout;
 const MAX_HIGHLIGHTED_BYTES: usize = 256 << 10;
 
 /// Escapes control characters other than whitespace, and the characters that change the direction of text.
-pub(crate) fn visible(text: &str) -> String {
+pub fn visible(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in text.chars() {
         match affects_layout(character)
@@ -22,7 +22,7 @@ pub(crate) fn visible(text: &str) -> String {
 }
 
 /// Like `visible`, and also escapes line breaks and tabs.
-pub(crate) fn one_line(text: &str) -> String {
+pub fn one_line(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for character in visible(text).chars() {
         match character.is_control() {
@@ -34,13 +34,13 @@ pub(crate) fn one_line(text: &str) -> String {
 }
 
 /// Returns up to about `max_bytes` of the text, and whether the rest was cut off.
-pub(crate) fn truncated(text: &str, max_bytes: usize) -> (&str, bool) {
+pub fn truncated(text: &str, max_bytes: usize) -> (&str, bool) {
     let (start, rest) = text.split_at(text.ceil_char_boundary(max_bytes.min(text.len())));
     (start, !rest.is_empty())
 }
 
 /// One line for every 16 bytes: the position, the bytes in hexadecimal, and the printable characters.
-pub(crate) fn hex_dump(bytes: &[u8]) -> String {
+pub fn hex_dump(bytes: &[u8]) -> String {
     let lines = bytes.chunks(16).enumerate().map(|(line, chunk)| {
         let codes: Vec<String> = chunk.iter().map(|byte| format!("{byte:02x}")).collect();
         let characters = chunk.iter().map(|byte| match byte {
@@ -83,7 +83,7 @@ fn tokens(json: &str) -> Vec<(Option<&'static str>, &str)> {
     tokens
 }
 
-pub(crate) fn highlighted(json: &str) -> Markup {
+pub fn highlighted(json: &str) -> Markup {
     if json.len() > MAX_HIGHLIGHTED_BYTES {
         return html! { (visible(json)) };
     }

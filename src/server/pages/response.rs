@@ -1,4 +1,4 @@
-//! Turns a handler's result into an HTML or JSON response.
+//! The errors of pages, and their status codes and messages.
 
 use std::collections::BTreeMap;
 
@@ -6,18 +6,15 @@ use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use maud::{Markup, html};
 
-use crate::admission::viewer::Viewer;
-use crate::render::layout::{self, Section};
 use dohle_base::error::ErrorCode;
 use dohle_client::ClientError;
 
 /// The parameters of a request's query string.
-pub(crate) type Params = Query<BTreeMap<String, String>>;
+pub type Params = Query<BTreeMap<String, String>>;
 
 /// The reason that a request failed.
-pub(crate) enum PageError {
+pub enum PageError {
     /// This node is not serving clients yet.
     NotReady,
     /// The named resource does not exist, or the user may not describe it.
@@ -40,14 +37,14 @@ pub(crate) enum PageError {
 
 impl PageError {
     /// Records a missing permission in the audit log, even if the response has a status other than 403.
-    pub(crate) fn note_denial(&self) {
+    pub fn note_denial(&self) {
         if matches!(self, Self::Forbidden(_) | Self::ForbiddenOnTopic(..)) {
             dohle_net::http_audit::note_denial();
         }
     }
 
     /// Also calls `note_denial`, so that every denial that a user sees is audited.
-    pub(crate) fn status_and_message(self) -> (StatusCode, String) {
+    pub fn status_and_message(self) -> (StatusCode, String) {
         self.note_denial();
         match self {
             Self::NotReady => (
@@ -95,27 +92,7 @@ impl From<ClientError> for PageError {
     }
 }
 
-/// The page, or an error page.
-pub(crate) fn html_response(
-    viewer: &Viewer,
-    section: Section,
-    result: Result<Markup, PageError>,
-) -> Response {
-    match result {
-        Ok(page) => page.into_response(),
-        Err(error) => {
-            let (status, message) = error.status_and_message();
-            let body = html! { p.problem { (message) } };
-            (
-                status,
-                layout::page(viewer, section, "Cannot show this page", body),
-            )
-                .into_response()
-        }
-    }
-}
-
-pub(crate) fn json_response<T: serde::Serialize>(result: Result<T, PageError>) -> Response {
+pub fn json_response<T: serde::Serialize>(result: Result<T, PageError>) -> Response {
     match result {
         Ok(shown) => Json(shown).into_response(),
         Err(error) => {

@@ -14,10 +14,8 @@ mod brokers;
 mod bulk;
 mod buttons;
 mod copy;
-mod fields;
 mod forms;
 mod groups;
-mod links;
 mod offset_copy;
 mod offset_removal;
 mod options;
@@ -26,6 +24,7 @@ mod picker;
 mod quotas;
 mod replicas;
 mod schemas;
+mod services;
 mod topic_options;
 mod topic_removal;
 mod topics;
@@ -42,16 +41,16 @@ use bytes::Bytes;
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{self, Section};
-use crate::render::response::{PageError, Params, html_response};
+use crate::render::layout::{self, Section, html_response};
 use crate::state::ConsoleState;
 use action::Action;
 pub(crate) use buttons::{
     access_buttons, acl_buttons, balance_button, broker_buttons, copy_button, group_buttons,
-    group_list_buttons, quota_buttons, schema_list_buttons, subject_buttons, topic_buttons,
-    topic_list_buttons, transaction_button, user_buttons,
+    group_list_buttons, quota_buttons, schema_list_buttons, service_button, subject_buttons,
+    topic_buttons, topic_list_buttons, transaction_button, user_buttons,
 };
-use fields::Fields;
+use dohle_pages::fields::Fields;
+use dohle_pages::response::{PageError, Params};
 use forms::Form;
 pub(crate) use picker::Picker;
 
@@ -59,7 +58,6 @@ pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
         .route("/console/actions/{action}", get(show).post(submit))
         .route("/console/actions/{action}/preview", post(show_posted))
-        .route("/console/links", get(links::list))
 }
 
 fn unknown_action(viewer: &Viewer, slug: &str) -> Response {
@@ -72,7 +70,7 @@ async fn show(
     Path(slug): Path<String>,
     Query(params): Params,
 ) -> Response {
-    match Action::from_slug(&slug) {
+    match Action::from_slug(&viewer, &slug) {
         Some(action) => respond(&viewer, action, &Fields::new(params), None).await,
         None => unknown_action(&viewer, &slug),
     }
@@ -89,7 +87,7 @@ async fn submit(
     Path(slug): Path<String>,
     body: Bytes,
 ) -> Response {
-    let Some(action) = Action::from_slug(&slug) else {
+    let Some(action) = Action::from_slug(&viewer, &slug) else {
         return unknown_action(&viewer, &slug);
     };
     let fields = Fields::new(crate::form::fields(&body));
@@ -173,7 +171,6 @@ async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         Action::SetQuota => quotas::set_page(form),
         Action::DeleteQuota => quotas::delete_page(form),
         Action::DrainBroker | Action::CancelDrain => brokers::page(form).await,
-        Action::CreateLink => Ok(links::create_page(form)),
-        Action::PromoteLink | Action::CancelPromotion => links::promotion_page(form).await,
+        Action::Service(_) => services::page(form).await,
     }
 }

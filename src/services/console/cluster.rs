@@ -8,4 +8,3 @@ pub(crate) mod configs;
 pub(crate) mod findings;
 pub(crate) mod memory;
 pub(crate) mod overview;
-pub(crate) mod zones;

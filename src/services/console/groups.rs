@@ -16,9 +16,8 @@ use serde::Serialize;
 use crate::actions::Picker;
 use crate::admission::viewer::Viewer;
 use crate::records::record_query::{number, param};
-use crate::render::layout::{Section, Tone, badge, empty, grouped, more, page, segment};
+use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
-use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
 use dohle_base::types::NodeId;
@@ -27,6 +26,8 @@ use dohle_client::facts::soon;
 use dohle_client::lag::{self, Lag};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_pages::components::{Tone, badge, empty, grouped, more, segment};
+use dohle_pages::response::{PageError, Params, json_response};
 
 const PAGE_SIZE: usize = 100;
 /// Sorting by lag reads the offsets of every matching group.

@@ -15,11 +15,13 @@ mod groups;
 mod records;
 mod render;
 mod schemas;
+mod service_pages;
 mod state;
-mod tables;
 mod topics;
 mod traffic;
 mod transactions;
+
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::Request;
@@ -31,10 +33,9 @@ use axum::routing::get;
 pub use admission::password::LoginOptions;
 use admission::{listings, login, password, quota, read_only, viewer};
 use cluster::{access, balance, brokers, clients, findings, overview};
-use dohle_iceberg::Tables;
-use dohle_links::ClusterLinks;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::{Authorization, Routes};
+use dohle_pages::Pages;
 use dohle_registry::SchemaRegistry;
 use dohle_service::Service;
 use records::{produce, record_routes};
@@ -44,13 +45,19 @@ use topics::{topic_activity, topic_list, topic_routes};
 /// The web console service, with the other services that its pages show.
 #[derive(Clone)]
 pub struct Console {
-    pub links: ClusterLinks,
+    /// Decodes records, and serves the Schemas section.
     pub registry: SchemaRegistry,
-    pub tables: Tables,
+    pub pages: Arc<[Arc<dyn Pages>]>,
 }
 
 impl Service for Console {
     fn routes(&self, http: &HttpState) -> Routes {
+        self.http_routes(http)
+    }
+}
+
+impl Console {
+    pub fn http_routes(&self, http: &HttpState) -> Routes {
         let state = ConsoleState::new(http, self.clone());
         // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.
         Routes::filtered(router(state))
@@ -60,7 +67,10 @@ impl Service for Console {
 }
 
 fn router(state: ConsoleState) -> Router<HttpState> {
-    Router::new()
+    let of_services = state.services.pages.iter().map(|pages| pages.page_routes());
+    of_services
+        .fold(Router::<()>::new(), |all, routes| all.merge(routes))
+        .with_state::<ConsoleState>(())
         .merge(overview::routes())
         .merge(topic_list::routes())
         .merge(topic_routes::routes())
@@ -68,7 +78,6 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(record_routes::routes())
         .merge(produce::routes())
         .merge(schemas::routes())
-        .merge(tables::routes())
         .merge(groups::routes())
         .merge(transactions::routes())
         .merge(brokers::routes())
@@ -76,7 +85,6 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(access::routes())
         .merge(clients::routes())
         .merge(cluster::memory::routes())
-        .merge(cluster::zones::routes())
         .merge(findings::routes())
         .merge(traffic::routes())
         .merge(actions::routes())

@@ -1,8 +1,6 @@
-//! The building blocks of responses: the page frame, plots, and the escaping of users' data.
+//! The page frame, plots and search. The components that services use too are in `dohle-pages`.
 
 pub(crate) mod base_path;
-pub(crate) mod formats;
 pub(crate) mod layout;
 pub(crate) mod name_search;
 pub(crate) mod plots;
-pub(crate) mod response;

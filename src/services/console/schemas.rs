@@ -19,11 +19,10 @@ use serde::Deserialize;
 use crate::ConsoleState;
 use crate::actions;
 use crate::admission::viewer::Viewer;
-use crate::render::formats::visible;
-use crate::render::layout::{
-    Section, Tone, badge, empty, finder, grouped, is_found, more, page, segment,
-};
-use crate::render::response::{PageError, html_response};
+use crate::render::layout::{Section, html_response, page};
+use dohle_pages::components::{Tone, badge, empty, finder, grouped, is_found, more, segment};
+use dohle_pages::formats::visible;
+use dohle_pages::response::PageError;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()

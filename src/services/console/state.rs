@@ -10,7 +10,6 @@ use crate::Console;
 use crate::admission::quota::ChargedPreviews;
 use crate::records::copy_history::CopyHistory;
 use crate::records::memory::ExternalSchemas;
-use crate::render::response::PageError;
 use crate::topics::record_counts::RecordCounts;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_client::{Client, ClientError};
@@ -19,6 +18,7 @@ use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
 use dohle_node::Node;
+use dohle_pages::response::PageError;
 
 /// Limits concurrent record reads, because each can keep a thread busy. Further reads wait.
 const READERS: usize = 4;

@@ -20,7 +20,6 @@ use tokio::task::spawn_blocking;
 
 use crate::admission::viewer::Viewer;
 use crate::render::plots::Point;
-use crate::render::response::{PageError, json_response};
 use crate::state::ConsoleState;
 use cache::Cache;
 pub(crate) use collect::MissingBroker;
@@ -29,6 +28,7 @@ use dohle_base::types::NodeId;
 use dohle_client::ClientError;
 use dohle_explain::traffic::{Interval, LagSample, Query, Report};
 use dohle_node::Node;
+use dohle_pages::response::{PageError, json_response};
 pub(crate) use history::History;
 pub(crate) use snapshot::Snapshot;
 pub(crate) use view::{LagFields, TopicFigures, Visible};

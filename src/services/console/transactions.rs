@@ -10,14 +10,15 @@ use maud::{Markup, html};
 
 use crate::actions::transaction_button;
 use crate::admission::viewer::Viewer;
-use crate::render::formats::visible;
-use crate::render::layout::{Section, Tone, badge, empty, finder, grouped, is_found, page};
-use crate::render::response::{PageError, Params, html_response};
+use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::{ids, path};
 use dohle_client::Client;
 use dohle_client::facts::soon;
 use dohle_client::log_position::before_now;
+use dohle_pages::components::{Tone, badge, empty, finder, grouped, is_found};
+use dohle_pages::formats::visible;
+use dohle_pages::response::{PageError, Params};
 use dohle_protocol::messages::describe_transactions_response::TransactionState;
 use dohle_protocol::messages::{ListTransactionsRequest, StrBytes};
 use dohle_security::{Operation, ResourceType};

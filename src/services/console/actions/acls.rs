@@ -3,11 +3,12 @@
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect};
-use super::fields::Fields;
-use super::forms::{Form, warning};
-use crate::render::response::PageError;
+use super::forms::Form;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
+use dohle_pages::components::warning;
+use dohle_pages::fields::Fields;
+use dohle_pages::response::PageError;
 use dohle_security::acl::{
     Acl, AclFilter, PatternFilter, PatternType, Permission, WILDCARD, is_host,
 };

@@ -1,35 +1,37 @@
 //! The list of actions, with their names and the console pages on which they appear.
 
-use super::fields::Fields;
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, segment};
+use crate::render::layout::Section;
+use dohle_pages::components::segment;
+use dohle_pages::fields::Fields;
 
 macro_rules! actions {
     ($($variant:ident $slug:literal $label:literal $section:ident;)*) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(super) enum Action {
             $($variant,)*
+            Service(&'static dohle_pages::actions::Action),
         }
 
         impl Action {
-            pub(super) fn from_slug(slug: &str) -> Option<Self> {
+            pub(super) fn from_slug(viewer: &Viewer, slug: &str) -> Option<Self> {
                 match slug {
                     $($slug => Some(Self::$variant),)*
-                    _ => None,
+                    _ => super::services::find(viewer, slug).map(|(_, action)| Self::Service(action)),
                 }
             }
 
             /// The action's name in paths and in the log.
             pub(super) fn slug(self) -> &'static str {
-                match self { $(Self::$variant => $slug,)* }
+                match self { $(Self::$variant => $slug,)* Self::Service(action) => action.slug }
             }
 
             pub(super) fn label(self) -> &'static str {
-                match self { $(Self::$variant => $label,)* }
+                match self { $(Self::$variant => $label,)* Self::Service(action) => action.label }
             }
 
             pub(super) fn section(self) -> Section {
-                match self { $(Self::$variant => Section::$section,)* }
+                match self { $(Self::$variant => Section::$section,)* Self::Service(action) => Section::At(action.section) }
             }
         }
     };
@@ -72,9 +74,6 @@ actions! {
     CancelDrain "cancel-drain" "Cancel drain" Brokers;
     PauseBalancing "pause-balancing" "Pause balancing" Brokers;
     ResumeBalancing "resume-balancing" "Resume balancing" Brokers;
-    CreateLink "create-link" "Create link" Links;
-    PromoteLink "promote-link" "Promote" Links;
-    CancelPromotion "cancel-promotion" "Cancel promotion" Links;
 }
 
 impl Action {
@@ -131,7 +130,8 @@ impl Action {
     pub(super) fn title(self, name: &str) -> String {
         match self {
             Self::SetUser => "Add a user or change a password".to_owned(),
-            Self::CreateTopic | Self::CreateLink => self.label().to_owned(),
+            Self::CreateTopic => self.label().to_owned(),
+            Self::Service(action) if action.creates => self.label().to_owned(),
             Self::ConfigureBroker if name.is_empty() => "Change options of all brokers".to_owned(),
             Self::ConfigureBroker => format!("Change options of broker {name}"),
             _ if self.asks_for_name() => self.label().to_owned(),
@@ -178,9 +178,7 @@ impl Action {
             Self::DeleteQuota => "The quotas were deleted.",
             Self::DrainBroker => "The drain of broker NAME has started.",
             Self::CancelDrain => "The drain of broker NAME was cancelled.",
-            Self::CreateLink => "Cluster link NAME was created.",
-            Self::PromoteLink => "Promotion was requested on cluster link NAME.",
-            Self::CancelPromotion => "Promotion was cancelled on cluster link NAME.",
+            Self::Service(action) => action.notice,
         }
     }
 
@@ -202,7 +200,7 @@ impl Action {
             (_, Section::Schemas) => crate::schemas::path(unencoded),
             (_, Section::Transactions) => crate::transactions::PATH.to_owned(),
             (_, Section::Brokers) => "/console/brokers".to_owned(),
-            (_, Section::Links) => "/console/links".to_owned(),
+            (_, Section::At(path)) => path.to_owned(),
             _ => "/console/access".to_owned(),
         }
     }

@@ -6,15 +6,13 @@ use std::time::{Duration, Instant};
 use axum::http::StatusCode;
 
 use super::action::Action;
-use super::fields::Fields;
 use super::forms::Form;
 use super::{
-    acls, audit, brokers, bulk, copy, groups, links, offset_copy, offset_removal, options,
-    permissions, quotas, replicas, schemas, topic_options, topic_removal, topics, transactions,
-    trim, users,
+    acls, audit, brokers, bulk, copy, groups, offset_copy, offset_removal, options, permissions,
+    quotas, replicas, schemas, services, topic_options, topic_removal, topics, transactions, trim,
+    users,
 };
 use crate::admission::viewer::Viewer;
-use crate::render::response::PageError;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::delete_records::delete_before;
@@ -25,6 +23,8 @@ use dohle_controller::security_changes::SecurityReply;
 use dohle_metadata_driver::zab_peer::balance_status;
 use dohle_net::http_caller::HIDDEN_DETAILS;
 use dohle_node::Node;
+use dohle_pages::fields::Fields;
+use dohle_pages::response::PageError;
 use dohle_protocol::messages::describe_transactions_response::TransactionState;
 use dohle_security::quota::QuotaKey;
 use dohle_security::token_bucket::Payer;
@@ -180,8 +180,7 @@ async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
         Action::DeleteUser => users::prepare_delete(form),
         Action::SetQuota | Action::DeleteQuota => quotas::prepare(form),
         Action::DrainBroker | Action::CancelDrain => brokers::prepare(form).await,
-        Action::CreateLink => links::prepare_create(form).await,
-        Action::PromoteLink | Action::CancelPromotion => links::prepare_promotion(form).await,
+        Action::Service(_) => services::prepare(form).await,
     }
 }
 
@@ -235,7 +234,7 @@ async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageE
     let outcome = match effect {
         Effect::Metadata(commands) => {
             for command in commands {
-                let may_name_topics = matches!(command, Command::Link(_));
+                let may_name_topics = matches!(form.action, Action::Service(_));
                 match submit(node, command).await {
                     Ok(()) => {}
                     Err(error) if may_name_topics => {

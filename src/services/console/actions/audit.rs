@@ -7,7 +7,6 @@ use super::apply::{Change, Effect};
 use super::bulk::MAX_SELECTED;
 use super::forms::Form;
 use crate::admission::viewer::Viewer;
-use crate::render::response::PageError;
 use dohle_audit_events::changes::State;
 use dohle_audit_events::http::Description;
 use dohle_audit_events::{Value, redaction};
@@ -18,6 +17,7 @@ use dohle_controller::command::{AlterResourceConfigs, Command, IncrementalAlterC
 use dohle_controller::delta::ConfigResource;
 use dohle_net::http_audit;
 use dohle_node::clients::audit_trail::{Trail, Watch};
+use dohle_pages::response::PageError;
 
 /// After this time, an action continues without its old or new offsets.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -224,7 +224,7 @@ fn resource_type(action: Action) -> &'static str {
         Action::SetUser | Action::DeleteUser => "USER",
         Action::SetQuota | Action::DeleteQuota => "QUOTA",
         Action::DrainBroker | Action::CancelDrain => "NODE",
-        Action::CreateLink | Action::PromoteLink | Action::CancelPromotion => "LINK",
+        Action::Service(action) => action.resource_type,
     }
 }
 
@@ -240,7 +240,7 @@ fn request(action: Action, change: &Change) -> Value {
         return Value::Object(vec![("configs", Value::List(configs.collect()))]);
     }
     let summary = match action {
-        Action::CreateLink => url_credentials::hide(&change.details),
+        Action::Service(action) if action.creates => url_credentials::hide(&change.details),
         _ => change.details.clone(),
     };
     Value::Object(vec![("summary", Value::Text(summary))])

@@ -4,11 +4,11 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect, conceal, message_of};
-use super::forms::{Form, warning};
-use crate::render::layout::{Tone, grouped, tile};
-use crate::render::response::PageError;
+use super::forms::Form;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers::check_new_drain;
+use dohle_pages::components::{Tone, grouped, tile, warning};
+use dohle_pages::response::PageError;
 
 /// The form's broker, if the action is possible for it.
 async fn checked_broker(form: Form<'_>) -> Result<NodeId, PageError> {

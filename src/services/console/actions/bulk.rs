@@ -5,12 +5,13 @@
 use maud::{Markup, html};
 
 use super::action::Action;
-use super::fields::{CONFIRM, Fields, SELECT};
-use super::forms::{Form, preview_or_error};
+use super::forms::Form;
 use super::groups::GroupState;
 use super::{groups, permissions, topic_options, topic_removal};
 use crate::render::layout::Section;
-use crate::render::response::PageError;
+use dohle_pages::components::preview_or_error;
+use dohle_pages::fields::{CONFIRM, Fields, SELECT};
+use dohle_pages::response::PageError;
 
 pub(super) const MAX_SELECTED: usize = 100;
 /// These limit the fields of which each object gets a copy.

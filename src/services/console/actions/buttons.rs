@@ -9,8 +9,8 @@ use super::{permissions, quotas, replicas, topic_removal};
 use crate::admission::read_only;
 use crate::admission::viewer::Viewer;
 use crate::records::record_query::param;
-use crate::render::layout::segment;
 use dohle_base::types::NodeId;
+use dohle_pages::components::segment;
 use dohle_security::acl::Acl;
 use dohle_security::quota::QuotaEntity;
 
@@ -48,6 +48,14 @@ pub(super) fn button(
 /// A row of buttons. The style sheet hides the row if it is empty.
 pub(super) fn bar(viewer: &Viewer, actions: &[Action], name: &str) -> Markup {
     html! { div.buttons { @for &action in actions { (button(viewer, action, action.label(), name, &[])) } } }
+}
+
+pub(crate) fn service_button(
+    viewer: &Viewer,
+    action: &'static dohle_pages::actions::Action,
+    name: &str,
+) -> Markup {
+    button(viewer, Action::Service(action), action.label, name, &[])
 }
 
 pub(crate) fn topic_list_buttons(viewer: &Viewer) -> Markup {

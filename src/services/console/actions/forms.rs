@@ -5,12 +5,12 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use super::action::Action;
-use super::fields::{CONFIRM, Fields, is_pin};
 use crate::admission::read_only;
 use crate::admission::viewer::Viewer;
-use crate::render::response::PageError;
 use dohle_client::Client;
 use dohle_controller::image::MetadataImage;
+use dohle_pages::fields::{CONFIRM, Fields, is_pin};
+use dohle_pages::response::PageError;
 
 /// One request for an action.
 #[derive(Clone, Copy)]
@@ -171,16 +171,4 @@ impl<'a> Form<'a> {
         };
         html! { section id="preview" aria-label="Preview" { (self.post_form(content)) } }
     }
-}
-
-/// The preview, or the error that explains why the form's inputs cannot be previewed.
-pub(super) fn preview_or_error(preview: Result<Markup, PageError>) -> Markup {
-    preview.unwrap_or_else(|error| {
-        let (_, message) = error.status_and_message();
-        html! { p.problem id="preview" role="alert" { (message) } }
-    })
-}
-
-pub(super) fn warning(text: &str) -> Markup {
-    html! { p.warning { (text) } }
 }

@@ -10,11 +10,8 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
-use super::fields::{OFFSETS, VERSION, stale_preview, version_of};
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::topic_removal::offset_ranges;
-use crate::render::layout::{Tone, grouped, tile};
-use crate::render::response::PageError;
 use crate::topics::log_offsets::{Leaders, leaders_of};
 use dohle_base::types::TopicPartition;
 use dohle_client::Reads;
@@ -22,6 +19,9 @@ use dohle_client::facts::soon;
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::offset_reset::{self, Offsets, Progress, Row, Target};
 use dohle_controller::image::MetadataImage;
+use dohle_pages::components::{Tone, grouped, preview_or_error, tile, warning};
+use dohle_pages::fields::{OFFSETS, VERSION, stale_preview, version_of};
+use dohle_pages::response::PageError;
 
 const TARGETS: [(&str, &str); 5] = [
     ("earliest", "Earliest offset"),

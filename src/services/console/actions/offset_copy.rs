@@ -9,15 +9,16 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
-use super::fields::stale_preview;
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::groups::{self, GroupState};
 use super::permissions;
-use crate::render::response::PageError;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
 use dohle_client::offset_reset::{Progress, Row, Target};
 use dohle_client::{Committed, Reads};
+use dohle_pages::components::{preview_or_error, warning};
+use dohle_pages::fields::stale_preview;
+use dohle_pages::response::PageError;
 
 /// The field with the leader epoch and metadata of each previewed offset, in partition order. An active source group may overwrite them meanwhile.
 const METADATA: &str = "offsets.metadata";

@@ -3,13 +3,14 @@
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect};
-use super::fields::VERSION;
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::groups::{GroupState, readable_partitions};
 use super::topics::{check_code, text};
-use crate::render::response::PageError;
 use dohle_client::offset_reset::Offsets;
 use dohle_client::{Client, Reads, To};
+use dohle_pages::components::{preview_or_error, warning};
+use dohle_pages::fields::VERSION;
+use dohle_pages::response::PageError;
 use dohle_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
 use dohle_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,

@@ -8,11 +8,9 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect, rejected};
-use super::fields::{VERSION, version_of};
-use super::forms::{Form, preview_or_error};
+use super::forms::Form;
 use super::topic_options::{self, Edits, Options};
 use crate::cluster::configs;
-use crate::render::response::PageError;
 use dohle_audit_events::redaction;
 use dohle_base::config::broker_options;
 use dohle_base::types::NodeId;
@@ -20,6 +18,9 @@ use dohle_client::To;
 use dohle_client::configs::{BROKER, GROUP};
 use dohle_client::facts::soon;
 use dohle_controller::records::ConfigResourceType;
+use dohle_pages::components::preview_or_error;
+use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::response::PageError;
 
 pub(super) fn resource_type(action: Action) -> ConfigResourceType {
     match action {

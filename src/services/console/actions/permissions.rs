@@ -8,10 +8,10 @@ use super::forms::Form;
 use crate::admission::read_only;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::Section;
-use crate::render::response::PageError;
 use crate::topics::topic_routes::require_topic;
 use dohle_controller::topics::is_internal;
 use dohle_node::Node;
+use dohle_pages::response::PageError;
 use dohle_registry::SchemaRegistry;
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::{Operation, ResourceType};
@@ -155,9 +155,7 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
         | Action::CancelDrain
         | Action::PauseBalancing
         | Action::ResumeBalancing
-        | Action::CreateLink
-        | Action::PromoteLink
-        | Action::CancelPromotion => {
+        | Action::Service(_) => {
             alter_cluster()?;
             disable_if(
                 lacks_token(viewer),

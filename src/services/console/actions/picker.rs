@@ -4,9 +4,9 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::buttons::is_offered;
-use super::fields::SELECT;
 use crate::admission::viewer::Viewer;
 use dohle_base::internal_topics;
+use dohle_pages::fields::SELECT;
 
 pub(crate) struct Picker(Vec<Action>);
 

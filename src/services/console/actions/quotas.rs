@@ -6,13 +6,13 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
-use super::fields::{Fields, VERSION, version_of};
 use super::forms::Form;
-use crate::render::response::PageError;
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
+use dohle_pages::fields::{Fields, VERSION, version_of};
+use dohle_pages::response::PageError;
 use dohle_security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};
 
 /// The name of the default entity in forms.

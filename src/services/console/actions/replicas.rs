@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect, rejected};
-use super::fields::{VERSION, version_of};
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::{topic_options, topics};
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Tone, grouped, tile};
-use crate::render::response::PageError;
 use crate::topics::topic_pages::ids;
 use dohle_base::types::TopicPartition;
 use dohle_client::Client;
 use dohle_client::reassignments::{self, Assignments};
+use dohle_pages::components::{Tone, grouped, preview_or_error, tile, warning};
+use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::response::PageError;
 
 /// The brokers that may have replicas of the topic.
 type Candidates = BTreeMap<i32, Candidate>;

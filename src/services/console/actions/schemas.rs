@@ -8,14 +8,15 @@ use serde_json::json;
 
 use super::action::Action;
 use super::apply::{Change, Effect};
-use super::fields::{VERSION, version_of};
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::permissions;
-use crate::render::response::PageError;
 use crate::schemas::{
     differences, find_problems, problem_list, reference_lines, stored, subject_of, submitted,
 };
 use dohle_client::ClientError;
+use dohle_pages::components::{preview_or_error, warning};
+use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::response::PageError;
 use dohle_registry::{ChangeRequest, Error, VersionSummary, View};
 use dohle_registry_client::{diff, encode, readable};
 use dohle_registry_formats::Format;

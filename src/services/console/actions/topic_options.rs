@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect, rejected};
-use super::fields::{Fields, VERSION, version_of};
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::topics::{self, text};
-use crate::render::response::PageError;
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::configs::{TOPIC, discarding_default};
 use dohle_client::facts::soon;
 use dohle_client::{Client, To};
 use dohle_controller::records::ConfigResourceType;
+use dohle_pages::components::{preview_or_error, warning};
+use dohle_pages::fields::{Fields, VERSION, version_of};
+use dohle_pages::response::PageError;
 use dohle_protocol::messages::incremental_alter_configs_request::AlterableConfig;
 
 /// The prefix of the form fields that each hold one option.

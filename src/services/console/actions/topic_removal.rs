@@ -9,12 +9,9 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
-use super::fields::{OFFSETS, VERSION, stale_preview};
-use super::forms::{Form, warning};
+use super::forms::Form;
 use super::{topic_options, topics};
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Tone, bytes, grouped, tile};
-use crate::render::response::PageError;
 use crate::topics::log_offsets::{self, Leaders, leaders_of};
 use crate::topics::topic_pages::no_leader;
 use dohle_base::types::TopicPartition;
@@ -24,6 +21,9 @@ use dohle_controller::command::Command;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::tiers::Usage;
 use dohle_node::monitoring::tiers::is_tiered;
+use dohle_pages::components::{Tone, bytes, grouped, tile, warning};
+use dohle_pages::fields::{OFFSETS, VERSION, stale_preview};
+use dohle_pages::response::PageError;
 
 /// The number of groups whose offsets a preview reads, and how many it reads concurrently.
 const MAX_GROUPS: usize = 512;

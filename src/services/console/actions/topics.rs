@@ -7,15 +7,16 @@ use std::sync::Arc;
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect, rejected};
-use super::fields::{VERSION, version_of};
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::topic_options;
-use crate::render::response::PageError;
 use dohle_client::{Refusal, To};
 use dohle_controller::command::{
     Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic, CreateTopics,
 };
 use dohle_controller::topic_image::TopicImage;
+use dohle_pages::components::{preview_or_error, warning};
+use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::response::PageError;
 use dohle_protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, StrBytes, TopicName, create_partitions_request,
     create_topics_request,

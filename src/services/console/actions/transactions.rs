@@ -3,13 +3,13 @@
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect, rejected};
-use super::fields::{VERSION, version_of};
-use super::forms::{Form, warning};
-use crate::render::layout::{Tone, tile};
-use crate::render::response::PageError;
+use super::forms::Form;
 use crate::transactions::{ONGOING, age, partitions, seconds};
 use dohle_base::error::ErrorCode;
 use dohle_client::facts::soon;
+use dohle_pages::components::{Tone, tile, warning};
+use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::response::PageError;
 use dohle_protocol::messages::describe_transactions_response::TransactionState;
 
 /// The open transaction, and a version that distinguishes it from the producer's next one.

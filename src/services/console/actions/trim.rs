@@ -5,16 +5,16 @@ use std::time::Duration;
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect};
-use super::fields::{OFFSETS, VERSION, stale_preview};
-use super::forms::{Form, preview_or_error, warning};
+use super::forms::Form;
 use super::{groups, topic_removal, topics};
-use crate::render::layout::{Tone, grouped, tile};
-use crate::render::response::PageError;
 use dohle_base::types::TopicPartition;
 use dohle_client::Range;
 use dohle_client::delete_records::past_end;
 use dohle_client::log_position::{Moment, Zone};
 use dohle_client::offset_reset::Offsets;
+use dohle_pages::components::{Tone, grouped, preview_or_error, tile, warning};
+use dohle_pages::fields::{OFFSETS, VERSION, stale_preview};
+use dohle_pages::response::PageError;
 
 const PLAN_TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -5,11 +5,12 @@ use std::num::NonZeroU32;
 use maud::{Markup, html};
 
 use super::apply::{Change, Effect};
-use super::fields::{VERSION, version_of};
-use super::forms::{Form, warning};
-use crate::render::response::PageError;
+use super::forms::Form;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
+use dohle_pages::components::warning;
+use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::response::PageError;
 use dohle_security::scram::{MIN_ITERATIONS, ScramCredential, ScramMechanism};
 
 /// The controller accepts only one change per user in a command.

@@ -10,10 +10,10 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 use crate::admission::viewer::Viewer;
-use crate::render::layout::Section;
-use crate::render::response::{PageError, html_response, json_response};
+use crate::render::layout::{Section, html_response};
 use crate::state::ConsoleState;
 use dohle_base::memory::{Purpose, budget};
+use dohle_pages::response::{PageError, json_response};
 
 const MAX_WAIT: Duration = Duration::from_secs(30);
 

@@ -6,9 +6,9 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 use crate::admission::viewer::Viewer;
-use crate::render::layout::Section;
-use crate::render::response::{PageError, html_response, json_response};
+use crate::render::layout::{Section, html_response};
 use dohle_net::http_access::Visitor;
+use dohle_pages::response::{PageError, json_response};
 
 /// The routes that take a POST request without changing the cluster.
 const HARMLESS_PREFIXES: [&str; 1] = ["/console/schemas/"];

@@ -8,7 +8,6 @@ use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 
-use crate::render::response::PageError;
 use crate::state::ConsoleState;
 use dohle_client::ClientError;
 use dohle_explain::client_state::NameKind;
@@ -17,6 +16,7 @@ use dohle_net::http_access::Visitor;
 use dohle_net::http_caller::{Caller, HIDDEN_DETAILS};
 use dohle_net::same_site::{is_own_name, is_same_origin};
 use dohle_net::single_sign_on::HasSession;
+use dohle_pages::response::PageError;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, Principal, ResourceType};
 
@@ -159,9 +159,10 @@ pub(crate) async fn admit(
     }
     let caller = Caller::new(visitor, from.ip(), Arc::clone(&state.access));
     let session = request.extensions().get::<HasSession>().copied();
-    request
-        .extensions_mut()
-        .insert(Viewer(caller, session, state));
+    let viewer = Viewer(caller, session, state);
+    let for_services: Arc<dyn dohle_pages::Viewer> = Arc::new(viewer.clone());
+    request.extensions_mut().insert(for_services);
+    request.extensions_mut().insert(viewer);
     next.run(request).await
 }
 

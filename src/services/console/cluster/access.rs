@@ -12,12 +12,13 @@ use serde::Serialize;
 
 use crate::actions;
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, Tone, badge, empty, finder, is_found, page, segment};
+use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
-use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use dohle_client::config_units::readable;
 use dohle_controller::security_image::SecurityImage;
+use dohle_pages::components::{Tone, badge, empty, finder, is_found, segment};
+use dohle_pages::response::{PageError, Params, json_response};
 use dohle_security::ResourceType;
 use dohle_security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
 use dohle_security::quota::{EntityName, QuotaEntity};

@@ -10,11 +10,12 @@ use maud::{Markup, html};
 
 use crate::actions::balance_button;
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, Tone, bytes, empty, grouped, page, segment, tile};
-use crate::render::response::{PageError, html_response};
+use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use dohle_controller::balance::overview::Progress;
 use dohle_node::ensemble::balancer::Status;
+use dohle_pages::components::{Tone, bytes, empty, grouped, segment, tile};
+use dohle_pages::response::PageError;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new().route("/console/balance", get(show))

@@ -13,8 +13,7 @@ use serde_json::Value;
 use crate::admission::viewer::Viewer;
 use crate::cluster::configs;
 use crate::cluster::findings;
-use crate::render::layout::{Section, Tone, badge, bytes, empty, grouped, page, tile, trouble};
-use crate::render::response::{PageError, html_response, json_response};
+use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use dohle_base::types::NodeId;
 use dohle_client::facts::soon;
@@ -22,6 +21,8 @@ use dohle_client::{Client, To};
 use dohle_controller::image::MetadataImage;
 use dohle_metadata_driver::zab_peer::balance_status::Spread;
 use dohle_metadata_driver::zab_peer::view;
+use dohle_pages::components::{Tone, badge, bytes, empty, grouped, tile, trouble};
+use dohle_pages::response::{PageError, json_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
@@ -187,7 +188,10 @@ fn template(viewer: &Viewer, found: &[Broker], ensemble: &Value, spread: &Spread
             } } }
         } }
         p.quiet { "Click a broker's id to see its options or to drain it." }
-        p { a href="/console/explain/disk" { "Explain disk usage" } " · " a href="/console/memory" { "Memory use" } " · " a href="/console/zones" { "Traffic between zones" } }
+        p {
+            a href="/console/explain/disk" { "Explain disk usage" } " · " a href="/console/memory" { "Memory use" }
+            @for entry in viewer.state().services.entries_after("/console/memory") { " · " a href=(entry.path) { (entry.label) } }
+        }
         h2 { "Balance" }
         dl.tiles {
             (tile("partitions moving", &grouped(spread.moving), Tone::Plain, ""))

@@ -8,13 +8,14 @@ use axum::routing::get;
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
-use crate::cluster::findings;
-use crate::render::layout::{Section, bytes, empty, grouped, page, segment};
-use crate::render::response::{PageError, Params, html_response, json_response};
+use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use dohle_client::facts;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
 use dohle_explain::{Finding, client};
+use dohle_pages::components::{bytes, empty, grouped, segment};
+use dohle_pages::findings;
+use dohle_pages::response::{PageError, Params, json_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()

@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 use serde::Serialize;
 
-use crate::render::layout::{Tone, badge, empty};
 use dohle_client::config_units::readable;
 use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_pages::components::{Tone, badge, empty};
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::{DescribeConfigsRequest, StrBytes};
 

@@ -15,8 +15,7 @@ use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::cluster::clients;
-use crate::render::layout::{Section, page, segment};
-use crate::render::response::{PageError, html_response, json_response};
+use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use crate::topics::topic_routes::require_topic;
 use dohle_base::types::{NodeId, TopicPartition};
@@ -29,6 +28,9 @@ use dohle_explain::damage::DamagedReplica;
 use dohle_explain::partition::{self, PartitionFacts};
 use dohle_explain::tiers::{self, Problem, Query, Subject};
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention, tables};
+use dohle_pages::components::segment;
+use dohle_pages::findings::shown;
+use dohle_pages::response::{PageError, json_response};
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
@@ -150,25 +152,6 @@ pub(crate) fn part(words: &[&str], link: &str, known: &[Finding]) -> Markup {
             p { a href={ "/console/explain" (path) } { (link) } }
         }
     }
-}
-
-/// Renders the same markup as `live.js`.
-pub(crate) fn shown(findings: &[Finding]) -> Markup {
-    html! { @for finding in findings { div.finding {
-        strong { (finding.cause) }
-        ul { @for line in &finding.evidence { li { (with_code(line)) } } }
-        p { "Next: " (with_code(&finding.next)) }
-        @if finding.next.contains("`dohle transactions list`") { p { a href=(crate::transactions::PATH) { "Show the open transactions" } } }
-    } } }
-}
-
-/// Shows text between backticks as code.
-fn with_code(text: &str) -> Markup {
-    if !text.matches('`').count().is_multiple_of(2) {
-        return html! { (text) };
-    }
-    let parts = text.split('`').zip([false, true].into_iter().cycle());
-    html! { @for (part, is_code) in parts { @if is_code { code { (part) } } @else { (part) } } }
 }
 
 /// The absent brokers whose drain would be accepted and could finish.
@@ -465,14 +448,5 @@ mod tests {
             html.contains("\"/explain/group/%3Cimg%20src%3Dx%3E%2F..\""),
             "{html}"
         );
-    }
-
-    #[test]
-    fn commands_are_shown_as_code() {
-        assert_eq!(
-            with_code("run `<a`").into_string(),
-            "run <code>&lt;a</code>"
-        );
-        assert_eq!(with_code("a`b").into_string(), "a`b");
     }
 }

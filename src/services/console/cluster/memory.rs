@@ -7,13 +7,14 @@ use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
-use crate::cluster::findings;
-use crate::render::layout::{Section, Tone, bytes, grouped, page, tile, trouble};
-use crate::render::response::{PageError, html_response, json_response};
+use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use dohle_client::facts;
 use dohle_explain::Finding;
 use dohle_explain::memory::Report;
+use dohle_pages::components::{Tone, bytes, grouped, tile, trouble};
+use dohle_pages::findings;
+use dohle_pages::response::{PageError, json_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()

@@ -9,14 +9,15 @@ use maud::{Markup, html};
 use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, Tone, grouped, page, problem_tile, tile};
+use crate::render::layout::{Section, html_response, page};
 use crate::render::plots::{Unit, plot};
-use crate::render::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::traffic::{self, History};
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_node::monitoring::rates::Past;
+use dohle_pages::components::{Tone, grouped, problem_tile, tile};
+use dohle_pages::response::{PageError, json_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()

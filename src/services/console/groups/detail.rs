@@ -13,9 +13,8 @@ use super::{is_dot_segment, lag_text, tone};
 use crate::actions;
 use crate::admission::viewer::Viewer;
 use crate::cluster::findings;
-use crate::render::layout::{Section, Tone, empty, grouped, or_dash, page, tile};
+use crate::render::layout::{Section, html_response, page};
 use crate::render::plots::{Point, Unit, plot};
-use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages;
 use crate::traffic::{self, LagFields};
@@ -24,6 +23,8 @@ use dohle_client::facts::soon;
 use dohle_client::lag::{self, PartitionLags};
 use dohle_client::{Group, GroupMember, Reads};
 use dohle_node::Node;
+use dohle_pages::components::{Tone, empty, grouped, or_dash, tile};
+use dohle_pages::response::{PageError, Params, json_response};
 
 const SHARE: &str = "share";
 

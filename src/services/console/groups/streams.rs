@@ -4,10 +4,10 @@ use maud::{Markup, html};
 use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
-use crate::render::layout::grouped;
 use crate::topics::topic_pages;
 use dohle_client::facts::soon;
 use dohle_client::{Client, Group, To};
+use dohle_pages::components::grouped;
 use dohle_protocol::messages::streams_group_describe_response::{
     DescribedGroup, Member, TaskIds, TaskOffset, TopicInfo,
 };

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use parking_lot::Mutex;
 
-use crate::render::response::PageError;
+use dohle_pages::response::PageError;
 
 const MAX_COPIES: usize = 10_000;
 

@@ -2,10 +2,10 @@
 
 use crate::admission::viewer::Viewer;
 use crate::records::memory;
-use crate::render::response::PageError;
 use dohle_client::Partitioner;
 use dohle_client::key_placement::KeyPlacement;
 use dohle_client::record_json::OwnedRecord;
+use dohle_pages::response::PageError;
 
 /// As in `dohle produce`, sampling the keys needs `Read` on the topic.
 pub(crate) async fn placement(viewer: &Viewer, topic: &str) -> KeyPlacement {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use axum::body::Bytes;
 use parking_lot::Mutex;
 
-use crate::render::response::PageError;
 use dohle_base::memory::{Cache, Lease, Purpose, budget};
+use dohle_pages::response::PageError;
 use dohle_registry_client::Decoder;
 
 /// A page is in memory as fetched records, as decoded text and as a response. Together, they take up to this multiple of the records' size.

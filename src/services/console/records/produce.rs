@@ -17,14 +17,14 @@ use crate::records::record::Formats;
 use crate::records::record_query::{self, param};
 use crate::records::record_routes::read_one;
 use crate::records::write_form::{self, Form, Notice};
-use crate::render::layout::Section;
-use crate::render::response::{PageError, Params, html_response, json_response};
+use crate::render::layout::{Section, html_response};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::path;
 use crate::topics::topic_routes::require_topic;
 use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
 use dohle_net::http_audit;
+use dohle_pages::response::{PageError, Params, json_response};
 use dohle_security::Operation;
 
 pub(crate) fn routes() -> Router<ConsoleState> {

@@ -9,12 +9,12 @@ use crate::admission::read_only::offers_changes;
 use crate::admission::viewer::Viewer;
 use crate::records::record::{Encoding, ListedRecord, ShownField};
 use crate::records::record_list::{FORMAT_PARAMS, link, permanent_link};
-use crate::render::formats::{hex_dump, highlighted, one_line, truncated, visible};
-use crate::render::layout::{grouped, segment};
 use crate::topics::topic_pages::{Tab, of_topic, path};
 use dohle_client::json_text::laid_out;
 use dohle_client::record_format::Format;
 use dohle_client::{Outcome, log_position};
+use dohle_pages::components::{grouped, segment};
+use dohle_pages::formats::{hex_dump, highlighted, one_line, truncated, visible};
 
 const MAX_FIELD_BYTES: usize = 256 << 10;
 const MAX_HEADERS: usize = 200;

@@ -12,12 +12,12 @@ use crate::records::pager::Direction;
 use crate::records::record::{Encoding, Formats, ListedRecord, ShownField};
 use crate::records::record_query::{self, RecordQuery, param};
 use crate::records::record_source::{Page, PageRequest};
-use crate::render::formats::{one_line, truncated};
-use crate::render::layout::{Tone, badge, empty, grouped, segment};
 use crate::topics::topic_pages::{Tab, ids, of_topic, path};
 use dohle_client::log_position;
 use dohle_client::record_filter::Column;
 use dohle_client::record_format::Format;
+use dohle_pages::components::{Tone, badge, empty, grouped, segment};
+use dohle_pages::formats::{one_line, truncated};
 
 /// The maximum number of bytes of a key or value that a row shows.
 const ROW_BYTES: usize = 400;

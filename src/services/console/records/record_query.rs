@@ -7,11 +7,11 @@ use std::str::FromStr;
 
 use crate::records::cursor::Cursor;
 use crate::records::record::{Formats, ShownField, ShownFields, StoredRecord};
-use crate::render::formats::one_line;
 use dohle_client::json_text::{contains_escaped, laid_out};
 use dohle_client::log_position::{Moment, Zone};
 use dohle_client::record_filter::{Column, Filter};
 use dohle_client::record_format::Format;
+use dohle_pages::formats::one_line;
 
 const DEFAULT_COUNT: usize = 50;
 pub(crate) const MAX_COUNT: usize = 500;

@@ -22,10 +22,10 @@ use crate::records::record::{Formats, ListedRecord};
 use crate::records::record_query::{self, RecordQuery, param};
 use crate::records::record_source::{Budget, Page, PageRequest, RecordSource, require_read};
 use crate::records::{record_detail, record_list, search, spreadsheet};
-use crate::render::layout::Section;
-use crate::render::response::{PageError, Params, html_response, json_response};
+use crate::render::layout::{Section, html_response};
 use crate::state::{ConsoleState, MAX_TAILS};
 use crate::topics::topic_routes::require_topic;
+use dohle_pages::response::{PageError, Params, json_response};
 
 const PAGE_TIME: Duration = Duration::from_secs(3);
 /// The time limit for an export. It is long, because an export may have to repeat a search that took several requests.

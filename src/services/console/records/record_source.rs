@@ -18,7 +18,6 @@ use crate::records::memory;
 use crate::records::pager::{Direction, Pager, Window};
 use crate::records::record::{ListedRecord, ShownFields, StoredRecord};
 use crate::records::record_query::RecordQuery;
-use crate::render::response::PageError;
 use crate::state::ConsoleState;
 use crate::topics::log_offsets::{self, LogOffsets};
 use crate::topics::topic_routes::require_topic;
@@ -29,6 +28,7 @@ use dohle_client::{
     Client, ClientError, Fetched, MarkingReader, Outcome, Position, Read, each_marked_record,
 };
 use dohle_net::http_audit;
+use dohle_pages::response::PageError;
 use dohle_security::Operation;
 use dohle_security::quota::QuotaKey;
 

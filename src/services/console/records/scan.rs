@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crate::records::pager::Direction;
 use crate::records::record_source::{Page, PageRequest, RecordSource};
-use crate::render::response::PageError;
 use crate::topics::topic_pages::no_leader;
 use dohle_client::ClientError;
+use dohle_pages::response::PageError;
 
 /// After each page, other users get a turn at the broker's reader slots.
 const PAGE_TIME: Duration = Duration::from_secs(1);

@@ -11,10 +11,10 @@ use crate::records::memory::leased_body;
 use crate::records::record::ListedRecord;
 use crate::records::record_source::RecordSource;
 use crate::records::scan::Scan;
-use crate::render::formats::visible;
-use crate::render::response::PageError;
 use dohle_client::log_position;
 use dohle_client::record_filter::Column;
+use dohle_pages::formats::visible;
+use dohle_pages::response::PageError;
 
 const UNDECODED_ROW: &str = "Incomplete: some records could not be decoded with their schema and were searched or exported as bytes.\r\n";
 /// How long a failed export waits for a slow client to receive the last row.

@@ -11,11 +11,11 @@ use serde_json::json;
 use crate::admission::viewer::Viewer;
 use crate::records::record::{Encoding, ListedRecord, ShownField};
 use crate::records::record_query::{number, param};
-use crate::render::formats::{one_line, visible};
 use crate::topics::topic_pages::{Tab, of_topic, path};
 use dohle_client::json_text::laid_out;
 use dohle_client::record_format::Format;
 use dohle_client::record_json::{self, OwnedRecord};
+use dohle_pages::formats::{one_line, visible};
 use dohle_registry_client::Field;
 
 /// The format that encodes JSON with the schema of the copied record.

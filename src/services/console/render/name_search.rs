@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::layout::is_found;
-use super::response::{PageError, Params};
+use dohle_pages::components::is_found;
+use dohle_pages::response::{PageError, Params};
 
 #[derive(Debug, Clone)]
 pub(crate) struct NameSearch {

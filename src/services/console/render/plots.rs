@@ -6,7 +6,7 @@
 use maud::{Markup, html};
 use serde::Serialize;
 
-use crate::render::layout::{bytes, grouped};
+use dohle_pages::components::{bytes, grouped};
 
 const MINUTE_MS: i64 = 60_000;
 /// The lengths of the time axis with their tick intervals, in minutes. The shortest that fits the points is used.

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
-use crate::render::layout::bytes;
-use crate::render::response::PageError;
 use crate::state::ConsoleState;
 use crate::topics::Topic;
 use crate::topics::topic_list::TopicList;
 use dohle_client::facts;
 use dohle_explain::tiers::{Usage, Usages};
 use dohle_node::monitoring::tiers::is_tiered;
+use dohle_pages::components::bytes;
+use dohle_pages::response::PageError;
 
 /// The caller has checked that the viewer may describe the topics.
 async fn usages(

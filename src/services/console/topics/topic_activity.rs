@@ -13,13 +13,14 @@ use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
 use crate::groups;
-use crate::render::layout::{Section, Tone, bytes, empty, grouped, tile};
+use crate::render::layout::{Section, html_response};
 use crate::render::plots::Unit;
-use crate::render::response::{PageError, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::{Tab, of_topic};
 use crate::topics::topic_routes::require_topic;
 use crate::traffic::{self, LagFields, MissingBroker, Snapshot, TopicFigures, Visible};
+use dohle_pages::components::{Tone, bytes, empty, grouped, tile};
+use dohle_pages::response::{PageError, json_response};
 
 /// The limit on the rows of each table.
 const MAX_ROWS: usize = 200;

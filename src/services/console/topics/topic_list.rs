@@ -12,12 +12,9 @@ use serde::Serialize;
 
 use crate::actions;
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{
-    Section, Tone, badge, bytes, empty, grouped, or_dash, page, segment, trouble,
-};
+use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::render::plots::Unit;
-use crate::render::response::{PageError, Params, html_response, json_response};
 use crate::state::ConsoleState;
 use crate::topics::{tiers, topic_pages};
 use crate::traffic::{self, MissingBroker, Snapshot, TopicFigures, Visible};
@@ -25,6 +22,8 @@ use dohle_base::internal_topics;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::Usage;
+use dohle_pages::components::{Tone, badge, bytes, empty, grouped, or_dash, segment, trouble};
+use dohle_pages::response::{PageError, Params, json_response};
 
 const PAGE_SIZE: usize = 200;
 

@@ -6,9 +6,10 @@ use crate::actions;
 use crate::admission::viewer::Viewer;
 use crate::cluster::configs::Opt;
 use crate::cluster::findings;
-use crate::render::layout::{Section, Tone, badge, grouped, or_dash, page, segment, tile};
+use crate::render::layout::{Section, page};
 use crate::topics::tiers;
 use crate::topics::{Partition, Topic};
+use dohle_pages::components::{Tone, badge, grouped, or_dash, segment, tile};
 
 pub(crate) fn path(topic: &str, tab: &str) -> String {
     format!("/console/topics/{}{tab}", segment(topic))
@@ -20,16 +21,16 @@ pub(crate) enum Tab {
     Partitions,
     Activity,
     Options,
-    Table,
     Produce,
+    /// The tab of a service, by its path.
+    At(&'static str),
 }
 
-const TABS: [(Tab, &str, &str); 6] = [
+const TABS: [(Tab, &str, &str); 5] = [
     (Tab::Messages, "Records", ""),
     (Tab::Partitions, "Partitions", "/partitions"),
     (Tab::Activity, "Producers and groups", "/activity"),
     (Tab::Options, "Options", "/options"),
-    (Tab::Table, "Iceberg table", "/table"),
     (Tab::Produce, "Write a record", "/produce"),
 ];
 
@@ -40,6 +41,9 @@ pub(crate) fn of_topic(viewer: &Viewer, topic: &str, here: Tab, body: Markup) ->
             @for (tab, name, end) in TABS {
                 @if tab != Tab::Produce || (viewer.may_write(topic) && crate::admission::read_only::offers_changes(viewer)) {
                     a href=(path(topic, end)) aria-current=[(tab == here).then_some("page")] { (name) }
+                }
+                @for entry in viewer.state().services.entries_after(end) {
+                    a href=(path(topic, entry.path)) aria-current=[(here == Tab::At(entry.path)).then_some("page")] { (entry.label) }
                 }
             }
             a href={ "/console/schemas?find=" (segment(topic)) "-" } { "Schemas" }

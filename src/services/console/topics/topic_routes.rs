@@ -7,12 +7,12 @@ use axum::{Extension, Router};
 
 use crate::admission::viewer::Viewer;
 use crate::cluster::configs;
-use crate::render::layout::Section;
-use crate::render::response::{PageError, html_response, json_response};
+use crate::render::layout::{Section, html_response};
 use crate::state::ConsoleState;
 use crate::topics;
 use crate::topics::{tiers, topic_pages};
 use dohle_client::To;
+use dohle_pages::response::{PageError, json_response};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()

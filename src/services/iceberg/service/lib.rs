@@ -16,6 +16,7 @@ pub mod metrics;
 mod omissions;
 pub mod options;
 mod ownership;
+mod pages;
 mod records;
 mod rest;
 mod rest_client;

@@ -1,4 +1,6 @@
-//! The list of Iceberg tables, and the page of one table. The tables service serves their JSON.
+//! The list of Iceberg tables, and the page of one table. `admin` serves their JSON.
+
+use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
@@ -7,84 +9,90 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 
-use crate::admission::viewer::Viewer;
-use crate::cluster::findings;
-use crate::render::formats::one_line;
-use crate::render::layout::{Section, Tone, badge, bytes, empty, or_dash, page};
-use crate::render::response::{PageError, html_response};
-use crate::state::ConsoleState;
-use crate::topics::topic_pages::{self, Tab};
-use crate::topics::topic_routes::require_topic;
+use crate::{Tables, admin};
 use dohle_explain::tables::{self, TableStatus, explain};
-use dohle_iceberg::admin;
+use dohle_pages::components::{Tone, badge, bytes, empty, or_dash, segment};
+use dohle_pages::formats::one_line;
+use dohle_pages::response::PageError;
+use dohle_pages::{Entry, Pages, TOPICS, Viewer, findings};
 
 const HINT: &str = "To write a topic to an Iceberg table, set its option iceberg.enable=true.";
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/tables", get(list_page))
-        .route("/console/topics/{topic}/table", get(topic_page))
+const SECTION: &str = "/console/tables";
+const TAB: &str = "/table";
+
+impl Pages for Tables {
+    fn page_routes(&self) -> Router {
+        Router::new()
+            .route("/console/tables", get(list_page))
+            .route("/console/topics/{topic}/table", get(topic_page))
+            .with_state(self.clone())
+    }
+
+    fn navigation(&self) -> &'static [Entry] {
+        &[
+            Entry {
+                after: "/console/schemas",
+                label: "Tables",
+                path: SECTION,
+            },
+            Entry {
+                after: "/options",
+                label: "Iceberg table",
+                path: TAB,
+            },
+        ]
+    }
 }
 
 /// The tables of one topic or of all, as far as the viewer may see them.
-pub(crate) async fn find(
-    state: &ConsoleState,
-    viewer: &Viewer,
+async fn find(
+    service: &Tables,
+    viewer: &dyn Viewer,
     topic: Option<&str>,
 ) -> Result<Vec<TableStatus>, PageError> {
-    Ok(admin::list(
-        &state.services.tables,
-        state.node()?,
-        viewer.caller(),
-        topic,
-    )
-    .await)
+    Ok(admin::list(service, viewer.node()?, viewer.caller(), topic).await)
 }
 
 async fn list_page(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
+    State(service): State<Tables>,
+    Extension(viewer): Extension<Arc<dyn Viewer>>,
 ) -> Response {
-    let found = find(&state, &viewer, None).await;
-    let response = found.map(|statuses| page(&viewer, Section::Tables, "Tables", list(&statuses)));
-    html_response(&viewer, Section::Tables, response)
+    let found = find(&service, &*viewer, None).await;
+    let response = found.map(|statuses| viewer.page(SECTION, "Tables", list(&statuses)));
+    viewer.respond(SECTION, response)
 }
 
 async fn topic_page(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
+    State(service): State<Tables>,
+    Extension(viewer): Extension<Arc<dyn Viewer>>,
     Path(topic): Path<String>,
     headers: HeaderMap,
 ) -> Response {
-    let response = of_topic(&state, &viewer, &topic, &headers).await;
-    html_response(&viewer, Section::Topics, response)
+    let response = of_topic(&service, &*viewer, &topic, &headers).await;
+    viewer.respond(TOPICS, response)
 }
 
 async fn of_topic(
-    state: &ConsoleState,
-    viewer: &Viewer,
+    service: &Tables,
+    viewer: &dyn Viewer,
     topic: &str,
     headers: &HeaderMap,
 ) -> Result<Markup, PageError> {
-    let mut statuses = find(state, viewer, Some(topic)).await?;
-    admin::add_kept_sizes(&state.services.tables, &mut statuses).await;
+    let mut statuses = find(service, viewer, Some(topic)).await?;
+    admin::add_kept_sizes(service, &mut statuses).await;
     admin::add_queries(
-        state.node()?,
-        &state.access,
+        viewer.node()?,
+        viewer.access(),
         viewer.caller(),
         headers,
         &mut statuses,
     );
     let body = details(&statuses);
-    match require_topic(state, viewer, topic) {
-        Ok(()) => Ok(topic_pages::of_topic(viewer, topic, Tab::Table, body)),
+    match viewer.topic_page(topic, TAB, body.clone()) {
+        Ok(page) => Ok(page),
         Err(error) if statuses.is_empty() => Err(error),
-        Err(_) => Ok(page(
-            viewer,
-            Section::Tables,
-            &format!("{topic} (deleted topic)"),
-            body,
-        )),
+        Err(_) => Ok(viewer.page(SECTION, &format!("{topic} (deleted topic)"), body)),
     }
 }
 
@@ -108,7 +116,7 @@ fn list(statuses: &[TableStatus]) -> Markup {
                 th.number { "Rows" } th.number { "Size" } th.number { "Lag in offsets" } th.number { "Lag in time" } th.number { "Dead letters" }
             } }
             tbody { @for status in statuses { tr {
-                td { a href=(topic_pages::path(&status.topic, "/table")) { (status.table) } }
+                td { a href={ (TOPICS) "/" (segment(&status.topic)) (TAB) } { (status.table) } }
                 td { (status.topic) }
                 td { (state_badge(status.state)) }
                 td { (text(status.mode.clone())) }

@@ -23,6 +23,7 @@ mod lifecycle;
 mod memory;
 pub mod metrics;
 mod offset_lookup;
+mod pages;
 mod promotion;
 mod reverse_checkpoints;
 mod reverse_groups;

@@ -1,23 +1,24 @@
 //! The Links page, and the actions that create and promote cluster links. Names are hidden as they are in `GET /links`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Extension;
+use axum::extract::State;
 use axum::response::Response;
+use axum::routing::get;
+use axum::{Extension, Router};
+use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 
-use super::action::Action;
-use super::apply::{Change, Effect, conceal};
-use super::buttons::{bar, button};
-use super::fields::{VERSION, version_of};
-use super::forms::{Form, preview_or_error, warning};
-use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, Tone, badge, empty, grouped, page, tile};
-use crate::render::response::{PageError, html_response};
+use crate::status::{LinkStatus, TopicStatus};
+use crate::{ClusterLinks, authorize_promotion, filter_status};
 use dohle_controller::command::Command;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote};
-use dohle_links::status::{LinkStatus, TopicStatus};
-use dohle_links::{authorize_promotion, filter_status};
+use dohle_pages::actions::{Action, Actions, Change, Form};
+use dohle_pages::components::{Tone, badge, empty, grouped, preview_or_error, tile, warning};
+use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::response::PageError;
+use dohle_pages::{BROKERS, Entry, Pages, Viewer};
 
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_ROWS: usize = 200;
@@ -25,26 +26,105 @@ const MAX_ROWS: usize = 200;
 const PROMOTING: &str = "promoting";
 const PROMOTED: &str = "own";
 
-async fn statuses(viewer: &Viewer) -> Result<Vec<LinkStatus>, PageError> {
-    let node = viewer.state().node()?;
-    let links = &viewer.state().services.links;
+const SECTION: &str = "/console/links";
+const CREATE: Action = Action {
+    slug: "create-link",
+    label: "Create link",
+    notice: "Cluster link NAME was created.",
+    section: SECTION,
+    resource_type: "LINK",
+    creates: true,
+};
+const PROMOTE: Action = Action {
+    slug: "promote-link",
+    label: "Promote",
+    notice: "Promotion was requested on cluster link NAME.",
+    section: SECTION,
+    resource_type: "LINK",
+    creates: false,
+};
+const CANCEL: Action = Action {
+    slug: "cancel-promotion",
+    label: "Cancel promotion",
+    notice: "Promotion was cancelled on cluster link NAME.",
+    section: SECTION,
+    resource_type: "LINK",
+    creates: false,
+};
+
+impl Pages for ClusterLinks {
+    fn page_routes(&self) -> Router {
+        Router::new()
+            .route("/console/links", get(list))
+            .with_state(self.clone())
+    }
+
+    fn navigation(&self) -> &'static [Entry] {
+        &[Entry {
+            after: BROKERS,
+            label: "Links",
+            path: SECTION,
+        }]
+    }
+
+    fn actions(&self) -> Option<&dyn Actions> {
+        Some(self)
+    }
+}
+
+impl Actions for ClusterLinks {
+    fn list(&self) -> &'static [Action] {
+        &[CREATE, PROMOTE, CANCEL]
+    }
+
+    fn render<'a>(
+        &'a self,
+        action: &'a Action,
+        form: &'a dyn Form,
+    ) -> BoxFuture<'a, Result<Markup, PageError>> {
+        Box::pin(async move {
+            match *action {
+                CREATE => Ok(create_page(form)),
+                CANCEL => promotion_preview(self, action, form).await,
+                _ => Ok(promotion_page(self, form).await),
+            }
+        })
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        action: &'a Action,
+        form: &'a dyn Form,
+    ) -> BoxFuture<'a, Result<Change, PageError>> {
+        match *action {
+            CREATE => Box::pin(prepare_create(self, form)),
+            _ => Box::pin(prepare_promotion(self, action, form)),
+        }
+    }
+}
+
+async fn statuses(links: &ClusterLinks, viewer: &dyn Viewer) -> Result<Vec<LinkStatus>, PageError> {
+    let node = viewer.node()?;
     Ok(filter_status(links.status(node).await, viewer.caller()))
 }
 
-pub(super) async fn list(Extension(viewer): Extension<Viewer>) -> Response {
-    let result = statuses(&viewer).await.map(|links| {
+async fn list(
+    State(links): State<ClusterLinks>,
+    Extension(viewer): Extension<Arc<dyn Viewer>>,
+) -> Response {
+    let result = statuses(&links, &*viewer).await.map(|links| {
         let body = html! {
-            (bar(&viewer, &[Action::CreateLink], ""))
+            div.buttons { (viewer.button(&CREATE, "")) }
             div id="links" data-reload {
                 @if links.is_empty() {
                     (empty("No cluster links exist.", "A cluster link mirrors the topics and group offsets of another Kafka cluster until you promote them."))
                 }
-                @for link in &links { (link_section(&viewer, link)) }
+                @for link in &links { (link_section(&*viewer, link)) }
             }
         };
-        page(&viewer, Section::Links, "Cluster links", body)
+        viewer.page( SECTION, "Cluster links", body)
     });
-    html_response(&viewer, Section::Links, result)
+    viewer.respond(SECTION, result)
 }
 
 fn or_unknown(lag: Option<i64>) -> String {
@@ -55,7 +135,7 @@ fn total_lag(topics: &[&TopicStatus]) -> String {
     or_unknown(topics.iter().map(|topic| topic.lag).sum())
 }
 
-fn link_section(viewer: &Viewer, link: &LinkStatus) -> Markup {
+fn link_section(viewer: &dyn Viewer, link: &LinkStatus) -> Markup {
     let mirrors: Vec<&TopicStatus> = link
         .topics
         .iter()
@@ -67,8 +147,8 @@ fn link_section(viewer: &Viewer, link: &LinkStatus) -> Markup {
     html! {
         h2 { (link.name) " " small { "from " (link.from) } }
         div.buttons {
-            @if !mirrors.is_empty() { (button(viewer, Action::PromoteLink, Action::PromoteLink.label(), &link.name, &[])) }
-            @if is_promoting { (button(viewer, Action::CancelPromotion, Action::CancelPromotion.label(), &link.name, &[])) }
+            @if !mirrors.is_empty() { (viewer.button(&PROMOTE, &link.name)) }
+            @if is_promoting { (viewer.button(&CANCEL, &link.name)) }
         }
         dl.tiles {
             (tile("mirror topics", &grouped(mirrors.len()), Tone::Plain, ""))
@@ -116,7 +196,7 @@ fn topic_table(topics: &[&TopicStatus]) -> Markup {
     }
 }
 
-pub(super) fn create_page(form: Form<'_>) -> Markup {
+fn create_page(form: &dyn Form) -> Markup {
     let access = [
         ("true", "Copy from the source cluster"),
         ("false", "Do not copy"),
@@ -130,8 +210,8 @@ pub(super) fn create_page(form: Form<'_>) -> Markup {
     })
 }
 
-pub(super) async fn prepare_create(form: Form<'_>) -> Result<Change, PageError> {
-    let fields = form.fields;
+async fn prepare_create(links: &ClusterLinks, form: &dyn Form) -> Result<Change, PageError> {
+    let fields = form.fields();
     let config = fields.trimmed("config");
     let link = Link {
         name: fields.required("name", "name of the link")?.to_owned(),
@@ -146,29 +226,28 @@ pub(super) async fn prepare_create(form: Form<'_>) -> Result<Change, PageError> 
             "invalid source brokers: {reason}"
         )));
     }
-    form.viewer.state().node()?;
-    let (links, image) = (&form.viewer.state().services.links, form.image()?);
+    let image = form.viewer().node()?.metadata();
     // Accept a source cluster that does not respond, because it may start later.
     let checked = tokio::time::timeout(SOURCE_TIMEOUT, links.check_source(&image, &link)).await;
     if let Ok(Err(reason)) = checked {
-        return Err(conceal(form.viewer, reason));
+        return Err(form.conceal(reason));
     }
     Ok(Change {
         details: format!("from={:?} topics={:?}", link.bootstrap, link.topics),
-        effect: Effect::Metadata(vec![Command::Link(LinkCommand::Create(link))]),
+        command: Command::Link(LinkCommand::Create(link)),
     })
 }
 
-fn promotion_of(form: Form<'_>) -> Promote {
-    let topics = form.fields.exact("topics").split([',', ' ']);
-    let cancels = form.action == Action::CancelPromotion;
+fn promotion_of(action: &Action, form: &dyn Form) -> Promote {
+    let topics = form.fields().exact("topics").split([',', ' ']);
+    let cancels = *action == CANCEL;
     Promote {
-        link: form.name().to_owned(),
+        link: form.fields().name().to_owned(),
         topics: topics
             .filter(|topic| !topic.is_empty())
             .map(str::to_owned)
             .collect(),
-        as_it_is: !cancels && form.fields.exact("mode") == "force",
+        as_it_is: !cancels && form.fields().exact("mode") == "force",
         groups: Vec::new(),
         cancels,
     }
@@ -179,11 +258,11 @@ fn is_selected(promote: &Promote, topic: &str) -> bool {
 }
 
 /// Authorizes the promotion, and returns a version that changes if the source cluster or the affected topics change.
-fn authorized_version(form: Form<'_>, promote: &Promote) -> Result<String, PageError> {
-    let image = form.image()?;
+fn authorized_version(form: &dyn Form, promote: &Promote) -> Result<String, PageError> {
+    let image = form.viewer().node()?.metadata();
     let link = image.links().link(&promote.link);
     let link = link.ok_or_else(|| PageError::NotFound(format!("cluster link {}", promote.link)))?;
-    authorize_promotion(form.viewer.caller(), &image, promote).map_err(|_| {
+    authorize_promotion(form.viewer().caller(), &image, promote).map_err(|_| {
         PageError::Forbidden("Describe on all topics and groups that the promotion affects")
     })?;
     let mut topics = Vec::new();
@@ -195,11 +274,8 @@ fn authorized_version(form: Form<'_>, promote: &Promote) -> Result<String, PageE
     Ok(version_of(&(&link.bootstrap, topics)))
 }
 
-pub(super) async fn promotion_page(form: Form<'_>) -> Result<Markup, PageError> {
-    if form.action == Action::CancelPromotion {
-        return promotion_preview(form).await;
-    }
-    let preview = preview_or_error(promotion_preview(form).await);
+async fn promotion_page(links: &ClusterLinks, form: &dyn Form) -> Markup {
+    let preview = preview_or_error(promotion_preview(links, &PROMOTE, form).await);
     let modes = [
         ("wait", "Wait until all records are copied"),
         ("force", "Promote now: the source cluster is lost"),
@@ -208,13 +284,17 @@ pub(super) async fn promotion_page(form: Form<'_>) -> Result<Markup, PageError> 
         (form.input("topics", "Topics", "Separated by commas. Default: all topics and groups"))
         (form.select("mode", "Mode", &modes))
     };
-    Ok(html! { (form.preview_form(inputs)) (preview) })
+    html! { (form.preview_form(inputs)) (preview) }
 }
 
-async fn promotion_preview(form: Form<'_>) -> Result<Markup, PageError> {
-    let promote = promotion_of(form);
+async fn promotion_preview(
+    links: &ClusterLinks,
+    action: &Action,
+    form: &dyn Form,
+) -> Result<Markup, PageError> {
+    let promote = promotion_of(action, form);
     let version = authorized_version(form, &promote)?;
-    let links = statuses(form.viewer).await?;
+    let links = statuses(links, form.viewer()).await?;
     let mut topics: Vec<&TopicStatus> = Vec::new();
     for link in links.iter().filter(|link| link.name == promote.link) {
         topics.extend(&link.topics);
@@ -242,26 +322,29 @@ async fn promotion_preview(form: Form<'_>) -> Result<Markup, PageError> {
     Ok(form.confirmation(&[(VERSION, version.as_str())], content))
 }
 
-pub(super) async fn prepare_promotion(form: Form<'_>) -> Result<Change, PageError> {
-    let promote = promotion_of(form);
-    form.fields
+async fn prepare_promotion(
+    links: &ClusterLinks,
+    action: &Action,
+    form: &dyn Form,
+) -> Result<Change, PageError> {
+    let promote = promotion_of(action, form);
+    form.fields()
         .require_version(&authorized_version(form, &promote)?)?;
     if promote.as_it_is {
-        form.fields.require_typed_name()?;
+        form.fields().require_typed_name()?;
     }
-    let node = form.viewer.state().node()?;
-    let links = &form.viewer.state().services.links;
+    let node = form.viewer().node()?;
     let checked = tokio::time::timeout(SOURCE_TIMEOUT, links.check_promotion(node, &promote)).await;
     // Compare the version again, because the link may have created more mirror topics during the check.
-    form.fields
+    form.fields()
         .require_version(&authorized_version(form, &promote)?)?;
     let Ok(checked) = checked else {
         let message = "the source cluster is not responding; if it is permanently unavailable, choose the mode \"Promote now\"";
         return Err(PageError::Conflict(message.to_owned()));
     };
-    checked.map_err(|reason| conceal(form.viewer, reason))?;
+    checked.map_err(|reason| form.conceal(reason))?;
     Ok(Change {
         details: format!("topics={:?} as_it_is={}", promote.topics, promote.as_it_is),
-        effect: Effect::Metadata(vec![Command::Link(LinkCommand::Promote(promote))]),
+        command: Command::Link(LinkCommand::Promote(promote)),
     })
 }

@@ -6,6 +6,7 @@ mod hook;
 mod leased;
 pub mod metrics;
 pub mod options;
+mod pages;
 mod peers;
 mod session;
 mod shared;

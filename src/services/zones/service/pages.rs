@@ -1,43 +1,52 @@
 //! The Zones page: traffic by purpose and zone, its monthly cost, and the changes that would lower the cost.
 
-use axum::extract::State;
+use std::sync::Arc;
+
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 
-use crate::admission::viewer::Viewer;
-use crate::cluster::findings;
-use crate::render::layout::{Section, Tone, bytes, page, tile};
-use crate::render::response::{PageError, html_response, json_response};
-use crate::state::ConsoleState;
+use crate::Zones;
 use dohle_client::facts;
 use dohle_explain::zones::{Summary, dollars};
+use dohle_pages::components::{Tone, bytes, tile};
+use dohle_pages::response::{PageError, json_response};
+use dohle_pages::{BROKERS, Entry, Pages, Viewer, findings};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/zones", get(show))
-        .route("/zones", get(as_json))
+impl Pages for Zones {
+    fn page_routes(&self) -> Router {
+        Router::new()
+            .route("/console/zones", get(show))
+            .route("/zones", get(as_json))
+    }
+
+    fn navigation(&self) -> &'static [Entry] {
+        &[Entry {
+            after: "/console/memory",
+            label: "Traffic between zones",
+            path: "/console/zones",
+        }]
+    }
 }
 
-async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Summary, PageError> {
+async fn find(viewer: &dyn Viewer) -> Result<Summary, PageError> {
     viewer.needs_cluster()?;
-    let (client, is_visible) = (state.client()?, |topic: &str| viewer.may_describe(topic));
+    let (client, is_visible) = (viewer.client()?, |topic: &str| {
+        viewer.caller().may_describe_topic(topic)
+    });
     Ok(facts::zones(&client, &is_visible).await?)
 }
 
-async fn as_json(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
-) -> Response {
-    json_response(find(&state, &viewer).await)
+async fn as_json(Extension(viewer): Extension<Arc<dyn Viewer>>) -> Response {
+    json_response(find(&*viewer).await)
 }
 
-async fn show(State(state): State<ConsoleState>, Extension(viewer): Extension<Viewer>) -> Response {
-    let response = find(&state, &viewer)
+async fn show(Extension(viewer): Extension<Arc<dyn Viewer>>) -> Response {
+    let response = find(&*viewer)
         .await
-        .map(|summary| page(&viewer, Section::Brokers, "Zones", body(&summary)));
-    html_response(&viewer, Section::Brokers, response)
+        .map(|summary| viewer.page(BROKERS, "Zones", body(&summary)));
+    viewer.respond(BROKERS, response)
 }
 
 fn body(summary: &Summary) -> Markup {

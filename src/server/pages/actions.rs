@@ -1,0 +1,82 @@
+//! Changes to the metadata that a service offers in the console.
+//!
+//! The service renders and validates the form. The console requires `Alter` on the cluster, and then submits, logs and audits the change.
+
+use futures_util::future::BoxFuture;
+use maud::Markup;
+
+use crate::Viewer;
+use crate::fields::Fields;
+use crate::response::PageError;
+use dohle_controller::command::Command;
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Action {
+    /// The action's name in paths and in the log.
+    pub slug: &'static str,
+    pub label: &'static str,
+    /// Shown after a success, with the object's name in place of `NAME`.
+    pub notice: &'static str,
+    /// The path of the section that offers the action and shows its result.
+    pub section: &'static str,
+    /// The object's type in the audit log.
+    pub resource_type: &'static str,
+    /// Whether the action creates its object. The form's title then has no name, and the audit log hides credentials in the object's URLs.
+    pub creates: bool,
+}
+
+/// A validated change.
+pub struct Change {
+    pub command: Command,
+    /// For the log. Must contain no secret.
+    pub details: String,
+}
+
+pub trait Actions: Sync {
+    fn list(&self) -> &'static [Action];
+
+    fn render<'a>(
+        &'a self,
+        action: &'a Action,
+        form: &'a dyn Form,
+    ) -> BoxFuture<'a, Result<Markup, PageError>>;
+
+    /// Validates a submitted form, and changes nothing.
+    fn prepare<'a>(
+        &'a self,
+        action: &'a Action,
+        form: &'a dyn Form,
+    ) -> BoxFuture<'a, Result<Change, PageError>>;
+}
+
+/// One request for an action. Every input shows the submitted value.
+pub trait Form: Sync {
+    fn viewer(&self) -> &dyn Viewer;
+
+    fn fields(&self) -> &Fields;
+
+    fn input(&self, field: &str, label: &str, hint: &str) -> Markup {
+        self.input_with(field, label, hint, "")
+    }
+
+    /// `initial` is the value until the form is submitted.
+    fn input_with(&self, field: &str, label: &str, hint: &str, initial: &str) -> Markup;
+
+    /// `choices` are pairs of a value and its label.
+    fn select(&self, field: &str, label: &str, choices: &[(&str, &str)]) -> Markup;
+
+    /// The input that `Fields::require_typed_name` checks.
+    fn typed_name(&self) -> Markup;
+
+    /// A form that applies the action.
+    fn post_form(&self, content: Markup) -> Markup;
+
+    /// A form that reloads the page with a preview.
+    fn preview_form(&self, inputs: Markup) -> Markup;
+
+    /// A form that applies the previewed change. `pins` are the fields that identify the previewed state.
+    fn confirmation(&self, pins: &[(&str, &str)], preview: Markup) -> Markup;
+
+    /// The error for a reason that may name any topic or group. Only a user who may describe all of them sees the reason.
+    fn conceal(&self, reason: String) -> PageError;
+}

@@ -1,0 +1,75 @@
+//! The interface through which a service adds pages to the web console, and the components of all pages.
+//!
+//! The service implements [`Pages`], and the console implements [`Viewer`], so neither depends on the other.
+
+pub mod actions;
+pub mod components;
+pub mod fields;
+pub mod findings;
+pub mod formats;
+pub mod response;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::response::Response;
+use maud::Markup;
+
+use actions::{Action, Actions};
+use dohle_client::Client;
+use dohle_net::http_access::Access;
+use dohle_net::http_caller::Caller;
+use dohle_node::Node;
+use response::PageError;
+
+/// The paths of the console's own sections in which services have pages.
+pub const TOPICS: &str = "/console/topics";
+pub const BROKERS: &str = "/console/brokers";
+
+/// A service's part of the console.
+pub trait Pages: Send + Sync {
+    /// The console authenticates these routes, and passes the user as `Extension<Arc<dyn Viewer>>`. Each handler must apply that user's ACLs.
+    fn page_routes(&self) -> Router;
+
+    fn navigation(&self) -> &'static [Entry];
+
+    fn actions(&self) -> Option<&dyn Actions> {
+        None
+    }
+}
+
+/// A link to a service's page. Entries that follow the same link are in the order of the console's list of services.
+pub struct Entry {
+    /// The path of the console's own link that this one follows: a section, a topic's tab such as `/options`, or `/console/memory` on the Brokers page.
+    pub after: &'static str,
+    pub label: &'static str,
+    /// The path of a tab is relative to its topic.
+    pub path: &'static str,
+}
+
+/// The user of one request, and the console as that user sees it. Sections and tabs are identified by their paths.
+pub trait Viewer: Send + Sync {
+    fn caller(&self) -> &Caller;
+
+    fn access(&self) -> &Access;
+
+    fn node(&self) -> Result<&Arc<Node>, PageError>;
+
+    /// This client is not subject to ACLs.
+    fn client(&self) -> Result<Arc<Client>, PageError>;
+
+    /// Fails unless the user may describe the cluster.
+    fn needs_cluster(&self) -> Result<(), PageError>;
+
+    fn page(&self, section: &'static str, title: &str, body: Markup) -> Markup;
+
+    /// Fails unless the topic exists and the user may describe it.
+    fn topic_page(&self, topic: &str, tab: &'static str, body: Markup)
+    -> Result<Markup, PageError>;
+
+    /// The page, or an error page.
+    fn respond(&self, section: &'static str, page: Result<Markup, PageError>) -> Response;
+
+    /// A link to the action's form for the object `name`. Empty unless the user may apply the action.
+    fn button(&self, action: &'static Action, name: &str) -> Markup;
+}
