@@ -15,12 +15,11 @@ mod memory;
 mod partition;
 mod retention;
 mod retention_hold;
+pub mod services;
 mod slow_replicas;
 mod snapshot;
 mod stalled_disk;
-mod tables;
-mod tiers;
-mod zones;
+pub mod tiers;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,11 +45,7 @@ pub use retention_hold::{expiries, is_retention_held, with_retention_hold};
 pub use slow_replicas::{slow_replicas, slow_replicas_in};
 pub use snapshot::{GroupSnapshot, Snapshot, snapshot};
 pub use stalled_disk::with_stalled_disks;
-pub use tables::tables;
-pub use tiers::{
-    offloading_topics, tier_problems, tier_problems_in, tier_problems_on, tier_usages,
-};
-pub use zones::{zone_problems, zones};
+pub use tiers::{offloading_topics, tier_usages};
 
 use crate::configs::TOPIC;
 use crate::{Client, ClientError, To};

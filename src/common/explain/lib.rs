@@ -73,7 +73,7 @@ impl fmt::Display for Finding {
 }
 
 /// Formats a list as `a`, `a and b` or `a, b and c`.
-fn listed(items: &[String]) -> String {
+pub fn listed(items: &[String]) -> String {
     match items {
         [] => String::new(),
         [one] => one.clone(),
@@ -82,7 +82,7 @@ fn listed(items: &[String]) -> String {
 }
 
 /// Formats a duration, such as `40 s`, `12 h` or `3 days`.
-fn span(ms: i64) -> String {
+pub fn span(ms: i64) -> String {
     const UNITS: [(i64, &str); 3] = [(86_400_000, "days"), (3_600_000, "h"), (60_000, "min")];
     // Use a unit only for values of at least 2, because "36 h" is more precise than "1 day".
     let unit = UNITS.iter().find(|(unit, _)| ms >= 2 * unit);
@@ -91,7 +91,7 @@ fn span(ms: i64) -> String {
 }
 
 /// Formats a size, such as `70 GiB` or `1.5 MiB`.
-fn bytes(count: u64) -> String {
+pub fn bytes(count: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     let unit = UNITS.iter().find(|(bits, _)| count >= 1 << bits);
     let Some((bits, name)) = unit else {

@@ -33,6 +33,13 @@ pub(crate) fn list(
     let links = ClusterLinks::default();
     let tiered = TieredStorage::default();
     let tables = Tables::new(registry.clone(), tiered.ownership());
+    let (tiered, zones) = (Arc::new(tiered), Arc::new(Zones::default()));
+    let pages: Vec<Arc<dyn dohle_pages::Pages>> = vec![
+        tiered.clone(),
+        zones.clone(),
+        Arc::new(links.clone()),
+        Arc::new(tables.clone()),
+    ];
     Services::new(vec![
         // First, so that every other service can write and flush until it has stopped.
         Arc::new(StorageThreads::default()),
@@ -61,8 +68,8 @@ pub(crate) fn list(
             handover::run(node.replicas.clone(), stop)
         })),
         Arc::new(SlowReplicas),
-        Arc::new(tiered),
-        Arc::new(Zones::default()),
+        tiered,
+        zones,
         Arc::new(links.clone()),
         Arc::new(Task(|node, stop| {
             txn_markers::run(node.txn_context.clone(), stop)
@@ -70,8 +77,7 @@ pub(crate) fn list(
         Arc::new(registry.clone()),
         Arc::new(tables.clone()),
         Arc::new(Console {
-            links,
-            tables,
+            pages: pages.into(),
             registry: registry.clone(),
         }),
         // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.

@@ -17,6 +17,7 @@ use maud::Markup;
 
 use actions::{Action, Actions};
 use dohle_client::Client;
+use dohle_explain::Finding;
 use dohle_net::http_access::Access;
 use dohle_net::http_caller::Caller;
 use dohle_node::Node;
@@ -29,9 +30,18 @@ pub const BROKERS: &str = "/console/brokers";
 /// A service's part of the console.
 pub trait Pages: Send + Sync {
     /// The console authenticates these routes, and passes the user as `Extension<Arc<dyn Viewer>>`. Each handler must apply that user's ACLs.
-    fn page_routes(&self) -> Router;
+    fn page_routes(&self) -> Router {
+        Router::new()
+    }
 
-    fn navigation(&self) -> &'static [Entry];
+    fn navigation(&self) -> &'static [Entry] {
+        &[]
+    }
+
+    /// Findings from this node's own state, which the overview shows without waiting for other brokers. The caller may describe the cluster.
+    fn local_findings(&self, _node: &Node, _caller: &Caller) -> Vec<Finding> {
+        Vec::new()
+    }
 
     fn actions(&self) -> Option<&dyn Actions> {
         None

@@ -97,11 +97,8 @@ pub fn disks(client: &Client) -> BoxFuture<'_, Result<Disks, ClientError>> {
 /// Like `disk::healthy_summary`, but also names the live brokers that did not report their disks.
 pub async fn disk_summary(client: &Client, dirs: &[DirFacts]) -> String {
     let mut summary = dohle_explain::disk::healthy_summary(dirs);
-    let tables = super::tables::tables(client, None).await;
-    for dir in dirs {
-        if let Some(usage) = dohle_explain::tables::disk_usage(&tables, dir.broker, &dir.path) {
-            summary += &format!("\n  {usage}");
-        }
+    for usage in super::services::disk_usage(client, dirs).await {
+        summary += &format!("\n  {usage}");
     }
     for broker in soon(client.live_brokers()).await.unwrap_or_default() {
         let id = broker.node_id.0;

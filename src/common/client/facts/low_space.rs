@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::services::{Inquiry, Target};
 use super::soon;
 use crate::{Client, To};
 use dohle_explain::Finding;
@@ -39,15 +40,11 @@ pub async fn with_low_space(
         }
     }
     if dirs.iter().any(DirFacts::is_full) {
-        let tables = super::tables::tables(client, None).await;
-        for dir in dirs.iter().filter(|dir| dir.is_full()) {
-            let usage = dohle_explain::tables::disk_usage(&tables, dir.broker, &dir.path);
-            last.extend(usage.map(|cause| Finding {
-                cause,
-                evidence: vec!["retention does not delete rows from tables".to_owned()],
-                next: "run `dohle tables list`, and drop unused tables".to_owned(),
-            }));
-        }
+        last.extend(
+            Inquiry::new(client, Target::FullDisks(dirs))
+                .findings()
+                .await,
+        );
     }
     first.into_iter().chain(findings).chain(last).collect()
 }

@@ -1,22 +1,25 @@
-//! Asks brokers for the sizes and problems of tiered partitions. Apache Kafka and earlier releases report none.
+//! Asks brokers for the sizes of tiered partitions. Apache Kafka and earlier releases report none.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join, join_all};
+use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 
 use super::{soon, topic_configs};
 use crate::{Client, To};
 use dohle_explain::disk::DirFacts;
-use dohle_explain::partition::PartitionFacts;
-use dohle_explain::tiers::{Problem, Query, Subject, TAG, Usages};
+use dohle_explain::tiers::{Query, Subject, TAG, Usages};
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// `None` selects all topics.
-type Topics = Option<BTreeSet<String>>;
+pub type Topics = Option<BTreeSet<String>>;
 
-async fn query_broker<T: DeserializeOwned>(client: &Client, to: To, query: &Query) -> Option<T> {
+pub async fn query_broker<T: DeserializeOwned>(
+    client: &Client,
+    to: To,
+    query: &Query,
+) -> Option<T> {
     let query = Bytes::from(serde_json::to_vec(query).ok()?);
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, query)]));
@@ -25,7 +28,7 @@ async fn query_broker<T: DeserializeOwned>(client: &Client, to: To, query: &Quer
 }
 
 /// Returns the tiered partitions in the metadata, and the brokers' responses about them. Without tiered partitions, it sends only one request.
-async fn query_brokers<T: DeserializeOwned>(
+pub async fn query_brokers<T: DeserializeOwned>(
     client: &Client,
     topics: Topics,
     subject: Subject,
@@ -39,7 +42,7 @@ async fn query_brokers<T: DeserializeOwned>(
     Some((usages, query_all(client, &query).await))
 }
 
-async fn query_all<T: DeserializeOwned>(client: &Client, query: &Query) -> Vec<T> {
+pub async fn query_all<T: DeserializeOwned>(client: &Client, query: &Query) -> Vec<T> {
     let brokers = soon(client.live_brokers()).await.unwrap_or_default();
     let mut requests = Vec::new();
     for broker in brokers {
@@ -51,16 +54,6 @@ async fn query_all<T: DeserializeOwned>(client: &Client, query: &Query) -> Vec<T
     }
     let responses = join_all(requests).await;
     responses.into_iter().flatten().collect()
-}
-
-/// Sends only one request to a cluster without a bucket.
-async fn backup_problems(client: &Client, topics: Topics) -> Vec<Problem> {
-    let subject = Subject::Backup;
-    let query = Query { subject, topics };
-    match query_broker::<Vec<Problem>>(client, To::Any, &query).await {
-        Some(_) => dohle_explain::tiers::backup_problems(query_all(client, &query).await, &query),
-        None => Vec::new(),
-    }
 }
 
 /// Has an entry for every partition of a tiered topic that the user may see.
@@ -75,37 +68,6 @@ pub fn tier_usages(client: &Client, topics: Topics) -> BoxFuture<'_, Usages> {
         }
         usages
     })
-}
-
-pub fn tier_problems(client: &Client, topics: Topics) -> BoxFuture<'_, Vec<Problem>> {
-    Box::pin(async move {
-        let tiers = query_brokers::<Vec<Problem>>(client, topics.clone(), Subject::Problems);
-        let (responses, backup) = join(tiers, backup_problems(client, topics)).await;
-        let (_, problems) = responses.unwrap_or_default();
-        problems.into_iter().flatten().chain(backup).collect()
-    })
-}
-
-/// The problems of one broker.
-pub fn tier_problems_on(client: &Client, broker: i32) -> BoxFuture<'_, Vec<Problem>> {
-    Box::pin(async move {
-        let mut problems = tier_problems(client, None).await;
-        problems.retain(|problem| problem.broker == broker);
-        problems
-    })
-}
-
-/// The problems of some partitions.
-pub async fn tier_problems_in(client: &Client, partitions: &[PartitionFacts]) -> Vec<Problem> {
-    let (mut topics, mut names) = (BTreeSet::new(), BTreeSet::new());
-    for facts in partitions {
-        let topic = facts.partition.topic.to_string();
-        names.insert((topic.clone(), facts.partition.partition.0));
-        topics.insert(topic);
-    }
-    let mut problems = tier_problems(client, Some(topics)).await;
-    problems.retain(|problem| names.contains(&(problem.topic.clone(), problem.partition)));
-    problems
 }
 
 pub(super) fn is_enabled(configs: &BTreeMap<String, String>, option: &str) -> bool {

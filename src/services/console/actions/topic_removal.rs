@@ -236,15 +236,13 @@ pub(super) async fn require_delete_policy(form: Form<'_>, verb: &str) -> Result<
     }
 }
 
-async fn table_warnings(form: Form<'_>) -> Result<Markup, PageError> {
+async fn service_warnings(form: Form<'_>) -> Result<Markup, PageError> {
     if form.action != Action::DeleteTopic {
         return Ok(html! {});
     }
     let client = form.client()?;
-    let tables = facts::tables(&client, Some(form.name())).await;
-    Ok(
-        html! { @for table in &tables { @if let Some(text) = table.deletion_warning() { (warning(&text)) } } },
-    )
+    let warnings = facts::services::deletion_warnings(&client, Some(form.name())).await;
+    Ok(html! { @for (_, text) in &warnings { (warning(text)) } })
 }
 
 pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
@@ -272,7 +270,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         0 => grouped(ranges.values().map(|(start, end)| end - start).sum::<i64>()),
         _ => "unknown".to_owned(),
     };
-    let tables = table_warnings(form).await?;
+    let of_services = service_warnings(form).await?;
     let consequence = match is_deletion {
         true => {
             "The topic, its records and the offsets that groups have committed for it are deleted permanently. A client may create the topic again if auto.create.topics.enable is set."
@@ -291,7 +289,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         (groups)
         (cluster.producers)
         (warning(consequence))
-        (tables)
+        (of_services)
         @if topic.is_mirrored() { (warning("This is a mirror topic of a cluster link. The source cluster's topic is not deleted.")) }
         @if name == dohle_registry::TOPIC { (warning("This topic stores the schemas of the schema registry. Records that were written with these schemas can no longer be decoded.")) }
         (form.typed_name())

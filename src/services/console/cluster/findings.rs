@@ -20,14 +20,14 @@ use crate::state::ConsoleState;
 use crate::topics::topic_routes::require_topic;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::facts;
+use dohle_client::facts::services::{Inquiry, Target};
 use dohle_controller::balance::drain_blockers::check_new_drain;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::PartitionState;
 use dohle_explain::broker::{self, BrokerFacts};
 use dohle_explain::damage::DamagedReplica;
 use dohle_explain::partition::{self, PartitionFacts};
-use dohle_explain::tiers::{self, Problem, Query, Subject};
-use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention, tables};
+use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
 use dohle_pages::components::segment;
 use dohle_pages::findings::shown;
 use dohle_pages::response::{PageError, json_response};
@@ -127,16 +127,10 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
     if let Some(own) = brokers.iter_mut().find(|facts| facts.id == node.id.0) {
         own.health = Some(node.health());
     }
-    let known = cluster::explain(&brokers, &partitions, Vec::new());
-    let query = Query {
-        subject: Subject::Problems,
-        topics: None,
-    };
-    let own = node.hooks.tier_monitor().map(|monitor| {
-        let backup = monitor.backup_problems(node, &query).unwrap_or_default();
-        [monitor.problems(node, &query), backup].concat()
-    });
-    let known = with_tiers(viewer, own.unwrap_or_default(), known);
+    let mut known = cluster::explain(&brokers, &partitions, Vec::new());
+    for pages in state.services.pages.iter() {
+        known.extend(pages.local_findings(node, viewer.caller()));
+    }
     part(&[], "Check the cluster for problems", &known)
 }
 
@@ -192,18 +186,14 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let findings = with_damage(viewer, damaged, findings);
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
-    let findings = facts::with_memory(
+    let mut findings = facts::with_memory(
         &client,
         &brokers,
         &|kind, name| viewer.may_describe_name(kind, name),
         findings,
     )
     .await;
-    let mut findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
-    let statuses = crate::tables::find(state, viewer, None).await?;
-    findings.extend(tables::explain(&statuses));
-    let is_visible = |topic: &str| viewer.may_describe(topic);
-    findings.extend(facts::zone_problems(&client, &brokers, &is_visible).await);
+    findings.extend(of_services(viewer, Target::Cluster(&brokers), Vec::new()).await?);
     let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
     let legacy = facts::legacy_clients_on(&client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
@@ -227,31 +217,29 @@ async fn explain(
             let (findings, all_clear) =
                 (broker::explain(&found), broker::healthy_summary(found.id));
             let findings = with_damage(viewer, damaged, findings);
-            let problems = facts::tier_problems_on(&client, found.id).await;
+            let target = Target::Broker(found.id);
             let found = [found];
             let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
             let mut findings = facts::with_stalled_disks(&client, &found, findings).await;
             findings.extend(facts::slow_replicas(&client, id.parse().ok()).await);
-            let findings = facts::with_memory(
+            let mut findings = facts::with_memory(
                 &client,
                 &found,
                 &|kind, name| viewer.may_describe_name(kind, name),
                 findings,
             )
             .await;
-            Ok(Answer::of(
-                with_tiers(viewer, problems, findings),
-                all_clear,
-            ))
+            findings.extend(of_services(viewer, target, Vec::new()).await?);
+            Ok(Answer::of(findings, all_clear))
         }
         ["disk"] => {
             viewer.needs_cluster()?;
             let (dirs, topics) = hide_topics(facts::disks(&client).await?, viewer);
             let tiered = facts::offloading_topics(&client, &dirs).await;
             let findings = disk::explain(&dirs, &topics, &tiered);
-            let findings = facts::with_low_space(&client, &[], &dirs, findings).await;
-            let findings = with_tiers(viewer, facts::tier_problems(&client, None).await, findings);
+            let mut findings = facts::with_low_space(&client, &[], &dirs, findings).await;
+            findings.extend(of_services(viewer, Target::Disks, Vec::new()).await?);
             Ok(Answer::of(
                 findings,
                 facts::disk_summary(&client, &dirs).await,
@@ -263,8 +251,7 @@ async fn explain(
                 return Err(PageError::Forbidden("DescribeConfigs"));
             }
             let found = facts::retention(&client, topic).await?;
-            let statuses = crate::tables::find(state, viewer, Some(*topic)).await?;
-            let mut findings = Vec::from_iter(tables::delayed_retention(&statuses));
+            let mut findings = of_services(viewer, Target::Retention(topic), Vec::new()).await?;
             findings.extend(retention::explain(&found));
             Ok(Answer::of(findings, retention::healthy_summary(topic)))
         }
@@ -322,12 +309,20 @@ fn with_damage(
     damage::explain(damaged, findings)
 }
 
-fn with_tiers(viewer: &Viewer, mut problems: Vec<Problem>, findings: Vec<Finding>) -> Vec<Finding> {
-    problems.retain(|problem| {
-        viewer.may_describe_cluster()
-            && (problem.topic.is_empty() || viewer.may_describe(&problem.topic))
-    });
-    tiers::explain(problems, findings)
+async fn of_services(
+    viewer: &Viewer,
+    target: Target<'_>,
+    others: Vec<Finding>,
+) -> Result<Vec<Finding>, PageError> {
+    let client = viewer.state().client()?;
+    let may =
+        |operation: Operation, kind: ResourceType, name: &str| viewer.may(operation, kind, name);
+    let inquiry = Inquiry {
+        client: &client,
+        target,
+        may: &may,
+    };
+    Ok(inquiry.findings_around(others).await)
 }
 
 /// Reports a lost quorum first, because metadata cannot change without a quorum, which makes the cluster look healthy.
@@ -351,15 +346,12 @@ async fn of_partitions(
     let findings = found.iter().flat_map(partition::explain).collect();
     let findings = facts::with_admin_only(&*state.client()?, findings).await;
     let damaged = facts::damage_in_partitions(&*state.client()?, &found).await;
-    let findings = with_damage(viewer, damaged, findings);
-    let problems = facts::tier_problems_in(&*state.client()?, &found).await;
-    let mut findings = with_tiers(viewer, problems, findings);
+    let mut findings = with_damage(viewer, damaged, findings);
+    let mut slow = Vec::new();
     if viewer.needs_cluster().is_ok() {
-        findings.extend(facts::slow_replicas_in(&*state.client()?, &found).await);
+        slow = facts::slow_replicas_in(&*state.client()?, &found).await;
     }
-    let topic = found.first().map(|facts| &*facts.partition.topic);
-    let statuses = crate::tables::find(state, viewer, topic).await?;
-    findings.extend(tables::explain(&statuses));
+    findings.extend(of_services(viewer, Target::Partitions(&found), slow).await?);
     Ok(Answer::of(
         behind_quorum(state, viewer, findings),
         partition::healthy_summary(target),

@@ -7,6 +7,7 @@ mod catalog;
 pub mod connection_check;
 mod engine;
 mod final_commit;
+mod findings;
 mod free_space;
 mod host;
 mod isolation;

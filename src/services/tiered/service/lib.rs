@@ -8,6 +8,7 @@ mod agenda;
 mod backup;
 mod catalog;
 mod chunks;
+mod findings;
 mod limiter;
 mod location;
 mod memory;

@@ -1,14 +1,15 @@
-//! Requests the brokers' reports on traffic between zones.
+//! Requests the brokers' reports on traffic between zones, for `dohle explain` and the console.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 
-use super::soon;
-use crate::{Client, ClientError, To};
+use dohle_client::facts::services::{Explainer, Inquiry, Target};
+use dohle_client::facts::soon;
+use dohle_client::{Client, ClientError, To};
 use dohle_explain::Finding;
-use dohle_explain::broker::{BrokerFacts, State};
+use dohle_explain::broker::State;
 use dohle_explain::zones::{Report, Summary, TAG, problems, summarize};
 use dohle_protocol::messages::DescribeClusterRequest;
 
@@ -16,7 +17,7 @@ use dohle_protocol::messages::DescribeClusterRequest;
 type Visibility<'a> = &'a (dyn Fn(&str) -> bool + Sync);
 
 /// The cost of all live brokers' traffic.
-pub fn zones<'a>(
+pub fn summary<'a>(
     client: &'a Client,
     is_visible: Visibility<'a>,
 ) -> BoxFuture<'a, Result<Summary, ClientError>> {
@@ -46,15 +47,23 @@ fn require_describe(authorized_operations: i32) -> Result<(), ClientError> {
     }
 }
 
-/// These findings belong last, because they affect only the cost.
-pub fn zone_problems<'a>(
-    client: &'a Client,
-    brokers: &[BrokerFacts],
-    is_visible: Visibility<'a>,
-) -> BoxFuture<'a, Vec<Finding>> {
-    let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
-    let ids = alive.map(|facts| facts.id).collect();
-    Box::pin(async move { problems(&query_brokers(client, ids, is_visible).await) })
+struct ZoneFindings;
+
+// These findings belong last, because they affect only the cost.
+dohle_client::explainer!(ZoneFindings, position 90);
+
+impl Explainer for ZoneFindings {
+    fn findings<'a>(&self, inquiry: Inquiry<'a>) -> BoxFuture<'a, Vec<Finding>> {
+        let Target::Cluster(brokers) = inquiry.target else {
+            return Box::pin(std::future::ready(Vec::new()));
+        };
+        let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
+        let ids = alive.map(|facts| facts.id).collect();
+        Box::pin(async move {
+            let is_visible = |topic: &str| inquiry.may_describe(topic);
+            problems(&query_brokers(inquiry.client, ids, &is_visible).await)
+        })
+    }
 }
 
 async fn query_brokers(client: &Client, ids: Vec<i32>, is_visible: Visibility<'_>) -> Vec<Report> {

@@ -2,6 +2,7 @@
 
 mod client_zones;
 mod failure;
+pub mod findings;
 mod hook;
 mod leased;
 pub mod metrics;

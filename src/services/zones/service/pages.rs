@@ -8,7 +8,6 @@ use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::Zones;
-use dohle_client::facts;
 use dohle_explain::zones::{Summary, dollars};
 use dohle_pages::components::{Tone, bytes, tile};
 use dohle_pages::response::{PageError, json_response};
@@ -35,7 +34,7 @@ async fn find(viewer: &dyn Viewer) -> Result<Summary, PageError> {
     let (client, is_visible) = (viewer.client()?, |topic: &str| {
         viewer.caller().may_describe_topic(topic)
     });
-    Ok(facts::zones(&client, &is_visible).await?)
+    Ok(crate::findings::summary(&client, &is_visible).await?)
 }
 
 async fn as_json(Extension(viewer): Extension<Arc<dyn Viewer>>) -> Response {

@@ -402,7 +402,7 @@ fn known(count: i64) -> Value {
 
 async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(), Failure> {
     let only_topic = topics.first().filter(|_| topics.len() == 1);
-    let tables = facts::tables(client, only_topic.map(String::as_str)).await;
+    let warnings = facts::services::deletion_warnings(client, only_topic.map(String::as_str)).await;
     let request = DeleteTopicsRequest::default()
         .with_topic_names(topics.iter().map(|name| topic_name(name)).collect())
         .with_timeout_ms(TIMEOUT_MS);
@@ -416,10 +416,8 @@ async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(
             Some(refusal) => failed.push(refusal.about(format!("topic {name}")).to_string()),
             None => {
                 println_line(&format!("deleted {name}"));
-                for table in tables.iter().filter(|table| table.topic == name) {
-                    if let Some(warning) = table.deletion_warning() {
-                        crate::terminal::print_error(&format!("warning: {warning}"));
-                    }
+                for (_, warning) in warnings.iter().filter(|(topic, _)| topic == name) {
+                    crate::terminal::print_error(&format!("warning: {warning}"));
                 }
             }
         }

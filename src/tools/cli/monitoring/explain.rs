@@ -4,10 +4,11 @@
 use clap::{Args, Subcommand};
 use dohle_client::Client;
 use dohle_client::facts;
+use dohle_client::facts::services::{Inquiry, Target};
 use dohle_explain::diagnostics::ClientActivity;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
-    tables, tiers, zones,
+    zones,
 };
 use serde_json::json;
 
@@ -133,8 +134,8 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let findings = facts::with_low_space(client, &found, &[], findings).await;
             let mut findings = facts::with_stalled_disks(client, &found, findings).await;
             findings.extend(facts::slow_replicas(client, Some(id)).await);
-            let findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
-            let findings = tiers::explain(facts::tier_problems_on(client, id).await, findings);
+            let mut findings = facts::with_memory(client, &found, &|_, _| true, findings).await;
+            findings.extend(Inquiry::new(client, Target::Broker(id)).findings().await);
             Ok(Answer::of(findings, broker::healthy_summary(id)))
         }),
         ExplainTarget::Disk => disks(context),
@@ -144,8 +145,11 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
             let found = facts::retention(client, &topic).await?;
             let mut findings = facts::with_retention_hold(client, Vec::new()).await;
             if findings.is_empty() {
-                let statuses = facts::tables(client, Some(&topic)).await;
-                findings.extend(tables::delayed_retention(&statuses));
+                findings.extend(
+                    Inquiry::new(client, Target::Retention(&topic))
+                        .findings()
+                        .await,
+                );
                 findings.extend(retention::explain(&found));
             }
             Ok(Answer::of(findings, retention::healthy_summary(&topic)))
@@ -179,8 +183,8 @@ fn disks(context: &ExplainContext<'_>) -> Result<(), String> {
         let tiered = facts::offloading_topics(client, &dirs).await;
         let findings = disk::explain(&dirs, &topics, &tiered);
         let findings = facts::with_low_space(client, &[], &dirs, findings).await;
-        let findings = facts::with_retention_hold(client, findings).await;
-        let findings = tiers::explain(facts::tier_problems(client, None).await, findings);
+        let mut findings = facts::with_retention_hold(client, findings).await;
+        findings.extend(Inquiry::new(client, Target::Disks).findings().await);
         Ok(Answer::of(
             findings,
             facts::disk_summary(client, &dirs).await,
@@ -220,7 +224,7 @@ fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
 fn zone_costs(context: &ExplainContext<'_>) -> Result<(), String> {
     let summary = context
         .cluster
-        .run(async |client| Ok(facts::zones(client, &|_| true).await?))?;
+        .run(async |client| Ok(dohle_zones::findings::summary(client, &|_| true).await?))?;
     if context.output.json {
         println_line(&json!(summary).to_string());
         return Ok(());
@@ -267,10 +271,12 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
     let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;
     let findings = facts::with_retention_hold(client, findings).await;
     let findings = facts::with_stalled_disks(client, &brokers, findings).await;
-    let findings = facts::with_memory(client, &brokers, &|_, _| true, findings).await;
-    let mut findings = tiers::explain(facts::tier_problems(client, None).await, findings);
-    findings.extend(tables::explain(&facts::tables(client, None).await));
-    findings.extend(facts::zone_problems(client, &brokers, &|_| true).await);
+    let mut findings = facts::with_memory(client, &brokers, &|_, _| true, findings).await;
+    findings.extend(
+        Inquiry::new(client, Target::Cluster(&brokers))
+            .findings()
+            .await,
+    );
     let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
     let legacy = facts::legacy_clients_on(client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
@@ -283,12 +289,13 @@ fn partitions(name: &str, context: &ExplainContext<'_>) -> Result<(), String> {
         findings.extend(facts::missing_replicas(client, Some(name)).await);
         findings.extend(facts::slow_replicas_in(client, &facts).await);
         let findings = facts::with_admin_only(client, findings).await;
-        let findings = damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
-        let mut findings = tiers::explain(facts::tier_problems_in(client, &facts).await, findings);
-        if let Some(first) = facts.first() {
-            let statuses = facts::tables(client, Some(&*first.partition.topic)).await;
-            findings.extend(tables::explain(&statuses));
-        }
+        let mut findings =
+            damage::explain(facts::damage_in_partitions(client, &facts).await, findings);
+        findings.extend(
+            Inquiry::new(client, Target::Partitions(&facts))
+                .findings()
+                .await,
+        );
         Ok(behind_quorum(client, findings, partition::healthy_summary(name)).await)
     })
 }

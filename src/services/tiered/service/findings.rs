@@ -1,0 +1,101 @@
+//! Adds the problems of tiered partitions and of the backup to `dohle explain` and to the console's overview.
+
+mod advice;
+
+use std::collections::BTreeSet;
+
+use futures_util::future::{BoxFuture, join};
+
+use crate::TieredStorage;
+use dohle_client::facts::services::{Explainer, Inquiry, Target};
+use dohle_client::facts::tiers::{Topics, query_all, query_broker, query_brokers};
+use dohle_client::{Client, To};
+use dohle_explain::Finding;
+use dohle_explain::partition::PartitionFacts;
+use dohle_explain::tiers::{Problem, Query, Subject};
+use dohle_net::http_caller::Caller;
+use dohle_node::Node;
+use dohle_pages::Pages;
+
+struct TierFindings;
+
+dohle_client::explainer!(TierFindings, position 10);
+
+impl Explainer for TierFindings {
+    fn findings<'a>(&self, inquiry: Inquiry<'a>) -> BoxFuture<'a, Vec<Finding>> {
+        Box::pin(async move {
+            let mut problems = match inquiry.target {
+                Target::Cluster(_) | Target::Disks => tier_problems(inquiry.client, None).await,
+                Target::Broker(id) => tier_problems_on(inquiry.client, id).await,
+                Target::Partitions(partitions) => {
+                    tier_problems_in(inquiry.client, partitions).await
+                }
+                Target::FullDisks(_) | Target::Retention(_) => Vec::new(),
+            };
+            problems.retain(|problem| {
+                inquiry.may_describe_cluster()
+                    && (problem.topic.is_empty() || inquiry.may_describe(&problem.topic))
+            });
+            advice::explain(problems)
+        })
+    }
+}
+
+impl Pages for TieredStorage {
+    fn local_findings(&self, node: &Node, caller: &Caller) -> Vec<Finding> {
+        let Some(monitor) = node.hooks.tier_monitor() else {
+            return Vec::new();
+        };
+        let query = Query {
+            subject: Subject::Problems,
+            topics: None,
+        };
+        let mut problems = monitor.problems(node, &query);
+        problems.extend(monitor.backup_problems(node, &query).unwrap_or_default());
+        problems.retain(|problem| {
+            problem.topic.is_empty() || caller.may_describe_topic(&problem.topic)
+        });
+        advice::explain(problems)
+    }
+}
+
+/// Sends only one request to a cluster without a bucket.
+async fn backup_problems(client: &Client, topics: Topics) -> Vec<Problem> {
+    let subject = Subject::Backup;
+    let query = Query { subject, topics };
+    match query_broker::<Vec<Problem>>(client, To::Any, &query).await {
+        Some(_) => advice::backup_problems(query_all(client, &query).await, &query),
+        None => Vec::new(),
+    }
+}
+
+fn tier_problems(client: &Client, topics: Topics) -> BoxFuture<'_, Vec<Problem>> {
+    Box::pin(async move {
+        let tiers = query_brokers::<Vec<Problem>>(client, topics.clone(), Subject::Problems);
+        let (responses, backup) = join(tiers, backup_problems(client, topics)).await;
+        let (_, problems) = responses.unwrap_or_default();
+        problems.into_iter().flatten().chain(backup).collect()
+    })
+}
+
+/// The problems of one broker.
+fn tier_problems_on(client: &Client, broker: i32) -> BoxFuture<'_, Vec<Problem>> {
+    Box::pin(async move {
+        let mut problems = tier_problems(client, None).await;
+        problems.retain(|problem| problem.broker == broker);
+        problems
+    })
+}
+
+/// The problems of some partitions.
+async fn tier_problems_in(client: &Client, partitions: &[PartitionFacts]) -> Vec<Problem> {
+    let (mut topics, mut names) = (BTreeSet::new(), BTreeSet::new());
+    for facts in partitions {
+        let topic = facts.partition.topic.to_string();
+        names.insert((topic.clone(), facts.partition.partition.0));
+        topics.insert(topic);
+    }
+    let mut problems = tier_problems(client, Some(topics)).await;
+    problems.retain(|problem| names.contains(&(problem.topic.clone(), problem.partition)));
+    problems
+}
