@@ -7,12 +7,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use aws_lc_rs::hkdf::{Algorithm, HKDF_SHA256, HKDF_SHA384, KeyType, Prk};
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{TcpTlsTx, TcpUlp, TlsCryptoInfo};
 use parking_lot::Mutex;
-use ring::hkdf::{Algorithm, HKDF_SHA256, HKDF_SHA384, KeyType, Prk};
 use rustls::{CipherSuite, KeyLog, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
@@ -163,10 +163,8 @@ fn split(iv: [u8; 12]) -> Option<([u8; 4], [u8; 8])> {
 mod tests {
     use super::*;
 
-    fn bytes(hex: &str) -> Vec<u8> {
-        hex.split_whitespace()
-            .map(|byte| u8::from_str_radix(byte, 16).unwrap())
-            .collect()
+    fn bytes(text: &str) -> Vec<u8> {
+        hex::decode(text.replace(' ', "")).unwrap()
     }
 
     /// The keys of RFC 8448, 3: a simple 1-RTT handshake.
