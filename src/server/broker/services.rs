@@ -76,10 +76,7 @@ pub(crate) fn list(
         })),
         Arc::new(registry.clone()),
         Arc::new(tables.clone()),
-        Arc::new(Console {
-            pages: pages.into(),
-            registry: registry.clone(),
-        }),
+        Arc::new(Console::new(registry.clone(), pages)),
         // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.
         listeners,
     ])

@@ -46,8 +46,8 @@ use topics::{topic_activity, topic_list, topic_routes};
 #[derive(Clone)]
 pub struct Console {
     /// Decodes records, and serves the Schemas section.
-    pub registry: SchemaRegistry,
-    pub pages: Arc<[Arc<dyn Pages>]>,
+    registry: SchemaRegistry,
+    pages: Arc<[Arc<dyn Pages>]>,
 }
 
 impl Service for Console {
@@ -57,6 +57,11 @@ impl Service for Console {
 }
 
 impl Console {
+    pub fn new(registry: SchemaRegistry, pages: Vec<Arc<dyn Pages>>) -> Self {
+        let pages = pages.into();
+        Self { registry, pages }
+    }
+
     pub fn http_routes(&self, http: &HttpState) -> Routes {
         let state = ConsoleState::new(http, self.clone());
         // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.

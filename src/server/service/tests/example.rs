@@ -1,4 +1,7 @@
-//! A small service that freezes topics, as an example of metadata records, peer requests, options and hooks. No other crate knows it.
+//! A small service that freezes topics, as an example of metadata records, peer requests, options, metrics, findings and hooks. No other
+//! crate knows it. `pages` has its part of the console.
+
+mod pages;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -10,12 +13,16 @@ use serde::{Deserialize, Serialize};
 use super::*;
 use crate::records::{self, OpaqueRecord, ServiceRecord};
 use dohle_audit_events::Event;
-use dohle_base::config::Valid::AtLeast;
+use dohle_base::config::Valid::{Any, AtLeast};
 use dohle_base::config::broker::validate_overrides;
 use dohle_base::config::service_options::{Violation, require};
-use dohle_base::config::{self, ConfigOverrides};
+use dohle_base::config::service_topic_options::Handling;
+use dohle_base::config::{self, ConfigOverrides, InvalidConfig};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TimestampMs};
+use dohle_client::facts::services::{Explainer, Inquiry, Target};
+use dohle_client::{Client, ClientOptions};
+use dohle_explain::Finding;
 use dohle_log::TimestampOffset;
 use dohle_node::hooks::{AppendHook, Batch, EventHook, Rejection, Verdict};
 use dohle_node::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
@@ -39,6 +46,57 @@ fn check_wait(config: &BrokerConfig) -> Result<(), Violation> {
         "freezer.max.wait.ms",
         "must not exceed request.timeout.ms",
     )
+}
+
+dohle_base::topic_options! {
+    struct FreezerTopicOptions {
+        enable: bool = "freezer.enable" "false" Any, None, "Whether the topic can be frozen.";
+    }
+    with Handling {
+        title: "frozen topics",
+        position: 100,
+        metadata_format: 1,
+        is_mirrored: false,
+        audits_values: true,
+    };
+    requires check_retention;
+}
+
+fn check_retention(overrides: &ConfigOverrides) -> Result<(), InvalidConfig> {
+    let is_kept = overrides
+        .get("retention.ms")
+        .is_some_and(|value| value.as_str() == "-1");
+    match is_kept || !FreezerTopicOptions::of(overrides).enable {
+        true => Ok(()),
+        false => Err(InvalidConfig::value(
+            "freezer.enable",
+            "true",
+            "Requires retention.ms=-1",
+        )),
+    }
+}
+
+dohle_base::service_metrics! {
+    after BUILD_INFO, position 100;
+    EVENTS: Counter "dohle_freezer_events_total" [] "Events that the freezer has received";
+}
+
+struct FreezerFindings;
+
+dohle_client::explainer!(FreezerFindings, position 100);
+
+impl Explainer for FreezerFindings {
+    /// A real service would request its facts with `inquiry.client`.
+    fn findings<'a>(&self, inquiry: Inquiry<'a>) -> BoxFuture<'a, Vec<Finding>> {
+        Box::pin(std::future::ready(match inquiry.target {
+            Target::Retention(topic) if inquiry.may_describe(topic) => vec![Finding {
+                cause: format!("{topic} may be frozen"),
+                evidence: Vec::new(),
+                next: "check the option freezer.enable".to_owned(),
+            }],
+            _ => Vec::new(),
+        }))
+    }
 }
 
 #[derive(Debug, PartialEq, minicbor::Encode, minicbor::Decode)]
@@ -90,6 +148,10 @@ impl Service for Freezer {
         context.serve_remote_reads(Arc::new(EmptyTier(Arc::clone(&context.config))));
         Ok(Stop::default())
     }
+
+    fn collect(&self, _: &Node, samples: &mut Samples) {
+        samples.push(EVENTS, &[], self.0.events.load(Ordering::Relaxed) as f64);
+    }
 }
 
 impl PeerHandler for State {
@@ -111,9 +173,8 @@ impl PeerHandler for State {
 impl AppendHook for State {
     type Options = ();
 
-    /// Only a topic that is never truncated can be frozen.
     fn options(&self, topic_configs: &ConfigOverrides) -> Option<()> {
-        (topic_configs.get("retention.ms")?.as_str() == "-1").then_some(())
+        FreezerTopicOptions::of(topic_configs).enable.then_some(())
     }
 
     fn check(self: Arc<Self>, node: Arc<Node>, batch: Batch<()>) -> BoxFuture<'static, Verdict> {
@@ -187,7 +248,7 @@ async fn a_peer_request_writes_a_record_that_an_append_hook_reads() {
     assert_eq!(stale.unwrap_err().error, ErrorCode::InvalidUpdateVersion);
 
     assert!(node.hooks.append_checks(&ConfigOverrides::new()).is_none());
-    let configs = ConfigOverrides::from([("retention.ms", "-1")]);
+    let configs = ConfigOverrides::from([("freezer.enable", "true")]);
     let (checks, records) = (node.hooks.append_checks(&configs).unwrap(), Bytes::new());
     assert!(checks.run(&node, &"b".into(), &records).await.is_ok());
     let rejection = checks.run(&node, &"a".into(), &records).await.unwrap_err();
@@ -262,4 +323,57 @@ fn the_option_of_a_service_is_validated_like_any_other() {
         let changed = validate_overrides(&BrokerConfig::default(), &overrides, false);
         assert!(changed.unwrap_err().to_string().contains(reason));
     }
+}
+
+#[test]
+fn the_topic_option_of_a_service_is_validated_and_described() {
+    for (value, reason) in [
+        ("yes", "either true or false"),
+        ("true", "Requires retention.ms"),
+    ] {
+        let error = config::topic::validate(&[("freezer.enable", value)].into()).unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+    let described = |overrides: &ConfigOverrides| {
+        let mut entries = config::describe::topic(&BrokerConfig::default(), overrides).into_iter();
+        entries.find(|entry| entry.name == "freezer.enable")?.value
+    };
+    let valid = ConfigOverrides::from([("freezer.enable", "True"), ("retention.ms", "-1")]);
+    config::topic::validate(&valid).unwrap();
+    assert_eq!(described(&valid).unwrap(), "true");
+    assert_eq!(described(&ConfigOverrides::new()), None);
+    assert!(config::reference::reference().contains("#   freezer.enable: "));
+}
+
+#[test]
+fn the_topic_option_of_an_absent_service_is_rejected() {
+    let error = config::topic::validate(&[("iceberg.enable", "true")].into()).unwrap_err();
+    assert!(matches!(error, InvalidConfig::UnknownTopicOption(_)));
+}
+
+#[tokio::test]
+async fn the_metric_of_a_service_is_scraped_and_documented() {
+    let (Context { node, .. }, _services, _) = start(&[]).await;
+    assert!(
+        node.metrics
+            .render()
+            .contains("\ndohle_freezer_events_total 0\n")
+    );
+    assert_eq!(dohle_base::metrics::service_metrics::all()[1], EVENTS);
+}
+
+#[tokio::test]
+async fn the_finding_of_a_service_follows_the_permissions_of_its_reader() {
+    let options = ClientOptions {
+        bootstrap: Vec::new(),
+        ..ClientOptions::default()
+    };
+    let client = Client::new(options, None);
+    let inquiry = Inquiry::new(&client, Target::Retention("a"));
+    assert_eq!(inquiry.findings().await[0].cause, "a may be frozen");
+    let denied = Inquiry {
+        may: &|_, _, _| false,
+        ..inquiry
+    };
+    assert!(denied.findings().await.is_empty());
 }
