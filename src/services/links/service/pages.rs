@@ -122,7 +122,7 @@ async fn list(
                 @for link in &links { (link_section(&*viewer, link)) }
             }
         };
-        viewer.page( SECTION, "Cluster links", body)
+        viewer.page(SECTION, "Cluster links", body)
     });
     viewer.respond(SECTION, result)
 }

@@ -96,6 +96,10 @@ impl Users for NoLogins {
         false
     }
 
+    fn are_asked_here(&self) -> bool {
+        false
+    }
+
     fn allow(&self, _: &Principal, _: IpAddr, _: Operation) -> bool {
         true
     }
