@@ -4,11 +4,11 @@ use dohle::Embedded;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_broker::Broker;
 use dohle_client::{NewRecord, Producer, ProducerOptions};
-use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics};
+use dohle_controller::command::{ConfigEntry, CreatableTopic};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record::Header;
 use dohle_protocol::record_batch::BatchBuilder;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use dohle_testkit::{http, wait};
 
 use crate::TestNode;
 use crate::http_names::create;
@@ -55,11 +55,7 @@ async fn every_broker_serves_the_writes_of_the_others_and_validates_records() {
         name: "confluent.value.schema.validation".into(),
         value: Some("true".into()),
     });
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
-    broker(1).node.submit(command).await.unwrap();
+    crate::create_topics(broker(1), vec![topic]).await;
     let client = broker(1).node.client().unwrap();
     for (value, is_valid) in [
         (Some(&b"\0\0\0\0\x01\x02"[..]), true),
@@ -152,14 +148,10 @@ async fn validating(subject: &str, schema: &str, options: &[(&str, &str)]) -> Te
             value: Some((*value).into()),
         });
     }
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
-    broker.node.submit(command).await.unwrap();
+    crate::create_topics(&broker, vec![topic]).await;
     // Waits for the leader with a batch that is never appended.
     for _ in 0..600 {
-        if error_of(&broker, &[&b"text"[..]]).await == INVALID_RECORD {
+        if error_of(&broker, &[&b"text"[..]]) == INVALID_RECORD {
             return broker;
         }
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -175,10 +167,8 @@ fn batch(compression: Compression, values: &[&[u8]]) -> BatchBuilder {
     batch
 }
 
-async fn error_of(broker: &TestNode, values: &[&[u8]]) -> i16 {
-    produce_batch(broker, "t", &batch(Compression::None, values))
-        .await
-        .0
+fn error_of(broker: &TestNode, values: &[&[u8]]) -> i16 {
+    produce_batch(broker, "t", &batch(Compression::None, values)).0
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -191,7 +181,7 @@ async fn compressed_batches_guids_and_payloads_are_validated() {
         Compression::Zstd,
     ] {
         for (last, code) in [(ONE, 0), (&ONE[..5], INVALID_RECORD)] {
-            let (found, _) = produce_batch(&broker, "t", &batch(compression, &[ONE, last])).await;
+            let (found, _) = produce_batch(&broker, "t", &batch(compression, &[ONE, last]));
             assert_eq!(found, code, "{compression:?}");
         }
     }
@@ -204,7 +194,7 @@ async fn compressed_batches_guids_and_payloads_are_validated() {
         };
         let mut batch = batch(Compression::None, &[]);
         batch.append(TimestampMs(1), None, Some(&ONE[5..]), &[header]);
-        assert_eq!(produce_batch(&broker, "t", &batch).await.0, code);
+        assert_eq!(produce_batch(&broker, "t", &batch).0, code);
     }
 }
 
@@ -217,10 +207,10 @@ async fn record_name_strategies_need_the_full_name_of_a_message() {
     ] {
         let options = [("confluent.value.subject.name.strategy", strategy)];
         let broker = validating(&format!("{prefix}shopping.B"), schema, &options).await;
-        assert_eq!(error_of(&broker, &[ONE]).await, INVALID_RECORD);
+        assert_eq!(error_of(&broker, &[ONE]), INVALID_RECORD);
         let register = format!("POST /subjects/{prefix}shop.B/versions");
         expect(&broker, &register, schema, r#""id":1"#).await;
-        assert_eq!(error_of(&broker, &[ONE]).await, 0);
+        assert_eq!(error_of(&broker, &[ONE]), 0);
     }
 }
 
@@ -235,7 +225,7 @@ async fn a_rejected_batch_does_not_use_its_sequence_numbers() {
     ] {
         let batch =
             batch(Compression::None, &[value]).producer(ProducerId(7), ProducerEpoch(0), sequence);
-        assert_eq!(produce_batch(&broker, "t", &batch).await, expected);
+        assert_eq!(produce_batch(&broker, "t", &batch), expected);
     }
 }
 
@@ -245,32 +235,21 @@ async fn a_batch_of_costly_values_is_rejected() {
     let broker = validating("t-value", schema, &[PAYLOADS]).await;
     // An array of 2^20 nulls.
     let value: &[u8] = b"\0\0\0\0\x01\x80\x80\x80\x01\0";
-    assert_eq!(error_of(&broker, &[value]).await, 0);
-    assert_eq!(
-        error_of(&broker, &vec![value; 40_000]).await,
-        INVALID_RECORD
-    );
+    assert_eq!(error_of(&broker, &[value]), 0);
+    assert_eq!(error_of(&broker, &vec![value; 40_000]), INVALID_RECORD);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_second_port_serves_only_the_registry() {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = free.local_addr().unwrap().to_string();
-    drop(free);
+#[test]
+fn the_second_port_serves_only_the_registry() {
+    let address = crate::process::free_address();
     let _broker = TestNode::start(&[("schema.registry.listen", address.as_str())]);
     for (path, status) in [
         ("/subjects", "200"),
         ("/metrics", "404"),
         ("/console", "404"),
     ] {
-        let mut stream = tokio::net::TcpStream::connect(address.as_str())
-            .await
-            .unwrap();
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await.unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).await.unwrap();
+        let request = http::encode(&format!("GET {path}"), "", "");
+        let response = http::exchange(&address, &request, wait::SOON).unwrap();
         assert_eq!(response.split(' ').nth(1), Some(status), "{response}");
     }
 }
@@ -293,7 +272,7 @@ async fn the_log_still_checks_validated_batches() {
         let mut batch = batch(Compression::Lz4, &[]);
         batch.append(TimestampMs(1), Some(&b"first"[..]), Some(ONE), &[]);
         batch.append(TimestampMs(timestamp), key, Some(value), &[]);
-        let (code, _) = produce_batch(&broker, "t", &batch).await;
+        let (code, _) = produce_batch(&broker, "t", &batch);
         assert_eq!(code == 0, is_accepted, "{timestamp} {key:?} {value:?}");
     }
 }

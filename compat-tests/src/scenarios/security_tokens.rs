@@ -8,6 +8,7 @@ use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use super::Test;
@@ -16,7 +17,7 @@ use super::security_changes::{LANGUAGES, each};
 use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
-use crate::{paths, tools, wait};
+use crate::{paths, tools};
 
 const TOKENS: &str = "org.apache.kafka.tools.DelegationTokenCommand";
 const AUTHORIZER: &str =

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::node::{CrashRemains, SimNode, SimRecord};
 use super::producer::producer_of;
+use crate::runner::count;
 use dohle_base::types::{LeaderEpoch, TopicId};
 
 /// A record, identified by the number in its value.
@@ -129,6 +130,9 @@ impl History {
         if high_watermark < node.shown && (self.is_lossy(topic) || node.is_damaged) {
             node.shown = high_watermark;
         }
+        if high_watermark == node.shown {
+            return Ok(());
+        }
         if high_watermark < node.shown {
             return Err(format!(
                 "the high watermark of node {} went from {} back to {high_watermark}",
@@ -164,6 +168,7 @@ impl History {
 
     /// The final check after all nodes have recovered: the replicas are complete and identical.
     pub(super) fn judge(&self, topic: TopicId, replicas: &[&SimNode]) -> Result<(), String> {
+        count("acknowledged", self.acknowledged.len() as u64);
         let start = self.start(topic);
         let logs: Vec<BTreeMap<i64, Value>> = replicas
             .iter()
