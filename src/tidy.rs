@@ -3,6 +3,8 @@
 //!
 //! The checks read the sources as text. Every exception to a rule is listed here, by name and with a reason.
 
+mod dependencies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -211,12 +213,12 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
-/// `tools/cli/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+/// `tools/command/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
     const WRITERS: [&str; 4] = [
         "services/audit/service/stream.rs",
-        "tools/cli/terminal.rs",
+        "tools/command/terminal.rs",
         "common/base/logging.rs",
         "tidy.rs",
     ];
@@ -241,7 +243,7 @@ fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
         }
     }
     report(
-        "print with the functions of `tools/cli/terminal.rs`",
+        "print with the functions of `tools/command/terminal.rs`",
         broken,
     );
 }

@@ -20,7 +20,7 @@ def help_pages(binary: Path | str, words: tuple[str, ...] = ()) -> Iterator[tupl
 
 def commands(binary: Path) -> set[str]:
     hidden = re.findall(r"#\[command\(hide = true\)\]\s+(\w+)", (SOURCES / "tools/cli/lib.rs").read_text())
-    tools = re.findall(r'^    "(kafka-[a-z-]+)" \w+,', (SOURCES / "tools/cli/kafka.rs").read_text(), re.MULTILINE)
+    tools = re.findall(r'^    "(kafka-[a-z-]+)" \w+,', (SOURCES / "tools/kafka_tools/lib.rs").read_text(), re.MULTILINE)
     listed = [command for command, _ in help_pages(binary)]
     assert hidden and tools and len(listed) > 80, "the commands are declared in a new way; update inventory.py"
     return {*listed, *tools, *("dohle " + re.sub(r"\B([A-Z])", r"-\1", name).lower() for name in hidden)}

@@ -1,5 +1,6 @@
 //! `dohle::config` of release 0.1.
 
+pub use dohle_assembly::released::BROKER_OPTIONS;
 pub use dohle_base::config::load::load;
 pub use dohle_base::config::{
     AuthorizerClass, BrokerConfig, BrokerOptions, CleanupPolicy, ClientAuth, CompressionType,
@@ -10,7 +11,6 @@ pub use dohle_base::config::{
     TopicPattern, Unit, UpdateMode, Valid, client_options, examine, follows, option_of_listener,
     warnings as doubts,
 };
-pub use dohle_broker::released::BROKER_OPTIONS;
 
 pub mod broker {
     pub use dohle_base::config::broker::{

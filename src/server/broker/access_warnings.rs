@@ -218,7 +218,7 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
 }
 
 fn unused_console_password(config: &BrokerConfig) -> Option<String> {
-    dohle_console::LoginOptions::of(config).console_password?;
+    config.get("console.password")?;
     let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
         protocol.has_sasl()
             || (protocol.has_tls()

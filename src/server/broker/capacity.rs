@@ -56,7 +56,7 @@ fn startup_limit_bytes(config: &BrokerConfig) -> u64 {
 }
 
 /// Fails if the broker could not open all partitions of an import or a restore. `topics` has their names and partition counts.
-pub(crate) fn check_import<'a>(
+pub fn check_import<'a>(
     config: &BrokerConfig,
     topics: impl Iterator<Item = (&'a str, usize)>,
 ) -> Result<(), String> {

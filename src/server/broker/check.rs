@@ -5,23 +5,19 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
-use std::path::Path;
 
 use super::security;
 use super::{BrokerError, ZabPeerError};
 use crate::access_warnings::startup_warnings;
 use crate::listeners::registered_host;
-use dohle_audit::options::AuditOptions;
 use dohle_base::config::broker::absolute;
 use dohle_base::config::{BrokerConfig, PAGES, SecurityProtocol, declared_topics};
-use dohle_base::disk::log_dir::META_PROPERTIES;
 use dohle_base::types::NodeId;
 use dohle_host::wall_clock;
 use dohle_log::ZAB_DIR;
 use dohle_metadata_driver::zab_link::{LinkError, LinkOptions};
 use dohle_metadata_driver::zab_settings;
 use dohle_net::tls;
-use dohle_registry::options::RegistryOptions;
 use dohle_security::{certificate, names};
 use dohle_zab::founding::{are_strangers, can_be_alone};
 use dohle_zab_log::newest_voters;
@@ -37,7 +33,8 @@ pub struct Findings {
     pub warnings: Vec<String>,
 }
 
-pub fn examine(config: &BrokerConfig) -> Findings {
+/// `service_faults` are the results of the services' own checks.
+pub fn examine(config: &BrokerConfig, service_faults: Vec<String>) -> Findings {
     let mut found = Findings {
         warnings: startup_warnings(config),
         ..Findings::default()
@@ -84,9 +81,7 @@ pub fn examine(config: &BrokerConfig) -> Findings {
             .extend(crate::temporary_dirs::warnings(config)),
         Err(fault) => found.faults.push(fault),
     }
-    found.faults.extend(audit_file_fault(config));
-    let tables = dohle_iceberg::options::check(config).err();
-    found.faults.extend(tables.map(|error| error.to_string()));
+    found.faults.extend(service_faults);
     found.warnings.extend(declared_topic_warnings(config));
     addresses(config, &mut found);
     let before = found.faults.len();
@@ -95,54 +90,6 @@ pub fn examine(config: &BrokerConfig) -> Findings {
         voters(config, &mut found);
     }
     found
-}
-
-/// Does not create the file, because the check may run as another user than the node.
-fn audit_file_fault(config: &BrokerConfig) -> Option<String> {
-    let path = AuditOptions::of(config).audit_log_file?;
-    if dohle_audit::is_standard_stream(&path) {
-        return None;
-    }
-    if let Some(error) = audit_file_in_new_log_dir(config) {
-        return Some(error.to_string());
-    }
-    if path.exists() && !path.is_file() {
-        return Some(format!(
-            "audit.log.file: {} is not a regular file: choose a file, or set audit.log.topic.enable",
-            path.display()
-        ));
-    }
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty())?;
-    let is_missing = matches!(dir.try_exists(), Ok(false));
-    is_missing.then(|| {
-        format!(
-            "audit.log.file: the directory {} does not exist: create it",
-            dir.display()
-        )
-    })
-}
-
-/// Returns an error if the audit file is in a new log directory. The file is created before the log directories are opened, and a new log directory
-/// must be empty.
-pub(crate) fn audit_file_in_new_log_dir(config: &BrokerConfig) -> Option<BrokerError> {
-    let path = AuditOptions::of(config).audit_log_file?;
-    if config.log_dirs_allow_other_files || dohle_audit::is_standard_stream(&path) {
-        return None;
-    }
-    let resolve = |dir: &Path| dir.canonicalize().unwrap_or_else(|_| absolute(dir));
-    let parent = resolve(absolute(&path).parent()?);
-    let log_dir = config.log_dirs.iter().find(|dir| {
-        let is_new = matches!(dir.join(META_PROPERTIES).try_exists(), Ok(false));
-        is_new && parent.starts_with(resolve(dir.as_path()))
-    })?;
-    Some(BrokerError::Address {
-        key: "audit.log.file",
-        address: path.display().to_string(),
-        reason: format!(
-            "is inside the new log directory {}, which must be empty: choose a file outside log.dirs",
-            log_dir.display()
-        ),
-    })
 }
 
 /// Warns about declared topics that a single node cannot create. These are not errors, because other brokers may join a node that is the only voter.
@@ -173,7 +120,7 @@ fn addresses(config: &BrokerConfig, found: &mut Findings) {
     let mut all: Vec<(&str, String, u16)> = clients
         .map(|client| ("listeners", client.host.clone(), client.port))
         .collect();
-    let registry = &RegistryOptions::of(config).schema_registry_listen;
+    let registry = &crate::registry_address(config);
     for (option, address) in [
         ("http.listen", &config.http_listen),
         ("schema.registry.listen", registry),
@@ -362,37 +309,6 @@ mod tests {
     use dohle_zab_log::ZabLog;
 
     #[test]
-    fn an_unusable_audit_file_is_a_fault() {
-        let dir = tempfile::tempdir().unwrap();
-        let fault = |name: &str| {
-            let option = format!("audit.log.file={}", dir.path().join(name).display());
-            audit_file_fault(&load(None, &[option]).unwrap())
-        };
-        assert_eq!(fault("audit.log"), None);
-        assert!(fault("missing/a.log").unwrap().contains("does not exist"));
-        assert!(fault("/dev/null").unwrap().contains("not a regular file"));
-        assert_eq!(fault("/dev/stdout"), None);
-    }
-
-    #[test]
-    fn an_audit_file_in_a_new_log_directory_is_a_fault() {
-        let dir = tempfile::tempdir().unwrap();
-        let data = dir.path().join("data");
-        std::fs::create_dir(&data).unwrap();
-        let fault = |name: &str| {
-            let options = [
-                format!("log.dirs={}", data.display()),
-                format!("audit.log.file={}", dir.path().join(name).display()),
-            ];
-            audit_file_fault(&load(None, &options).unwrap())
-        };
-        assert!(fault("data/a.log").unwrap().contains("outside log.dirs"));
-        assert_eq!(fault("data/../a.log"), None);
-        std::fs::write(data.join(META_PROPERTIES), "").unwrap();
-        assert_eq!(fault("data/a.log"), None);
-    }
-
-    #[test]
     fn a_single_broker_is_warned_about_replicated_topics() {
         for (options, expected) in [
             (&["create.topics=a:1:1,b:1:3"][..], 1),
@@ -462,7 +378,7 @@ mod tests {
         for (option, value) in set {
             config.set_static(option, value, Origin::File).unwrap();
         }
-        examine(&config)
+        examine(&config, Vec::new())
     }
 
     #[test]

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::import::access::first_error;
+use crate::access_errors::first_error;
 use changes::Action;
 pub use changes::preview_declared_access;
 use declaration::Declaration;

@@ -12,8 +12,6 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use dohle_api::APIS;
-use dohle_audit::AuditLog;
-use dohle_audit::options::AuditOptions;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig};
 use dohle_base::logging::LogLevels;
 use dohle_base::memory::{self, Purpose};
@@ -27,43 +25,43 @@ use dohle_node::Node;
 use dohle_node::hooks::faults::FaultHook;
 use dohle_node::monitoring::readiness::{Phase, Readiness};
 use dohle_partition_driver::storage::descriptor_budget::FileShares;
-use dohle_registry::SchemaRegistry;
-use dohle_registry::options::RegistryOptions;
 use dohle_service::Stop;
 
 mod absent_brokers;
+mod absent_services;
+pub mod access_errors;
 pub mod access_syntax;
 mod access_warnings;
-mod bucket_check;
 mod capacity;
 mod certificate_names;
 mod check;
 mod declared_access;
 mod declared_topics;
-pub mod import;
 mod kill;
 mod listeners;
 pub mod offline_audit;
 mod registration;
-pub mod released;
 mod security;
 mod services;
 mod startup;
 mod state_limits;
 pub mod stop;
 mod storage;
+mod stored_metadata;
 pub mod supervisor;
 pub mod temporary_dirs;
 mod voters;
 
+pub use absent_services::{Feature, check_option};
 pub use access_warnings::startup_warnings;
-pub use bucket_check::check_bucket_location;
+pub use capacity::check_import;
 pub use check::{Findings, examine};
 pub use declared_access::{declares_users, preview_declared_access};
-pub use dohle_iceberg::connection_check::check_table_connections;
-pub use dohle_tiered::ownership as bucket_ownership;
 use listeners::ClientListeners;
+pub use registration::is_broker;
 use security::SecurityError;
+pub use services::{Assembly, ServiceList};
+pub use stored_metadata::stored_metadata;
 
 /// Why a node cannot start. Each message is one line, and names the responsible option if there is one.
 #[derive(Debug, thiserror::Error)]
@@ -133,6 +131,11 @@ async fn bind_http(key: &'static str, address: &str) -> Result<Option<TcpListene
     socket.map(Some).map_err(failed)
 }
 
+/// The value of `schema.registry.listen`, which is empty in a program without the registry.
+fn registry_address(config: &BrokerConfig) -> String {
+    config.get("schema.registry.listen").unwrap_or_default()
+}
+
 /// Explains a bind error, in words that follow the address in a sentence.
 pub fn reason(error: &std::io::Error) -> String {
     match error.kind() {
@@ -157,17 +160,19 @@ pub fn check(config: &BrokerConfig) -> Result<(), BrokerError> {
 pub fn start(
     config: BrokerConfig,
     log_levels: Arc<LogLevels>,
+    assembly: Assembly,
 ) -> std::pin::Pin<Box<dyn Future<Output = Result<Broker, BrokerError>> + Send>> {
-    Box::pin(open_and_start(config, log_levels, None))
+    Box::pin(open_and_start(config, log_levels, assembly, None))
 }
 
 /// Like `start`, for a broker of a test cluster. No other code installs a fault hook.
 pub fn start_with_faults(
     config: BrokerConfig,
     log_levels: Arc<LogLevels>,
+    assembly: Assembly,
     faults: Arc<dyn FaultHook>,
 ) -> std::pin::Pin<Box<dyn Future<Output = Result<Broker, BrokerError>> + Send>> {
-    Box::pin(open_and_start(config, log_levels, Some(faults)))
+    Box::pin(open_and_start(config, log_levels, assembly, Some(faults)))
 }
 
 /// Stops the metadata service's threads if the start fails or is cancelled. They would outlive the runtime of an embedded broker.
@@ -184,6 +189,7 @@ impl Drop for UnfinishedStart<'_> {
 async fn open_and_start(
     config: BrokerConfig,
     log_levels: Arc<LogLevels>,
+    assembly: Assembly,
     faults: Option<Arc<dyn FaultHook>>,
 ) -> Result<Broker, BrokerError> {
     let config = voters::find(config).await?;
@@ -192,7 +198,7 @@ async fn open_and_start(
     let pages = security::pages(&config)?;
     let open = listeners::open_all(&config).await?;
     let http = bind_http("http.listen", &config.http_listen).await?;
-    let registry = &RegistryOptions::of(&config).schema_registry_listen;
+    let registry = &registry_address(&config);
     let registry = bind_http("schema.registry.listen", registry).await?;
     // Log this only now, so that a port conflict is reported in a single line.
     dohle_base::info!(
@@ -203,8 +209,8 @@ async fn open_and_start(
     set_memory_budget(&config);
     let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name)));
     let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
-    let (listeners, schemas) = (Arc::new(listeners), SchemaRegistry::default());
-    let services = services::list(Arc::clone(&listeners), open_audit_log(&config)?, &schemas);
+    let (listeners, added) = (Arc::new(listeners), (assembly.create)(&config)?);
+    let services = services::list(Arc::clone(&listeners), added.early, added.main);
     let mut access = Access::new(&config);
     let mut hooks = services.hooks(&config);
     if let Some(faults) = faults {
@@ -222,12 +228,14 @@ async fn open_and_start(
     };
     let readiness = Arc::downgrade(&shown.readiness);
     shown.metrics.register_collector(Arc::new(readiness));
-    dohle_jmx::install(&config, &shown);
+    for install in added.metric_sinks {
+        install(&config, &shown);
+    }
     let _guard = UnfinishedStart(&shown);
     let (shutdown, _) = watch::channel(false);
     let schema_registry = registry.and_then(|socket| {
         let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
-        let (tls, routes) = (pages.clone(), schemas.dedicated_routes());
+        let (tls, routes) = (pages.clone(), added.registry_routes);
         let served = dohle_net::http::serve_routes(socket, tls, shown.clone(), routes, stop);
         tokio::spawn(served);
         address
@@ -243,8 +251,14 @@ async fn open_and_start(
         ));
         address
     });
+    let parts = startup::Parts {
+        listeners: &listeners,
+        services: &services,
+        absent: assembly.absent,
+        links: added.links,
+    };
     let (context, bound) =
-        startup::start_node(&config, &listeners, &services, &shown, shutdown.subscribe()).await?;
+        startup::start_node(&config, &parts, &shown, shutdown.subscribe()).await?;
     offline_audit::record(&context.node);
     declared_access::start(&context.node, shutdown.subscribe()).await;
     declared_topics::start(&context.node, &shown.readiness, shutdown.subscribe()).await;
@@ -260,20 +274,6 @@ async fn open_and_start(
         readiness: Arc::clone(&shown.readiness),
         shutdown,
         stop_services,
-    })
-}
-
-fn open_audit_log(config: &BrokerConfig) -> Result<AuditLog, BrokerError> {
-    if let Some(error) = check::audit_file_in_new_log_dir(config) {
-        return Err(error);
-    }
-    AuditLog::open(config).map_err(|error| {
-        let path = AuditOptions::of(config).audit_log_file.unwrap_or_default();
-        BrokerError::Address {
-            key: "audit.log.file",
-            address: path.display().to_string(),
-            reason: format!("cannot be opened ({error}): choose a file in a directory that this user can write to"),
-        }
     })
 }
 

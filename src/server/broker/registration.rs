@@ -28,7 +28,7 @@ pub(crate) struct Directories {
 }
 
 /// Whether the node has the broker role. A dedicated controller stores no partitions.
-pub(crate) fn is_broker(config: &BrokerConfig) -> bool {
+pub fn is_broker(config: &BrokerConfig) -> bool {
     config.process_roles != ["controller"]
 }
 

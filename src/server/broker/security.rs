@@ -24,7 +24,6 @@ use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError
 use dohle_net::oauth_keys::Authority;
 use dohle_net::single_sign_on;
 use dohle_node::Node;
-use dohle_registry::options::RegistryOptions;
 use dohle_security::{certificate, first_users};
 
 /// How often to check whether all nodes have been upgraded.
@@ -70,7 +69,7 @@ pub(crate) fn check_listeners(
 }
 
 fn serves_https(config: &BrokerConfig) -> bool {
-    let registry = RegistryOptions::of(config).schema_registry_listen;
+    let registry = crate::registry_address(config);
     let addresses = [&config.http_listen, &registry];
     config.http_tls && addresses.iter().any(|address| !address.is_empty())
 }

@@ -1,44 +1,82 @@
-//! The list of a node's services. `README.md` explains how to add one.
+//! Orders the core's own tasks and the services that the node receives. `README.md` explains how to add a service.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::declared_access::DeclarationGuard;
 use crate::listeners::ClientListeners;
-use crate::registration;
 use crate::storage::StorageThreads;
-use dohle_audit::AuditLog;
+use crate::{BrokerError, Feature, registration};
 use dohle_base::config::BrokerConfig;
-use dohle_console::Console;
 use dohle_coordinator_driver::{group_lag, txn_markers};
-use dohle_iceberg::Tables;
-use dohle_links::ClusterLinks;
+use dohle_net::http::HttpState;
+use dohle_net::http_routes::Routes;
 use dohle_node::ensemble::{balancer, cluster_events};
 use dohle_node::follower_probes;
 use dohle_node::hooks::Hooks;
+use dohle_node::links::Links;
 use dohle_node::monitoring::{rates, slow_replicas};
 use dohle_partition_driver::storage::directory_reports;
 use dohle_partition_driver::{handover, isolation, isr_sender};
-use dohle_registry::SchemaRegistry;
 use dohle_service::{Context, Service, Services, Stop, Task};
-use dohle_tiered::TieredStorage;
-use dohle_zones::Zones;
+
+/// The services of a program.
+#[derive(Clone, Copy)]
+pub struct Assembly {
+    /// Creates the services of one node, after its ports are bound.
+    pub create: fn(&BrokerConfig) -> Result<ServiceList, BrokerError>,
+    /// The services that the program was built without.
+    pub absent: &'static [Feature],
+}
+
+/// The services of one node. The default has none.
+pub struct ServiceList {
+    /// These start before the core's tasks, and stop after them.
+    pub early: Vec<Arc<dyn Service>>,
+    pub main: Vec<Arc<dyn Service>>,
+    /// Each connects to the core's metric events, before the node exists.
+    pub metric_sinks: Vec<fn(&BrokerConfig, &HttpState)>,
+    /// The routes of the port `Broker::schema_registry`.
+    pub registry_routes: Routes,
+    /// The value of the released field `Node::links`.
+    pub links: Links,
+}
+
+impl ServiceList {
+    /// Appends a service to `main`, and returns it for the services that use it.
+    pub fn register<S: Service + 'static>(&mut self, service: S) -> Arc<S> {
+        let service = Arc::new(service);
+        self.main.push(service.clone());
+        service
+    }
+}
+
+impl Default for ServiceList {
+    fn default() -> Self {
+        Self {
+            early: Vec::new(),
+            main: Vec::new(),
+            metric_sinks: Vec::new(),
+            registry_routes: Routes::default(),
+            links: Links::new(Arc::new(|_| {
+                Err("cluster links are not compiled in".to_owned())
+            })),
+        }
+    }
+}
 
 /// Services start from top to bottom, and stop from bottom to top.
 pub(crate) fn list(
     listeners: Arc<ClientListeners>,
-    audit_log: AuditLog,
-    registry: &SchemaRegistry,
+    early: Vec<Arc<dyn Service>>,
+    main: Vec<Arc<dyn Service>>,
 ) -> Services {
-    let links = ClusterLinks::default();
-    let tiered = TieredStorage::default();
-    let tables = Tables::new(registry.clone(), tiered.ownership());
-    Services::new(vec![
+    let storage: Vec<Arc<dyn Service>> = vec![
         // First, so that every other service can write and flush until it has stopped.
         Arc::new(StorageThreads::default()),
         Arc::new(Fetchers),
-        // The audit log stops after every service that can cause audit events.
-        Arc::new(audit_log),
+    ];
+    let tasks: Vec<Arc<dyn Service>> = vec![
         Arc::new(Task(|node, stop| {
             directory_reports::run(node.replicas.clone(), stop)
         })),
@@ -61,22 +99,14 @@ pub(crate) fn list(
             handover::run(node.replicas.clone(), stop)
         })),
         Arc::new(SlowReplicas),
-        Arc::new(tiered),
-        Arc::new(Zones::default()),
-        Arc::new(links.clone()),
         Arc::new(Task(|node, stop| {
             txn_markers::run(node.txn_context.clone(), stop)
         })),
-        Arc::new(registry.clone()),
-        Arc::new(tables.clone()),
-        Arc::new(Console {
-            links,
-            tables,
-            registry: registry.clone(),
-        }),
-        // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.
-        listeners,
-    ])
+    ];
+    let mut all = [storage, early, tasks, main].concat();
+    // Last, so that no Kafka request arrives before the other services have started or after their `Stop` has run.
+    all.push(listeners);
+    Services::new(all)
 }
 
 struct Balancer;
@@ -111,50 +141,5 @@ impl Service for Fetchers {
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let fetchers = Arc::clone(&context.fetchers);
         Ok(Stop::new(async move { fetchers.shut_down().await }))
-    }
-}
-
-/// This is the first crate that links every service, and therefore has all options.
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use dohle_base::config::reference::reference;
-    use dohle_base::config::{self, BrokerConfig, Origin, broker_options, kafka_only};
-
-    #[test]
-    fn the_reference_file_is_the_table() {
-        let path = concat!(
-            env!("CARGO_MANIFEST_DIR"),
-            "/../../../config/dohle.reference.toml"
-        );
-        if std::env::var_os("DOHLE_BLESS").is_some() {
-            std::fs::write(path, reference()).unwrap();
-        }
-        let stored = std::fs::read_to_string(path).unwrap_or_default();
-        assert!(
-            stored == reference(),
-            "config/dohle.reference.toml is out of date: run DOHLE_BLESS=1 cargo test to regenerate it"
-        );
-    }
-
-    #[test]
-    fn every_option_is_declared_once_with_a_valid_default() {
-        let (defaults, mut names) = (BrokerConfig::default(), BTreeSet::new());
-        let mut config = defaults.clone();
-        for spec in broker_options() {
-            let name = spec.name;
-            assert!(names.insert(name), "{name} is declared twice");
-            assert_eq!(kafka_only::kafka_only(name), None, "{name}");
-            config.set_static(name, spec.default, Origin::File).unwrap();
-            assert_eq!(config.get(name), defaults.get(name), "{name}");
-        }
-    }
-
-    #[test]
-    fn the_requirements_of_a_service_are_checked() {
-        let error = config::load(None, &["audit.log.file.max.bytes=1KiB".to_owned()]).unwrap_err();
-        let expected = "audit.log.file.max.bytes: must be -1 or at least 1048576";
-        assert_eq!(error.to_string(), expected);
     }
 }

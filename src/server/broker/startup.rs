@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
+use crate::absent_services::{self, AvailableOptions, Feature};
 use crate::listeners::ClientListeners;
 use crate::registration::{self, Directories};
 use crate::{
@@ -52,20 +53,29 @@ use dohle_zab::founding::Conflict;
 
 type LiveConfig = Arc<ArcSwap<BrokerConfig>>;
 
-/// Joins the cluster, loads the logs and registers the broker. Afterward, the node and `services` follow the metadata.
+/// The parts of a node that exist before its core.
+pub(crate) struct Parts<'a> {
+    pub(crate) listeners: &'a ClientListeners,
+    pub(crate) services: &'a Services,
+    pub(crate) absent: &'static [Feature],
+    pub(crate) links: Links,
+}
+
+/// Joins the cluster, loads the logs and registers the broker. Afterward, the node and its services follow the metadata.
 pub(crate) async fn start_node(
     config: &BrokerConfig,
-    listeners: &ClientListeners,
-    services: &Services,
+    parts: &Parts<'_>,
     http: &HttpState,
     shutdown: watch::Receiver<bool>,
 ) -> Result<(Context, Vec<BoundListener>), BrokerError> {
     let me = NodeId(config.node_id);
+    let listeners = parts.listeners;
     let live = Arc::new(ArcSwap::from_pointee(config.clone()));
     let logs = Arc::new(open_log_dirs(config, listeners, &http.metrics)?);
-    let metadata = start_peer(config, &live, &logs, http).await?;
+    let metadata = start_peer(config, &live, &logs, parts.absent, http).await?;
     let mut image = join(&metadata, http).await?;
     is_wanted(config, image.cluster_id())?;
+    absent_services::check_metadata(parts.absent, &image)?;
     let directories = logs.claim(me, Some(image.cluster_id()))?;
     metadata_repair::discard_rescued(&logs);
     logs.copy_identities(&RealStorage);
@@ -77,7 +87,7 @@ pub(crate) async fn start_node(
         drop(image);
         let bound = listeners.settle(config, &live.load());
         let none = Arc::new(Partitions::new(me, Arc::clone(&logs), Vec::new(), 0));
-        let mut node = new_node(config, &live, metadata.clone(), none, listeners, http);
+        let mut node = new_node(config, &live, metadata.clone(), none, parts, http);
         node.is_admin_only = true;
         node.admin_only_endpoints = registration::endpoints(&live.load(), bound.iter());
         http.readiness.wait_for_capacity(true);
@@ -94,9 +104,7 @@ pub(crate) async fn start_node(
     partitions.compare_stops(&image, ended_cleanly);
     http.readiness.show_log_dirs(&partitions);
     partitions.cordon(&live.load());
-    let node = Arc::new(new_node(
-        config, &live, metadata, partitions, listeners, http,
-    ));
+    let node = Arc::new(new_node(config, &live, metadata, partitions, parts, http));
     budget().register_cache(&node);
     enable_http_logins(config, &node, listeners, http);
 
@@ -118,7 +126,7 @@ pub(crate) async fn start_node(
     }
     let session_timeout_ms = config.broker_session_timeout_ms.unsigned_abs().into();
     crate::absent_brokers::wait(&node.metadata, Duration::from_millis(session_timeout_ms)).await;
-    let context = follow_metadata(config, live, &node, services, shutdown).await?;
+    let context = follow_metadata(config, live, &node, parts.services, shutdown).await?;
     node.partitions.put_strays_aside(wall_clock());
     security::begin(&node.metadata, config).await?;
     let image = node.metadata();
@@ -161,6 +169,7 @@ async fn start_peer(
     config: &BrokerConfig,
     live: &LiveConfig,
     logs: &LogManager,
+    absent: &'static [Feature],
     http: &HttpState,
 ) -> Result<MetadataHandle, BrokerError> {
     let me = NodeId(config.node_id);
@@ -168,7 +177,8 @@ async fn start_peer(
     let directories = logs.claim(me, None)?;
     logs.copy_identities(&RealStorage);
     let mut options = peer_options(config, me, logs, &directories, &http.metrics)?;
-    options.schema = Arc::new(zab_settings::LiveOptions(Arc::clone(live)));
+    let schema = zab_settings::LiveOptions(Arc::clone(live));
+    options.schema = Arc::new(AvailableOptions { schema, absent });
     let metadata = zab_peer::start(options).await?;
     // This cannot fail, because a node joins the ensemble only once.
     let _ = http.ensemble.set(metadata.clone());
@@ -208,11 +218,11 @@ fn new_node(
     live: &LiveConfig,
     metadata: MetadataHandle,
     partitions: Arc<Partitions>,
-    listeners: &ClientListeners,
+    parts: &Parts<'_>,
     http: &HttpState,
 ) -> Node {
     let me = NodeId(config.node_id);
-    let secured = Arc::clone(listeners.secured());
+    let secured = Arc::clone(parts.listeners.secured());
     let mut node = Node::new(NodeParts {
         id: me,
         config: Arc::clone(live),
@@ -230,7 +240,7 @@ fn new_node(
             let checked = security::check_listeners(&secured.load(), new_config);
             checked.map_err(|error| error.to_string())
         }),
-        links: Links::new(Arc::new(dohle_links::connect)),
+        links: parts.links.clone(),
     });
     node.hooks = Arc::clone(&http.access.hooks);
     node

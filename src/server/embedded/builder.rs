@@ -63,7 +63,7 @@ impl EmbeddedBuilder {
     ///
     /// # Errors
     ///
-    /// Fails if an option is unknown or has an invalid value, or if a broker cannot start.
+    /// Fails if an option is unknown, has an invalid value or belongs to a service that is not compiled in, or if a broker cannot start.
     pub fn start(self) -> Result<Embedded, EmbeddedError> {
         self.start_in(&std::env::temp_dir(), "PLAINTEXT", false)
     }
@@ -128,6 +128,10 @@ impl EmbeddedBuilder {
             return Err(EmbeddedError(
                 "the number of brokers must be at least 1".to_owned(),
             ));
+        }
+        for (key, value) in &self.options {
+            dohle_broker::check_option(dohle_assembly::SERVICES.absent, key.trim(), value)
+                .map_err(EmbeddedError)?;
         }
         let mut keys = self.options.iter().map(|(key, _)| key.trim());
         match keys.find(|key| self.brokers > 1 && SET_PER_CLUSTER.contains(key)) {

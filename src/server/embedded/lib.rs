@@ -2,12 +2,16 @@
 //!
 //! Every broker has its own tokio runtime, which is entered only from helper threads. The API therefore blocks, and works both
 //! outside and inside the caller's runtime.
+//!
+//! The brokers serve the Kafka protocol. dohle's other services are opt-in features: `audit`, `console`, `iceberg`, `jmx`,
+//! `links`, `registry`, `tiered`, `zones`, or `full` for all of them.
 
 mod builder;
 mod control;
 mod error_response;
 mod faults;
 mod groups;
+#[doc(hidden)]
 pub mod launcher;
 mod leaders;
 mod node;

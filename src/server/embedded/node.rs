@@ -125,6 +125,7 @@ impl Node {
         let starting = dohle_broker::start_with_faults(
             self.config.clone(),
             Arc::new(levels),
+            dohle_assembly::SERVICES,
             self.faults.clone(),
         );
         let started = runtime.block_on(async {

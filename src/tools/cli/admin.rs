@@ -1,16 +1,12 @@
 //! The commands that list and change the resources of a running cluster.
 
-pub(crate) mod acl_bindings;
 pub(crate) mod acls;
 pub(crate) mod balance;
 pub(crate) mod brokers;
 pub(crate) mod configs;
 pub(crate) mod groups;
-pub(crate) mod link;
 pub(crate) mod quotas;
 pub(crate) mod reassign;
-pub(crate) mod schemas;
-pub(crate) mod tables;
 pub(crate) mod topics;
 pub(crate) mod transactions;
 pub(crate) mod users;

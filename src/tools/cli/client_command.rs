@@ -1,17 +1,30 @@
 //! The commands that connect as a Kafka client, and so work with any Kafka cluster. Each has its own module.
 
 use clap::Subcommand;
+use dohle_command::connect::Cluster;
 
-use crate::admin::{
-    acls, brokers, configs, groups, quotas, reassign, schemas, topics, transactions, users,
-};
-use crate::monitoring::explain;
+use crate::admin::{acls, brokers, configs, groups, quotas, reassign, topics, transactions, users};
+use crate::monitoring::{explain, top};
 use crate::records::{consume, produce};
-use crate::selection::Cluster;
 use crate::storage::{log, retention};
 
-#[derive(Debug, Subcommand)]
-pub enum ClientCommand {
+/// Each row names a module or crate that has a function `run`, and the type of its arguments.
+macro_rules! client_commands {
+    ($($(#[$($attribute:tt)+])* $name:ident($module:ident::$args:ident),)+) => {
+        #[derive(Debug, Subcommand)]
+        pub enum ClientCommand {
+            $($(#[$($attribute)+])* $name($module::$args),)+
+        }
+
+        pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
+            match command {
+                $(ClientCommand::$name(args) => $module::run(args, cluster),)+
+            }
+        }
+    };
+}
+
+client_commands! {
     /// List, describe, create, delete and alter topics
     #[command(visible_alias = "topic")]
     Topics(topics::Topics),
@@ -20,10 +33,8 @@ pub enum ClientCommand {
     /// Read records from topics
     Consume(consume::Consume),
     /// Show live rates by topic, client and group
-    Top(crate::monitoring::top::Top),
-    /// List, register, check, compare, delete and import schemas
-    #[command(visible_alias = "schema")]
-    Schemas(schemas::Schemas),
+    Top(top::Top),
+    Schemas(dohle_registry_commands::Schemas),
     /// List, describe and delete consumer groups, and reset their offsets
     #[command(visible_alias = "group")]
     Groups(groups::Groups),
@@ -52,25 +63,4 @@ pub enum ClientCommand {
     Retention(retention::Retention),
     /// Diagnose problems such as consumer lag or a partition without a leader
     Explain(explain::Explain),
-}
-
-pub fn run(command: ClientCommand, cluster: &Cluster) -> Result<(), String> {
-    match command {
-        ClientCommand::Topics(topics) => topics::run(topics, cluster),
-        ClientCommand::Produce(produce) => produce::run(produce, cluster),
-        ClientCommand::Consume(consume) => consume::run(consume, cluster),
-        ClientCommand::Top(top) => crate::monitoring::top::run(top, cluster),
-        ClientCommand::Schemas(schemas) => schemas::run(schemas, cluster),
-        ClientCommand::Groups(groups) => groups::run(groups, cluster),
-        ClientCommand::Configs(configs) => configs::run(configs, cluster),
-        ClientCommand::Acls(acls) => acls::run(acls, cluster),
-        ClientCommand::Users(users) => users::run(users, cluster),
-        ClientCommand::Quotas(quotas) => quotas::run(quotas, cluster),
-        ClientCommand::Brokers(brokers) => brokers::run(&brokers, cluster),
-        ClientCommand::Reassign(reassign) => reassign::run(reassign, cluster),
-        ClientCommand::Transactions(transactions) => transactions::run(transactions, cluster),
-        ClientCommand::Log(log) => log::run(log, cluster),
-        ClientCommand::Retention(retention) => retention::run(retention, cluster),
-        ClientCommand::Explain(explain) => explain::run(explain, cluster),
-    }
 }

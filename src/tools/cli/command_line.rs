@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgMatches, CommandFactory as _, FromArgMatches as _, Subcommand as _};
 use dohle_base::config::{self, BrokerConfig};
+use dohle_command::NodeArgs;
+use dohle_command::connect::Properties;
+use dohle_command::terminal::secrets;
 
-use crate::admin::link::Action;
 use crate::client_command::ClientCommand;
-use crate::selection::{Inputs, Invocation, Kind, Properties};
-use crate::terminal::secrets;
-use crate::{Cli, Command, NodeArgs, lines, variables};
+use crate::selection::{Inputs, Invocation, Kind};
+use crate::{Cli, Command, lines, variables};
 
 pub const BOOTSTRAP_SERVER: &str = "bootstrap-server";
 pub const COMMAND_CONFIG: &str = "command-config";
@@ -107,11 +108,11 @@ pub fn parse(
             Some(Command::Cluster(args)) => args.layout_flag(),
             _ => None,
         },
-        has_change_flag: match &cli.command {
+        is_destructive: match &cli.command {
             Some(Command::Balance {
                 pause, resume, now, ..
             }) => *pause || *resume || *now,
-            Some(Command::Link(link)) => matches!(link.action, Action::Access { apply: true, .. }),
+            Some(Command::Service(command)) => command.is_destructive(),
             _ => false,
         },
         is_offline: matches!(&cli.command, Some(Command::Client(ClientCommand::Log(log))) if log.is_offline()),
@@ -178,9 +179,7 @@ fn selectors(command: &mut Command) -> (Kind, NodeArgs) {
             (_, None) => (Kind::Client, NodeArgs::default()),
         },
         Command::Client(_) => (Kind::Client, NodeArgs::default()),
-        Command::Link(link) => (Kind::RunningNode, take(link.action.node())),
-        Command::Bucket(bucket) => (Kind::RunningNode, take(bucket.node())),
-        Command::Tables(tables) => (Kind::RunningNode, take(tables.node())),
+        Command::Service(command) => (Kind::RunningNode, take(command.node())),
         Command::Health { options: node, .. }
         | Command::Status(node)
         | Command::Balance { options: node, .. }

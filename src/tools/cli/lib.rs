@@ -4,15 +4,13 @@ mod admin;
 mod client_command;
 mod command_line;
 mod completion;
-mod connection;
-mod kafka;
 mod launch;
 mod monitoring;
 mod records;
 mod recovery;
 mod selection;
+mod service_command;
 mod storage;
-mod terminal;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -20,25 +18,26 @@ use std::process::ExitCode;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Parser, Subcommand};
 
-use admin::{balance, link, tables};
+use admin::balance;
 use client_command::ClientCommand;
 use command_line::Process;
 use completion::{name_completion, shell};
-use connection::admin_http;
 use dohle_base::config::transport_options::BUCKET_URL;
 use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
+use dohle_command::terminal::{self, print_error, print_text, println_line};
+use dohle_command::{NodeArgs, OptionArgs, admin_http};
 use dohle_node::monitoring::readiness::Phase;
 use launch::signals::StopSignals;
 use launch::{as_owner, cluster, kubernetes_secret, signals};
 use monitoring::status;
-use recovery::{import, restore, standalone, standalone_bucket};
+use recovery::{import, restore, standalone};
 use selection::{Inputs as _, Invocation, Target, confirmation};
-use storage::{bucket, log};
-use terminal::{print_error, print_text, println_line};
+use service_command::ServiceCommand;
+use storage::log;
 
 /// A drop-in Apache Kafka broker: one native binary, its own log, an internal ZAB ensemble
 #[derive(Debug, Parser)]
@@ -51,27 +50,6 @@ pub struct Cli {
     options: OptionArgs,
     #[command(subcommand)]
     command: Option<Command>,
-}
-
-/// Configuration flags, accepted both before and after the command.
-#[derive(Debug, Default, Args)]
-struct OptionArgs {
-    /// The configuration file: TOML, or an Apache Kafka server.properties file
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Set an option, overriding the configuration file. May be repeated
-    #[arg(long, value_name = "KEY=VALUE", visible_alias = "override")]
-    set: Vec<String>,
-}
-
-/// Configuration arguments of a command that works on one node.
-#[derive(Debug, Default, Args)]
-struct NodeArgs {
-    /// Same as --config FILE
-    #[arg(value_name = "FILE", conflicts_with = "config")]
-    file: Option<PathBuf>,
-    #[command(flatten)]
-    options: OptionArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -136,17 +114,12 @@ enum Command {
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
-        bucket: standalone_bucket::TakeOverArgs,
+        bucket: dohle_tiered_commands::standalone::TakeOverArgs,
         #[command(flatten)]
         options: NodeArgs,
     },
-    /// Show or change which cluster may write to the bucket of tiered storage
-    Bucket(bucket::BucketArgs),
-    /// List, describe, take over and drop the Iceberg tables of topics
-    #[command(visible_alias = "table")]
-    Tables(tables::TablesArgs),
-    /// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
-    Link(link::LinkArgs),
+    #[command(flatten)]
+    Service(ServiceCommand),
     /// Create a cluster from the log directories of a stopped Kafka cluster, without modifying them
     Import(import::ImportArgs),
     /// Create a cluster from the backup in an object store, with all topics or some of them
@@ -175,7 +148,7 @@ enum Command {
 
 /// Runs the command. Each error is one line on standard error.
 pub fn run() -> ExitCode {
-    if let Some(status) = kafka::run(std::env::args_os()) {
+    if let Some(status) = dohle_kafka_tools::run(std::env::args_os()) {
         return status;
     }
     if let Some(status) = name_completion::run(std::env::args_os()) {
@@ -223,7 +196,7 @@ fn dispatch(cli: Cli, invocation: &Invocation) -> Result<(), String> {
             run_locally(command, Process.node_config(file.as_deref(), &set)?)
         }
         (Some(Command::Cluster(args)), Target::LocalCluster { set }) => cluster::run(args, &set),
-        (Some(Command::InstallTools { dir }), _) => kafka::install(&dir),
+        (Some(Command::InstallTools { dir }), _) => dohle_kafka_tools::install(&dir),
         (Some(Command::Completions { shell }), _) => shell::completions(shell),
         (Some(Command::ManPages { dir }), _) => shell::man_pages(&dir),
         (Some(Command::KubernetesSecret(args)), _) => kubernetes_secret::run(&args),
@@ -267,9 +240,7 @@ fn run_on_node(command: Command, config: &BrokerConfig) -> Result<(), String> {
         Command::Drain {
             node, cancel, user, ..
         } => balance::drain(config, node, cancel, user.as_deref()),
-        Command::Link(link) => link::run(config, link),
-        Command::Bucket(args) => bucket::run(config, args),
-        Command::Tables(args) => tables::run(config, args),
+        Command::Service(command) => command.run(config),
         Command::Client(ClientCommand::Log(log)) => {
             log::run_on_node(log, config).and_then(|()| terminal::check_output())
         }
@@ -305,7 +276,7 @@ fn lines(faults: &[impl std::fmt::Display]) -> String {
 /// Reports all errors and warnings of a configuration file.
 fn check(file: &Path, set: &[String]) -> Result<(), String> {
     let (config, refused) = config::examine(Some(file), set, &variables());
-    let mut found = broker::examine(&config);
+    let mut found = dohle_assembly::examine(&config);
     for lines in [&mut found.faults, &mut found.warnings] {
         lines.retain(|line| !config::follows(line, &refused));
     }
@@ -313,9 +284,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     faults.extend(found.faults);
     // Test the object store only if all options are valid. Otherwise the test could reach the wrong store.
     if refused.is_empty() {
-        faults.extend(check_bucket(&config).err());
-        faults.extend(check_zone_bucket(&config).err());
-        faults.extend(run_store_test(broker::check_table_connections(&config)).err());
+        faults.extend(dohle_assembly::connection_check::faults(&config));
     }
     if faults.is_empty() {
         println_line(&format!("{}: ok", file.display()));
@@ -348,41 +317,6 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
     }
 }
 
-/// Tests the object store, if tiered storage is enabled.
-fn check_bucket(config: &BrokerConfig) -> Result<(), String> {
-    let opened = dohle_bucket::Bucket::open(config);
-    let Some(bucket) = opened.map_err(|error| error.to_string())? else {
-        return Ok(());
-    };
-    let outcome = run_store_test(async {
-        broker::check_bucket_location(config).await?;
-        bucket.check().await.map_err(|error| error.to_string())
-    });
-    outcome.map_err(|error| format!("remote.log.storage.url: {error}"))
-}
-
-/// Tests the object store of the bucket transport, if it has its own.
-fn check_zone_bucket(config: &BrokerConfig) -> Result<(), String> {
-    let Some(url) = config.get(BUCKET_URL) else {
-        return Ok(());
-    };
-    let bucket = dohle_bucket::Bucket::open_option(BUCKET_URL, &url, config)
-        .map_err(|error| error.to_string())?;
-    let outcome = run_store_test(async { bucket.check().await.map_err(|error| error.to_string()) });
-    outcome.map_err(|error| format!("{BUCKET_URL}: {error}"))
-}
-
-fn run_store_test(test: impl Future<Output = Result<(), String>>) -> Result<(), String> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_time()
-        .build();
-    let runtime = runtime.map_err(|error| error.to_string())?;
-    let outcome = runtime.block_on(test);
-    // Do not wait for the runtime's threads, because one may still be blocked on an unresponsive store.
-    runtime.shutdown_background();
-    outcome
-}
-
 /// The environment variables that are valid UTF-8.
 fn variables() -> Vec<(String, String)> {
     let text = |(name, value): (OsString, OsString)| {
@@ -413,7 +347,7 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
     let runtime = dohle_node::build(threads).map_err(|error| error.to_string())?;
     let outcome = runtime.block_on(async {
         tokio::spawn(outlive_hangups());
-        let (broker, mut signals) = signals::ending(broker::start(config, log_levels)).await?;
+        let (broker, mut signals) = signals::ending(dohle_assembly::start(config, log_levels)).await?;
         let broker = broker.map_err(|error: BrokerError| error.to_string())?;
         let banner = banner(&broker);
         match is_json {

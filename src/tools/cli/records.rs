@@ -2,4 +2,3 @@
 
 pub(crate) mod consume;
 pub(crate) mod produce;
-pub(crate) mod record_schemas;

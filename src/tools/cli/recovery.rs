@@ -4,4 +4,3 @@ pub(crate) mod import;
 pub(crate) mod restore;
 pub(crate) mod restore_progress;
 pub(crate) mod standalone;
-pub(crate) mod standalone_bucket;

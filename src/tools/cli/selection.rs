@@ -13,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use dohle_base::config::{BrokerConfig, Listener, Origin};
+use dohle_command::connect::{Cluster, Properties};
 
 const DEFAULT_SERVER: &str = "localhost:9092";
 const CONTEXT_VARIABLE: &str = "DOHLE_CONTEXT";
@@ -21,20 +22,16 @@ const SELECT_CLUSTER: &str =
 const SELECT_NODE: &str =
     "select a node with --set http.listen=HOST:PORT, or with the node's own file: --config FILE";
 
-/// The commands that can delete data, change access or quotas, or move replicas. They print which cluster they will change before they act.
+/// The core's commands that can delete data, change access or quotas, or move replicas. They print which cluster they will change before they act.
 const DESTRUCTIVE: &[&str] = &[
     "acls allow",
     "acls deny",
     "acls remove",
-    "bucket take-over",
     "configs reset",
     "configs set",
     "drain",
     "groups delete",
     "groups reset",
-    "link delete",
-    "link promote",
-    "link reverse",
     "log skip",
     "log trim",
     "quotas reset",
@@ -42,8 +39,6 @@ const DESTRUCTIVE: &[&str] = &[
     "reassign cancel",
     "reassign move",
     "retention resume",
-    "tables drop",
-    "tables take-over",
     "topics alter",
     "topics delete",
     "topics truncate",
@@ -81,13 +76,11 @@ pub struct Invocation {
     pub contexts: Vec<String>,
     /// One of the flags that describe a new `dohle cluster`, such as `--port`.
     pub layout_flag: Option<&'static str>,
-    /// Whether the command line has a flag, such as `--apply`, that makes an otherwise read-only command change the cluster.
-    pub has_change_flag: bool,
+    /// Whether the command is destructive although `DESTRUCTIVE` does not list it: it belongs to a service, or has a flag such as `--now`.
+    pub is_destructive: bool,
     /// `log verify --offline`, which connects to no node.
     pub is_offline: bool,
 }
-
-pub type Properties = Vec<(String, String)>;
 
 /// The environment and the files, as inputs of the decision.
 pub trait Inputs {
@@ -115,17 +108,6 @@ pub enum Target {
     Nothing,
 }
 
-/// A cluster that a command connects to as a client. It has no `Debug`, because the properties contain passwords.
-pub struct Cluster {
-    /// Comma-separated `HOST:PORT` pairs.
-    pub servers: String,
-    /// Where `servers` was configured, for messages to the user.
-    origin: String,
-    pub properties: Properties,
-    /// The source of `properties`.
-    pub file: Option<PathBuf>,
-}
-
 impl Target {
     /// The line that a destructive command prints before it acts.
     pub fn announcement(&self, invocation: &Invocation) -> Option<String> {
@@ -142,9 +124,8 @@ impl Target {
             }
             Self::LocalNode { .. } | Self::LocalCluster { .. } | Self::Nothing => return None,
         };
-        let is_destructive = DESTRUCTIVE.contains(&invocation.command.as_str());
-        (is_destructive || invocation.has_change_flag)
-            .then(|| format!("using the cluster {target}"))
+        let is_listed = DESTRUCTIVE.contains(&invocation.command.as_str());
+        (is_listed || invocation.is_destructive).then(|| format!("using the cluster {target}"))
     }
 }
 

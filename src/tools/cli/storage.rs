@@ -1,6 +1,5 @@
-//! The commands for partition logs, retention and the object store.
+//! The commands for partition logs and retention.
 
-pub(crate) mod bucket;
 pub(crate) mod log;
 pub(crate) mod log_adopt;
 pub(crate) mod log_damage;

@@ -6,7 +6,7 @@ use std::sync::{Once, OnceLock};
 use std::time::Duration;
 
 use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
-pub(crate) use dohle_http_client::HttpResponse;
+use dohle_http_client::HttpResponse;
 use dohle_http_client::open_connection::{self, Stream};
 use dohle_net::http_access::path_of_owners_token;
 use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, HIDDEN_NAME};
@@ -18,7 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 static LONGER_TIMEOUT: OnceLock<Duration> = OnceLock::new();
 
 /// Extends the timeout of the command's remaining requests, for a change that waits for an object store and must not be repeated.
-pub(crate) fn allow_slow_responses() {
+pub fn allow_slow_responses() {
     LONGER_TIMEOUT.get_or_init(|| Duration::from_secs(600));
 }
 
@@ -27,12 +27,12 @@ fn timeout() -> Duration {
 }
 
 /// Fetches a page over plain HTTP. Errors name the option that sets the address.
-pub(crate) fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
+pub fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
     exchange(address, &format!("GET {path}"), None, Ok)
 }
 
 /// Fetches a page from the node that `config` describes.
-pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
+pub fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
     let request = format!("GET {path}");
     let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
     if !config.http_tls || client_auth == ClientAuth::None {
@@ -51,7 +51,7 @@ pub(crate) fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, St
 static LOGIN: OnceLock<String> = OnceLock::new();
 
 /// If `user` is given, reads that user's password and stores it for later calls to `change` and `page_with_names`.
-pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), String> {
+pub fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), String> {
     if let Some(user) = user.filter(|_| LOGIN.get().is_none()) {
         let header = http_login::basic(user, &password(config, user)?);
         LOGIN.get_or_init(|| header);
@@ -60,7 +60,7 @@ pub(crate) fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), St
 }
 
 /// Like `page`, but authenticates as `change` does. Without credentials, the node may hide the names of topics and groups.
-pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
+pub fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
     let has_secret = LOGIN.get().is_some() || config.http_token.is_some();
     let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
     let request = format!("GET {path}");
@@ -84,7 +84,7 @@ pub(crate) fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpR
 }
 
 /// If `output` contains placeholders for hidden names, prints a hint that explains them. A command prints the hint at most once.
-pub(crate) fn hint_at_hidden_names(output: &str) {
+pub fn hint_at_hidden_names(output: &str) {
     static HINT: Once = Once::new();
     if output.contains(HIDDEN_NAME) {
         HINT.call_once(|| {
@@ -119,7 +119,7 @@ fn owners_token(config: &BrokerConfig) -> Result<Option<String>, String> {
 }
 
 /// Sends a request that changes state. Authenticates as `user` with a password, or with the configured token, or with the owner's token.
-pub(crate) fn change(
+pub fn change(
     config: &BrokerConfig,
     request: &str,
     user: Option<&str>,
@@ -128,14 +128,14 @@ pub(crate) fn change(
 }
 
 /// Sends several requests, each authenticated as in `change`. The password is read only once.
-pub(crate) struct Session<'a> {
+pub struct Session<'a> {
     config: &'a BrokerConfig,
     authorization: Option<String>,
     dial: Dial,
 }
 
 impl<'a> Session<'a> {
-    pub(crate) fn open(config: &'a BrokerConfig, user: Option<&str>) -> Result<Self, String> {
+    pub fn open(config: &'a BrokerConfig, user: Option<&str>) -> Result<Self, String> {
         log_in(config, user)?;
         let login = LOGIN.get();
         let authorization = match (login, &config.http_token) {
@@ -163,7 +163,7 @@ impl<'a> Session<'a> {
         )
     }
 
-    pub(crate) fn json<T: DeserializeOwned>(&self, request: &str) -> Result<T, String> {
+    pub fn json<T: DeserializeOwned>(&self, request: &str) -> Result<T, String> {
         let body = successful(self.config, self.send(request)?)?;
         let address = &self.config.http_listen;
         serde_json::from_str(&body)
@@ -172,15 +172,11 @@ impl<'a> Session<'a> {
 }
 
 /// Like `change`, but fails unless the change was made.
-pub(crate) fn changed(
-    config: &BrokerConfig,
-    request: &str,
-    user: Option<&str>,
-) -> Result<(), String> {
+pub fn changed(config: &BrokerConfig, request: &str, user: Option<&str>) -> Result<(), String> {
     successful(config, change(config, request, user)?).map(drop)
 }
 
-pub(crate) fn successful(config: &BrokerConfig, response: HttpResponse) -> Result<String, String> {
+pub fn successful(config: &BrokerConfig, response: HttpResponse) -> Result<String, String> {
     match response {
         response if response.status == 200 => Ok(response.body),
         response if response.status == 401 => Err(format!(
@@ -262,6 +258,20 @@ fn exchange<S: Stream>(
     let mut headers = vec![(AUTHENTICATED_READS_HEADER, "true")];
     headers.extend(authorization.map(|value| ("authorization", value)));
     open_connection::send(stream, address, request, &headers).map_err(failed)
+}
+
+/// Percent-encodes text for a URL.
+pub fn quoted(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        match byte {
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                out.push(byte.into())
+            }
+            byte => out.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    out
 }
 
 #[cfg(test)]

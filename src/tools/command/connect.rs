@@ -1,12 +1,24 @@
 //! Creates the Kafka client of a command, and runs the command on it.
 
 use std::future::Future;
+use std::path::PathBuf;
 use std::pin::Pin;
 
 use dohle_client::{Client, ClientError, servers};
 use dohle_tls::server_certificates;
 
-use crate::selection::Cluster;
+pub type Properties = Vec<(String, String)>;
+
+/// A cluster that a command connects to as a client. It has no `Debug`, because the properties contain passwords.
+pub struct Cluster {
+    /// Comma-separated `HOST:PORT` pairs.
+    pub servers: String,
+    /// Where `servers` was configured, for messages to the user.
+    pub origin: String,
+    pub properties: Properties,
+    /// The source of `properties`.
+    pub file: Option<PathBuf>,
+}
 
 impl Cluster {
     /// Runs a command with a client of this cluster.

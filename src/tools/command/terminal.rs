@@ -5,8 +5,8 @@
 //! `kafka-*` tools are read by programs, so they are written unchanged to pipes and files. Standard error never shows the secrets
 //! that are on the command line.
 
-pub(crate) mod output;
-pub(crate) mod progress;
+pub mod output;
+pub mod progress;
 
 pub mod password;
 pub mod screen;

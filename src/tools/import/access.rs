@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use super::Result;
-use super::kraft_image::{Entity, KraftImage};
+use dohle_broker::access_errors::rejection;
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use dohle_controller::command::ApiError;
-use dohle_controller::security_changes::{self, ScramChange, SecurityCommand, SecurityReply};
-use dohle_controller::security_image::SecurityImage;
+use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_security::quota::Limit;
 use dohle_security::scram::ScramCredential;
+
+use super::Result;
+use super::kraft_image::{Entity, KraftImage};
 
 /// Keeps a command well below `ensemble.request.max.bytes`.
 const ENTRIES_PER_COMMAND: usize = 200;
@@ -24,23 +24,6 @@ pub(super) struct Access {
     pub(super) commands: Vec<(&'static str, SecurityCommand)>,
     /// The entries that are not imported, with the reasons.
     pub(super) skipped: Vec<String>,
-}
-
-pub(crate) fn first_error(reply: SecurityReply) -> Option<ApiError> {
-    match reply {
-        SecurityReply::CreateAcls(results) | SecurityReply::AlterQuotas(results) => {
-            results.into_iter().find_map(|result| result.err())
-        }
-        SecurityReply::AlterScram(results) => {
-            results.into_iter().find_map(|(_, result)| result.err())
-        }
-        _ => None,
-    }
-}
-
-/// The error with which an empty cluster would reject the command.
-pub(crate) fn rejection(command: &SecurityCommand) -> Option<ApiError> {
-    first_error(security_changes::decide(&SecurityImage::default(), command).1)
 }
 
 fn alter_quotas(entries: Vec<AlterQuotaEntity>) -> SecurityCommand {

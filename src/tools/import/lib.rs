@@ -5,7 +5,7 @@
 //! ACL. After that node stops, Kafka's logs replace its empty ones, since the file format is the same. All of this happens in a staging directory
 //! inside each log directory. Once the import is complete, the staged files are moved into the log directory.
 
-pub(crate) mod access;
+mod access;
 mod configs;
 mod kafka_dirs;
 mod kafka_indexes;
@@ -141,7 +141,7 @@ impl Import {
 
     fn check_memory(&self, config: &BrokerConfig) -> Result<()> {
         let topics = self.0.image.topics.values();
-        crate::capacity::check_import(
+        dohle_broker::check_import(
             config,
             topics.map(|topic| (&*topic.name, topic.partitions.len())),
         )
@@ -172,7 +172,7 @@ pub fn check_target(config: &BrokerConfig) -> Result<()> {
     }
     let voters = &config.ensemble_voters;
     let votes = voters.is_empty() || voters.iter().any(|voter| voter.node == config.node_id);
-    match votes && crate::registration::is_broker(config) {
+    match votes && dohle_broker::is_broker(config) {
         true => Ok(()),
         false => Err(format!(
             "node.id: node {} is not both a broker and a voter. Run the import on a node that is, then let the other nodes join it",
@@ -221,7 +221,7 @@ pub async fn import(
     if adoption.is_some() {
         allow_tiered_topics(&mut temporary, &config, &found)?;
     }
-    let broker = super::start(temporary, log_levels).await;
+    let broker = dohle_assembly::start(temporary, log_levels).await;
     let broker = broker.map_err(|error| error.to_string())?;
     let mut created = metadata::create(&broker.node, &found, &config).await;
     let mut written = None;
@@ -240,7 +240,7 @@ pub async fn import(
     }
     let taken = taken?;
     let source = format!("Kafka cluster {}", found.cluster_id);
-    crate::offline_audit::leave_note(&dirs, "import", &source)?;
+    dohle_broker::offline_audit::leave_note(&dirs, "import", &source)?;
     // Finish the first directory last. It has the metadata, without which the node does not start.
     for (unfinished, dir) in dirs.iter().zip(&config.log_dirs).rev() {
         finish(unfinished, dir)?;

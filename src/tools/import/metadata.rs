@@ -1,11 +1,8 @@
 //! Recreates Kafka's metadata in the new cluster by submitting topics, configs, users, ACLs and quotas as a client would.
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-
-use super::kafka_dirs::KafkaDirs;
-use super::{Result, access, configs};
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, retention_hold};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
+use dohle_broker::access_errors::first_error;
 use dohle_controller::ConfigResource;
 use dohle_controller::command::{
     AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, OpType,
@@ -14,6 +11,10 @@ use dohle_controller::command::{
 use dohle_controller::links::{LinkCommand, MirrorTopic};
 use dohle_controller::records::ConfigResourceType;
 use dohle_node::Node;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::kafka_dirs::KafkaDirs;
+use super::{Result, configs};
 
 /// The number of commands in flight, which share a flush.
 pub(super) const MAX_IN_FLIGHT: usize = 200;
@@ -57,7 +58,7 @@ pub(super) async fn submit(node: &Node, command: Command, what: &str) -> Result<
     let error = match reply.map_err(|error| format!("{what}: {error}"))? {
         Reply::Done(done) => done.err(),
         Reply::AlterConfigs(results) => results.into_iter().find_map(|result| result.err()),
-        Reply::Security(reply) => access::first_error(reply),
+        Reply::Security(reply) => first_error(reply),
         _ => None,
     };
     error.map_or(Ok(()), |error| Err(format!("{what}: {error}")))

@@ -18,18 +18,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use parking_lot::Mutex;
-use tokio::runtime::Handle;
-
-use self::new_log::{WrittenLog, write_checkpoints};
-use self::partitions::{Partition, Workers};
-pub use self::placement::DiskSpace;
-use self::placement::Disks;
-use self::progress_file::ProgressFile;
-pub use self::progress_file::complete_staged;
-use super::metadata::{MAX_IN_FLIGHT, submit};
-use super::{Result, at, begin, check_target, temporary_node_config};
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, Origin, TopicConfig};
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::logging::LogLevels;
@@ -40,10 +28,22 @@ use dohle_controller::records::{ConfigRecord, ConfigResourceType, ProducerIdsRec
 use dohle_controller::{MetadataImage, Record, tiers};
 use dohle_metadata_driver::standalone::RecoveredNode;
 use dohle_tiered::ownership::offline::supersede;
-pub use dohle_tiered::restore::{Archive, Phase, Report, RestorePlan, Scope, Status};
-use dohle_tiered::restore::{Original, TopicPlan};
+use dohle_tiered::restore::{Archive, Original, Phase, RestorePlan, Scope, TopicPlan};
 use dohle_tiered_logic::backup::progress::{Progress, Start, Step};
 use dohle_tiered_logic::backup::saved;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use self::new_log::{WrittenLog, write_checkpoints};
+use self::partitions::{Partition, Workers};
+use self::placement::Disks;
+use self::progress_file::ProgressFile;
+use super::metadata::{MAX_IN_FLIGHT, submit};
+use super::{Result, at, begin, check_target, temporary_node_config};
+
+pub use self::placement::DiskSpace;
+pub use self::progress_file::complete_staged;
 
 /// The number of producer ids to skip. It exceeds the ids that the temporary node has issued plus those that `stand_alone_with` skips. The first
 /// controller of the restored cluster also skips a random number of ids.
@@ -196,7 +196,7 @@ impl<'a> Restore<'a> {
     /// Fails if this node could not open all partitions.
     pub fn check_memory(&self) -> Result<()> {
         let topics = self.plan.topics.iter();
-        crate::capacity::check_import(
+        dohle_broker::check_import(
             self.config,
             topics.map(|plan| (&*plan.topic.name, plan.partitions.len())),
         )
@@ -310,7 +310,7 @@ the restore is incomplete; run the same command again to resume it. To abandon i
         appended.map_err(|error| error.to_string())?;
         let (cluster, time) = (&plan.metadata.saved.cluster_id, plan.metadata.time.0);
         let source = format!("backup of cluster {cluster} with timestamp {time}");
-        crate::offline_audit::leave_note(&dirs, "restore", &source)?;
+        dohle_broker::offline_audit::leave_note(&dirs, "restore", &source)?;
         file.complete(config)?;
         Ok(restored)
     }
@@ -433,7 +433,7 @@ async fn create_topics(
     configs: &Configs<'_>,
     log_levels: Arc<LogLevels>,
 ) -> Result<Arc<MetadataImage>> {
-    let broker = crate::start(temporary, log_levels).await;
+    let broker = dohle_assembly::start(temporary, log_levels).await;
     let broker = broker.map_err(|error| error.to_string())?;
     let mut pending = Vec::new();
     for TopicPlan { topic, partitions } in &plan.topics {

@@ -315,7 +315,7 @@ async fn a_server_names_an_import_that_has_not_ended() {
     let id = "MkU3OEVBNTcwNTJENDM2Qg";
     let config = temporary_node_config(&BrokerConfig::default(), &paths(&[&dir]), id).unwrap();
     let levels = LogLevels::detached("error").unwrap();
-    let started = crate::start(config, levels.into()).await;
+    let started = dohle_assembly::start(config, levels.into()).await;
     let refused = started.err().unwrap().to_string();
     assert!(refused.contains("did not finish"), "{refused}");
 }
@@ -451,7 +451,7 @@ async fn the_import_follows_the_configuration_of_the_new_node() {
             .contains("command=import")
     );
     let config = temporary_node_config(&config, &paths(&[&new]), id).unwrap();
-    let broker = crate::start(config, levels).await.unwrap();
+    let broker = dohle_assembly::start(config, levels).await.unwrap();
     let image = Arc::clone(&broker.node.metadata());
     broker.stop().await;
     assert!(!note.exists());

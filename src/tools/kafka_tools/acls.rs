@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dohle_client::{Client, Refusal};
+use dohle_command::admin::acl_bindings::{
+    self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
+};
+use dohle_command::terminal::println_line;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, joined, run_async};
-use crate::admin::acl_bindings::{
-    self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
-};
-use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

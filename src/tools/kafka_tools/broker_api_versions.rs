@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use dohle_client::{Refusal, To};
+use dohle_command::terminal::print_text;
 use dohle_protocol::messages::api_versions_response::ApiVersion;
 use dohle_protocol::messages::metadata_response::MetadataResponseBroker;
 use dohle_protocol::messages::{ApiVersionsRequest, StrBytes};
@@ -11,7 +12,6 @@ use dohle_protocol::schema;
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, java, run_async};
-use crate::print_text;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -1,12 +1,12 @@
 //! `kafka-cluster`: prints the cluster id, lists the endpoints of brokers or controllers, and unregisters a broker.
 
 use dohle_client::{Client, To};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use dohle_protocol::messages::{BrokerId, DescribeClusterRequest, UnregisterBrokerRequest};
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, check_response, client, run_async, table};
-use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

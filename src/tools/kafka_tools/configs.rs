@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dohle_base::{config, url_credentials};
-use dohle_client::configs::{BROKER, TOPIC};
+use dohle_client::configs::{BROKER, GROUP, TOPIC};
 use dohle_client::{Client, Refusal, To};
+use dohle_command::admin::configs::{self, CLIENT_METRICS, LOGGER, Resource, changes, describe};
+use dohle_command::terminal::{println_line, secrets};
 use dohle_controller::topics::validate_name;
 use dohle_protocol::messages::ListConfigResourcesRequest;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -13,9 +15,6 @@ use dohle_security::scram::ScramMechanism;
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, joined, quotas, run_async};
-use crate::admin::configs::{self, CLIENT_METRICS, GROUP, LOGGER, Resource, changes, describe};
-use crate::println_line;
-use crate::terminal::secrets;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use dohle_base::config;
 use dohle_client::log_position::Moment;
 use dohle_client::{Client, each_record};
+use dohle_command::terminal::{DataOutput, Notation, println_line};
 use dohle_protocol::record::Record;
 use dohle_protocol::record_batch::{BatchHeader, TimestampType};
 use regex::Regex;
@@ -19,8 +20,6 @@ use super::flags::{Arity, ToolArgs};
 use super::reading::{ReadOptions, ReadSession};
 use super::reset_offsets::duration_ms;
 use super::{Properties, ToolExit, client, print_plain_error, properties, run_async};
-use crate::println_line;
-use crate::terminal::{DataOutput, Notation};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

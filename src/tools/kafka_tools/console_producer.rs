@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use dohle_base::config;
 use dohle_client::record_json::OwnedRecord;
 use dohle_client::{Acks, Producer, ProducerOptions};
+use dohle_command::connect::Failure;
+use dohle_command::record_lines::{LineFormat, split, waits, write_lines};
+use dohle_command::terminal::println_line;
 use dohle_protocol::compression::Compression;
 
 use super::flags::{Arity, ToolArgs};
 use super::{Properties, ToolExit, client, properties, run_async};
-use crate::connection::connect::Failure;
-use crate::println_line;
-use crate::records::produce::{LineFormat, split, waits, write_lines};
 
 /// Includes the Java client's size and timeout options, which have no effect here.
 pub const FLAGS: &[(&str, Arity)] = &[

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use dohle_base::types::TopicPartition;
 use dohle_client::{ClientError, Fetched, each_record};
+use dohle_command::terminal::{DataOutput, Notation, println_line};
 use dohle_protocol::messages::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgementBatch,
 };
@@ -18,8 +19,6 @@ use super::console_consumer::{self, Format};
 use super::flags::{Arity, ToolArgs};
 use super::share_member::ShareMember;
 use super::{ToolExit, client, print_plain_error, properties, run_async};
-use crate::println_line;
-use crate::terminal::{DataOutput, Notation};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -5,6 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, Group, GroupMember, ListedGroup, Refusal, To};
+use dohle_command::admin::groups::{Progress, ends, progress};
+use dohle_command::terminal::output::padded;
+use dohle_command::terminal::{print_text, println_line};
 use dohle_group::consumer::fault_of_regex;
 use dohle_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
@@ -14,9 +17,6 @@ use dohle_protocol::messages::{GroupId, OffsetDeleteRequest, StrBytes, TopicName
 use super::flags::{Arity, ToolArgs};
 use super::reset_offsets::{named, reset};
 use super::{ToolExit, client, java, print_plain_error, run_async};
-use crate::admin::groups::{Progress, ends, progress};
-use crate::terminal::output::padded;
-use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

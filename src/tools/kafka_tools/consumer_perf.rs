@@ -4,6 +4,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use dohle_client::{Client, each_record};
+use dohle_command::terminal::println_line;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
@@ -11,7 +12,6 @@ use jiff::tz::TimeZone;
 use super::flags::{Arity, ToolArgs};
 use super::reading::{ReadOptions, ReadSession};
 use super::{ToolExit, client, run_async};
-use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

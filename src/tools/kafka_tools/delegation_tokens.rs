@@ -4,6 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use dohle_client::{Client, To};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::create_delegation_token_request::CreatableRenewers;
 use dohle_protocol::messages::describe_delegation_token_request::DescribeDelegationTokenOwner;
 use dohle_protocol::messages::{
@@ -15,7 +16,6 @@ use jiff::tz::TimeZone;
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, check_response, client, joined, run_async};
-use crate::{print_text, println_line};
 
 const OWNER: &str = "owner-principal";
 const RENEWER: &str = "renewer-principal";

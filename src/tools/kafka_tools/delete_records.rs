@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use dohle_base::types::TopicPartition;
 use dohle_client::delete_records::delete_before;
+use dohle_command::terminal::println_line;
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, java, json_file, run_async};
-use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -8,6 +8,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Buf;
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record::{Record, Records};
 use dohle_protocol::record_batch::{BatchHeader, TimestampType, verify_crc};
@@ -16,7 +17,6 @@ use super::console_consumer::Type;
 use super::dumped_records::Decoder;
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, joined, print_plain_error};
-use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("files", Arity::Value),

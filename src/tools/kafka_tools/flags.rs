@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use dohle_command::terminal::secrets;
+
 use super::ToolExit;
-use crate::terminal::secrets;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Arity {

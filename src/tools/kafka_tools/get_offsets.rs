@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use dohle_base::types::TopicPartition;
 use dohle_client::When;
+use dohle_command::terminal::print_text;
 use regex::Regex;
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, print_plain_error, run_async, topic_pattern};
-use crate::print_text;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Refusal, To};
+use dohle_command::terminal::println_line;
 use dohle_protocol::messages::elect_leaders_request::TopicPartitions;
 use dohle_protocol::messages::{ElectLeadersRequest, StrBytes, TopicName};
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, java, joined, json_file, run_async};
-use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

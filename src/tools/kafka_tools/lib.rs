@@ -44,12 +44,10 @@ use std::process::ExitCode;
 
 use dohle_base::config;
 use dohle_client::{Client, ClientError, Refusal};
+use dohle_command::connect::{self, Failure, block_on};
+use dohle_command::terminal::{self, print_error, println_line};
 use regex::Regex;
 
-use crate::connection::connect::{self};
-use crate::connection::connect::{Failure, block_on};
-use crate::terminal;
-use crate::{print_error, println_line};
 use flags::{Arity, ToolArgs};
 
 /// A tool's unsuccessful exit.

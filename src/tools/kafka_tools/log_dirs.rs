@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use dohle_client::Refusal;
+use dohle_command::terminal::println_line;
 use dohle_protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::Serialize;
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, java, joined, run_async};
-use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

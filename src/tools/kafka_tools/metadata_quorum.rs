@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use dohle_base::config;
 use dohle_base::types::TopicId;
 use dohle_client::{Client, Refusal, To};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::add_raft_voter_request::Listener as VoterListener;
 use dohle_protocol::messages::describe_quorum_request::{
     PartitionData as RequestedPartition, TopicData,
@@ -18,7 +19,6 @@ use jiff::Timestamp;
 use super::flags::{Arity, ToolArgs};
 use super::table::tabs;
 use super::{ToolExit, client, joined, run_async};
-use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -4,12 +4,12 @@ use std::io::Write as _;
 use std::time::{Duration, Instant};
 
 use dohle_client::{Client, NewRecord, Producer, ProducerOptions};
+use dohle_command::terminal::println_line;
 use rand::Rng as _;
 
 use super::console_producer::{acks, compression};
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, properties, run_async};
-use crate::println_line;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

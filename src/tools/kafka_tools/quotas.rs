@@ -3,6 +3,10 @@
 use std::collections::BTreeMap;
 
 use dohle_client::{Client, Refusal, To};
+use dohle_command::admin::quotas::alter_quotas;
+use dohle_command::admin::users::{self, credential, credentials};
+use dohle_command::terminal::println_line;
+use dohle_command::terminal::secrets::HIDDEN;
 use dohle_protocol::messages::alter_client_quotas_request::OpData;
 use dohle_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use dohle_protocol::messages::describe_client_quotas_request::ComponentData;
@@ -14,12 +18,7 @@ use dohle_security::quota::QuotaKey;
 use dohle_security::scram::{MIN_ITERATIONS, ScramMechanism};
 
 use super::configs::{Change, Entities};
-use super::java;
-use super::{ToolExit, joined};
-use crate::admin::quotas::alter_quotas;
-use crate::admin::users::{self, credential, credentials};
-use crate::println_line;
-use crate::terminal::secrets::HIDDEN;
+use super::{ToolExit, java, joined};
 
 /// Each entity type's name on the command line, in requests and in output.
 const KINDS: [(&str, &str, &str); 3] = [

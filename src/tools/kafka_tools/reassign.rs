@@ -5,8 +5,12 @@ use std::time::Duration;
 
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
+use dohle_client::configs::BROKER;
 use dohle_client::reassignments::{Assignments, alter};
 use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_command::admin::configs::{self, Resource, changes};
+use dohle_command::admin::reassignments::{moving, spread};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::alter_replica_log_dirs_request::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic,
 };
@@ -16,10 +20,6 @@ use tokio::time::Instant;
 use super::flags::{Arity, ToolArgs};
 use super::reassign_plan::{self, Plan, Replica, Throttles};
 use super::{ToolExit, client, java, joined, run_async};
-use crate::admin::configs::{self, Resource, changes};
-use crate::admin::reassign::{moving, spread};
-use crate::{print_text, println_line};
-use dohle_client::configs::BROKER;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::OptionalValue),

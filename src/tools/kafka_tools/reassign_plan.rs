@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use dohle_base::types::TopicPartition;
+use dohle_command::admin::reassignments::Moving;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::{ToolExit, joined, json_file};
-use crate::admin::reassign::Moving;
 
 /// A replica. Replicas sort in the order in which Kafka's tool lists them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

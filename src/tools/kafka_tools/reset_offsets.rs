@@ -6,12 +6,12 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::{self, Moment};
 use dohle_client::{Client, Range};
+use dohle_command::terminal::{print_text, println_line};
 use jiff::{SignedDuration, Span, Timestamp};
 
 use super::consumer_groups::width;
 use super::flags::ToolArgs;
 use super::{ToolExit, print_plain_error};
-use crate::{print_text, println_line};
 
 /// Parses repeated `topic` or `topic:0,1` arguments. An empty partition list means all partitions.
 pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, ToolExit> {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, Group, Reads, Refusal, To};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
 use dohle_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use dohle_protocol::messages::{
@@ -18,7 +19,6 @@ use super::typed_groups::{self, GroupType, or_dash};
 use super::{
     ToolExit, check_response, client, java, print_plain_error, reset_offsets, run_async, table,
 };
-use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, Group, To, When};
+use dohle_command::admin::groups::{ends, progress};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::streams_group_describe_response::{
     Assignment, DescribedGroup, Subtopology,
 };
@@ -17,8 +19,6 @@ use super::typed_groups::{self, GroupType, or_dash};
 use super::{
     ToolExit, check_response, client, consumer_groups, joined, print_plain_error, run_async, table,
 };
-use crate::admin::groups::{ends, progress};
-use crate::{print_text, println_line};
 
 const ALL_INPUTS: &str = "all-input-topics";
 const DELETE_INTERNAL: &str = "delete-internal-topic";

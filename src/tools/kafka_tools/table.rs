@@ -1,6 +1,6 @@
 //! Prints tables like Kafka's tools, with each column padded to its widest cell.
 
-use crate::terminal::output::padded;
+use dohle_command::terminal::output::padded;
 
 pub fn tabs(head: &[&str], rows: &[Vec<String>]) -> String {
     let head: Vec<String> = head.iter().map(|name| (*name).to_owned()).collect();

@@ -6,6 +6,9 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_client::facts::soon;
 use dohle_client::{Client, DescribedTopic, Refusal, To};
+use dohle_command::admin::configs::{self, Resource};
+use dohle_command::admin::reassignments::{Moving, moving};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsTopic,
 };
@@ -21,9 +24,6 @@ use dohle_protocol::messages::{
 
 use super::flags::{Arity, ToolArgs};
 use super::{ToolExit, client, java, joined, print_plain_error, run_async, topic_pattern};
-use crate::admin::configs::{self, Resource};
-use crate::admin::reassign::{Moving, moving};
-use crate::{print_text, println_line};
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_command::admin::partitions_of;
+use dohle_command::terminal::print_text;
 use dohle_protocol::messages::describe_producers_response::ProducerState;
 use dohle_protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
@@ -17,8 +19,6 @@ use jiff::Timestamp;
 use super::flags::{Arity, ToolArgs};
 use super::table::tabs;
 use super::{ToolExit, client, java, run_async};
-use crate::admin::transactions::partitions_of;
-use crate::print_text;
 
 pub const FLAGS: &[(&str, Arity)] = &[
     ("bootstrap-server", Arity::Value),

@@ -1,10 +1,10 @@
 //! The parts that `kafka-share-groups` and `kafka-streams-groups` have in common. Each tool acts only on groups of its own type.
 
 use dohle_client::{Client, ListedGroup};
+use dohle_command::terminal::{print_text, println_line};
 
 use super::flags::ToolArgs;
 use super::{ToolExit, java, joined, table};
-use crate::{print_text, println_line};
 
 const ACTIONS: [&str; 5] = [
     "list",
@@ -175,7 +175,7 @@ fn is_among(states: &[&str], state: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::kafka::share_groups::FLAGS;
+    use crate::share_groups::FLAGS;
 
     #[test]
     fn ignored_and_missing_options_are_errors() {

@@ -55,6 +55,7 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_coordinator_driver", "dohle::runtime"),
     ("dohle_metadata_driver", "dohle::runtime"),
     ("dohle_host", "dohle::runtime"),
+    ("dohle_import", "dohle::broker::import"),
     ("dohle_links", "dohle::runtime::links"),
     ("dohle_log::directory", "dohle::log"),
     ("dohle_log::partition", "dohle::log"),

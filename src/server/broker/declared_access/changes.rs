@@ -6,7 +6,7 @@ use super::declaration::{ACLS, Declaration, QUOTAS, USERS};
 use super::plan::{self, Managed, Pbkdf2, Step};
 use super::revisions::{Revisions, fingerprints};
 use super::stored;
-use crate::bucket_check::stored_metadata;
+use crate::stored_metadata;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;

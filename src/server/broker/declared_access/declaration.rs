@@ -5,10 +5,10 @@ use std::net::IpAddr;
 
 use super::list_text::{self, MISPLACED_COMMENT};
 use super::plan::alter_quota;
+use crate::access_errors::rejection;
 use crate::access_syntax::{
     Mistake, Operations, Pattern, Principal, acl_mistake, parse_quota_name, unusual_name,
 };
-use crate::import::access::rejection;
 use dohle_base::config::Valid::Any;
 use dohle_base::config::access_lists::is_repeated;
 pub(super) use dohle_base::config::access_lists::{ACLS, QUOTAS, USERS};

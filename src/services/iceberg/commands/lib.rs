@@ -2,15 +2,16 @@
 
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
+use dohle_command::admin_http::{self, Session};
+use dohle_command::terminal::output::{OutputArgs, Rows, table};
+use dohle_command::terminal::{is_confirmed, plain, print_json, print_text, println_line};
+use dohle_command::{NodeArgs, NodeCommand};
 use dohle_explain::tables::{TableStatus, explain};
 use serde_json::json;
 
-use crate::NodeArgs;
-use crate::connection::admin_http::{self, Session};
-use crate::terminal::output::{OutputArgs, Rows, table};
-use crate::terminal::{is_confirmed, plain, print_json, print_text, println_line};
-
+/// List, describe, take over and drop the Iceberg tables of topics
 #[derive(Debug, Args)]
+#[command(visible_alias = "table")]
 pub struct TablesArgs {
     #[command(subcommand)]
     action: Action,
@@ -76,10 +77,6 @@ impl TablesArgs {
         | Action::Drop { common, .. }) = &mut self.action;
         common
     }
-
-    pub(crate) fn node(&mut self) -> &mut NodeArgs {
-        &mut self.common().node
-    }
 }
 
 /// A valid name needs no escaping in a URL.
@@ -91,7 +88,21 @@ fn parse_name(name: &str) -> Result<String, &'static str> {
     }
 }
 
-pub(crate) fn run(config: &BrokerConfig, mut args: TablesArgs) -> Result<(), String> {
+impl NodeCommand for TablesArgs {
+    fn node(&mut self) -> &mut NodeArgs {
+        &mut self.common().node
+    }
+
+    fn is_destructive(&self) -> bool {
+        matches!(self.action, Action::TakeOver { .. } | Action::Drop { .. })
+    }
+
+    fn run(self, config: &BrokerConfig) -> Result<(), String> {
+        run(config, self)
+    }
+}
+
+fn run(config: &BrokerConfig, mut args: TablesArgs) -> Result<(), String> {
     admin_http::log_in(config, args.common().user.as_deref())?;
     match args.action {
         // The query distinguishes the route from a base path /tables in http.external.url.
@@ -117,7 +128,7 @@ pub(crate) fn run(config: &BrokerConfig, mut args: TablesArgs) -> Result<(), Str
             change(config, &format!("DELETE /tables?table={table}"), yes)?;
         }
     }
-    crate::terminal::check_output()
+    dohle_command::terminal::check_output()
 }
 
 fn fetch(config: &BrokerConfig, path: &str) -> Result<Vec<TableStatus>, String> {

@@ -8,15 +8,15 @@ use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
 use dohle_client::config_units::readable;
 use dohle_client::servers;
+use dohle_command::admin_http::{self, quoted};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{print_text, println_line};
+use dohle_command::{NodeArgs, NodeCommand};
 use dohle_controller::links::Returns;
 use dohle_links::access::Access;
 use dohle_links::defaults::StatusWithDefaults;
 use dohle_links::status::{LinkStatus, TopicStatus, WARNING};
 use serde_json::json;
-
-use crate::connection::admin_http;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::{NodeArgs, print_text, println_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 const REPORT_CHANGE_AFTER: Duration = Duration::from_secs(1);
@@ -25,17 +25,18 @@ const REPEAT_REPORT_AFTER: Duration = Duration::from_secs(10);
 /// The number of blockers, and of errors, that a waiting command prints. `dohle link status` lists the rest.
 const MAX_BLOCKERS: usize = 3;
 
+/// Migrate topics and consumer groups from a running Kafka cluster, preserving offsets
 #[derive(Debug, Args)]
 pub struct LinkArgs {
     #[command(subcommand)]
-    pub(crate) action: Action,
+    action: Action,
     /// The user to log in as. The password is read from DOHLE_PASSWORD or the first line of standard input
     #[arg(long, value_name = "NAME", global = true)]
     user: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum Action {
+enum Action {
     /// Create a cluster link that mirrors a source cluster's topics, preserving offsets, and its consumer group offsets
     Create {
         /// The name of the cluster link
@@ -108,7 +109,7 @@ pub(crate) enum Action {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Promotion {
+struct Promotion {
     /// Promote this topic. May be repeated [default: all topics and groups]
     #[arg(long, value_name = "TOPIC", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     topic: Vec<String>,
@@ -129,20 +130,34 @@ impl Promotion {
     }
 }
 
-impl Action {
-    pub(crate) fn node(&mut self) -> &mut NodeArgs {
-        match self {
-            Self::Create { options, .. }
-            | Self::Status { options, .. }
-            | Self::Promote { options, .. }
-            | Self::Reverse { options, .. }
-            | Self::Access { options, .. }
-            | Self::Delete { options, .. } => options,
+impl NodeCommand for LinkArgs {
+    fn node(&mut self) -> &mut NodeArgs {
+        match &mut self.action {
+            Action::Create { options, .. }
+            | Action::Status { options, .. }
+            | Action::Promote { options, .. }
+            | Action::Reverse { options, .. }
+            | Action::Access { options, .. }
+            | Action::Delete { options, .. } => options,
         }
+    }
+
+    fn is_destructive(&self) -> bool {
+        matches!(
+            self.action,
+            Action::Promote { .. }
+                | Action::Reverse { .. }
+                | Action::Delete { .. }
+                | Action::Access { apply: true, .. }
+        )
+    }
+
+    fn run(self, config: &BrokerConfig) -> Result<(), String> {
+        run(config, self)
     }
 }
 
-pub(crate) fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
+fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
     let user = link.user.as_deref();
     admin_http::log_in(config, user)?;
     match link.action {
@@ -234,20 +249,6 @@ fn absolute(file: &Path) -> Result<String, String> {
     Ok(found.display().to_string())
 }
 
-/// Percent-encodes text for a URL.
-pub(crate) fn quoted(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                out.push(byte.into())
-            }
-            byte => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
-}
-
 fn fetch(config: &BrokerConfig) -> Result<Vec<LinkStatus>, String> {
     let http = &config.http_listen;
     let response = admin_http::page_with_names(config, "/links")?;
@@ -323,7 +324,7 @@ fn print_warnings(link: &mut LinkStatus) {
             .troubles
             .extract_if(.., |trouble| trouble.starts_with(WARNING))
         {
-            crate::terminal::eprint_text(&format!("{warning}\n"));
+            dohle_command::terminal::eprint_text(&format!("{warning}\n"));
         }
     }
 }
@@ -444,7 +445,7 @@ fn promote(
     print_warnings(&mut link);
     print_text(&promoted(&before, &link, what));
     if what.group.is_empty() || !what.topic.is_empty() {
-        crate::terminal::eprint_text(&differing_defaults(config, name).unwrap_or_default());
+        dohle_command::terminal::eprint_text(&differing_defaults(config, name).unwrap_or_default());
     }
     Ok(())
 }

@@ -10,13 +10,12 @@ use clap::Args;
 use dohle_base::config::{BrokerConfig, LoginModule, Origin, broker};
 use dohle_client::configs::BROKER;
 use dohle_client::{Client, To};
+use dohle_command::connect::{Cluster, Properties};
 use dohle_http_client::{ClientTls, HttpClient, check_urls};
 use dohle_net::node_identity;
 use dohle_registry_client::RegistryClient;
 use dohle_security::http_login;
 use serde_json::Value;
-
-use crate::selection::{Cluster, Properties};
 
 const URL: &str = "schema.registry.url";
 const PREFIX: &str = "schema.registry.";

@@ -5,12 +5,11 @@ use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use dohle_command::terminal::print_error;
 use dohle_registry_client::{Reference, StoredSchema};
 use dohle_registry_formats::Format;
 use dohle_registry_formats::limits::MAX_SCHEMA_BYTES;
 use serde_json::Value;
-
-use crate::terminal::print_error;
 
 /// The file size limit, which allows for UTF-16 and CRLF line endings. The registry enforces the exact limit.
 const MAX_FILE_BYTES: u64 = 4 * MAX_SCHEMA_BYTES as u64;

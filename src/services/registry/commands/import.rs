@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::Args;
+use dohle_command::connect::Properties;
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::progress::Progress;
+use dohle_command::terminal::{password, plain, print_error};
 use dohle_http_client::check_urls;
 use dohle_registry_client::{RegistryClient, RegistryError, encode};
 use dohle_security::http_login;
@@ -12,11 +16,7 @@ use serde_json::{Map, Value, json};
 use super::TIMEOUT;
 use super::import_plan::{Step, plan};
 use super::snapshot::{self, GLOBAL_SCOPE, Key, Snapshot, scope_path};
-use crate::connection::registry_connection::{authorization, tls};
-use crate::selection::Properties;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::progress::Progress;
-use crate::terminal::{password, plain, print_error};
+use crate::connection::{authorization, tls};
 
 const IMPORT: &str = "IMPORT";
 const MAX_REPORTED_CONFLICTS: usize = 50;
@@ -228,7 +228,7 @@ impl Writer<'_> {
     }
 
     fn copy(&mut self, source: &Snapshot, steps: &[Step]) -> Result<(), String> {
-        let mut progress = Progress::new();
+        let mut progress = Progress::start();
         for (number, step) in steps.iter().enumerate() {
             let (key, outcome) = match step {
                 Step::Register(key) => (key, self.register(source, key)),

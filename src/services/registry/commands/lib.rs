@@ -1,14 +1,19 @@
 //! `dohle schemas`: manages the subjects of a schema registry over its HTTP API.
 
+pub mod connection;
 mod file;
 mod import;
 mod import_plan;
+pub mod record_schemas;
 mod snapshot;
 
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+use dohle_command::connect::Cluster;
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{password, plain, print_error, print_json, print_text, println_line};
 use dohle_registry_client::{
     RegistryClient, RegistryError, StoredSchema, diff, encode, problems, readable,
 };
@@ -17,15 +22,14 @@ use dohle_security::http_login;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::connection::registry_connection::{Locator, Purpose, RegistryArgs};
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::{password, plain, print_error, print_json, print_text, println_line};
+use crate::connection::{Locator, Purpose, RegistryArgs};
 use file::SchemaFile;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// List, register, check, compare, delete and import schemas
 #[derive(Debug, Args)]
+#[command(visible_alias = "schema")]
 pub struct Schemas {
     #[command(subcommand)]
     action: Action,

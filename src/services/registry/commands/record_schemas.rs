@@ -5,15 +5,15 @@ use std::time::Duration;
 use clap::Args;
 use dohle_client::Client;
 use dohle_client::record_json::OwnedRecord;
+use dohle_command::connect::Cluster;
+use dohle_command::terminal::{plain, print_error};
 use dohle_protocol::record::Record;
 use dohle_registry_client::{DecodeError, Decoder, Field, RegistryClient, StoredSchema, encode};
 use dohle_registry_formats::wire::{self, Framed};
 use dohle_registry_formats::{Format, Schema, Strictness};
 use serde_json::Value;
 
-use crate::connection::registry_connection::{Locator, Purpose, RegistryArgs};
-use crate::selection::Cluster;
-use crate::terminal::{plain, print_error};
+use crate::connection::{Locator, Purpose, RegistryArgs};
 
 const DECODING_TIMEOUT: Duration = Duration::from_secs(3);
 const ENCODING_TIMEOUT: Duration = Duration::from_secs(30);

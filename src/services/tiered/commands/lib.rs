@@ -1,16 +1,16 @@
 //! `dohle bucket`: shows whether a running cluster owns its directory in the object store, and hands the directory over to it.
 
+pub mod standalone;
+
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
-use dohle_broker::bucket_ownership::{BucketState, BucketStatus, Losses};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{is_confirmed, plain, print_json, print_text, println_line};
+use dohle_command::{NodeArgs, NodeCommand, admin_http};
+use dohle_tiered::ownership::{BucketState, BucketStatus, Losses};
 use serde_json::json;
-
-use crate::connection::admin_http;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::{is_confirmed, plain, print_json};
-use crate::{NodeArgs, print_text, println_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -23,6 +23,7 @@ After the takeover:
   * a partition that gets newer records also loses those that the previous owner has deleted, but not during the retention hold
 ";
 
+/// Show or change which cluster may write to the bucket of tiered storage
 #[derive(Debug, Args)]
 pub struct BucketArgs {
     #[command(subcommand)]
@@ -60,14 +61,22 @@ struct Common {
     node: NodeArgs,
 }
 
-impl BucketArgs {
-    pub(crate) fn node(&mut self) -> &mut NodeArgs {
+impl NodeCommand for BucketArgs {
+    fn node(&mut self) -> &mut NodeArgs {
         let (Action::Status { common, .. } | Action::TakeOver { common, .. }) = &mut self.action;
         &mut common.node
     }
+
+    fn is_destructive(&self) -> bool {
+        matches!(self.action, Action::TakeOver { .. })
+    }
+
+    fn run(self, config: &BrokerConfig) -> Result<(), String> {
+        run(config, self)
+    }
 }
 
-pub(crate) fn run(config: &BrokerConfig, args: BucketArgs) -> Result<(), String> {
+fn run(config: &BrokerConfig, args: BucketArgs) -> Result<(), String> {
     let (Action::Status { common, .. } | Action::TakeOver { common, .. }) = &args.action;
     admin_http::log_in(config, common.user.as_deref())?;
     match args.action {
@@ -120,14 +129,14 @@ fn show(status: &BucketStatus, output: OutputArgs) {
 }
 
 /// The error message for a takeover that is refused because the owner may still be running.
-pub(crate) fn refusal(obstacle: &str) -> String {
+fn refusal(obstacle: &str) -> String {
     format!(
         "{obstacle}\nnothing was changed: a takeover can destroy records of a running cluster. Stop that cluster and retry, or add --force if it will never be used again"
     )
 }
 
 /// Prints the effects of a takeover, and lists the previous owner's data that this cluster will not have.
-pub(crate) fn describe_takeover(losses: &Losses) {
+fn describe_takeover(losses: &Losses) {
     print_text(TAKEOVER_EFFECTS);
     if !losses.lines.is_empty() {
         println_line("This cluster will not have the following data of the previous owner:");

@@ -3,13 +3,13 @@
 
 use clap::Args;
 use dohle_base::config::BrokerConfig;
-use dohle_broker::bucket_ownership::offline::Recovery;
+use dohle_command::terminal::{print_text, println_line};
 use dohle_controller::Record;
 use dohle_metadata_driver::standalone::RecoveredNode;
+use dohle_tiered::ownership::offline::Recovery;
 use tokio::runtime::Runtime;
 
-use crate::storage::bucket::{describe_takeover, refusal};
-use crate::{print_text, println_line};
+use crate::{describe_takeover, refusal};
 
 #[derive(Debug, Clone, Copy, Args)]
 pub struct TakeOverArgs {
@@ -21,7 +21,7 @@ pub struct TakeOverArgs {
     force: bool,
 }
 
-pub(crate) struct BucketPlan {
+pub struct BucketPlan {
     /// `None` if the cluster has no bucket.
     recovery: Option<Recovery>,
     take_over: bool,
@@ -31,7 +31,7 @@ pub(crate) struct BucketPlan {
 
 impl BucketPlan {
     /// Examines the bucket, and prints what will happen to it.
-    pub(crate) fn new(
+    pub fn new(
         config: &BrokerConfig,
         node: &RecoveredNode,
         TakeOverArgs { take_over, force }: TakeOverArgs,
@@ -55,14 +55,14 @@ impl BucketPlan {
         Ok(plan)
     }
 
-    pub(crate) fn is_unreachable(&self) -> bool {
+    pub fn is_unreachable(&self) -> bool {
         self.recovery
             .as_ref()
             .is_some_and(|recovery| recovery.store_error.is_some())
     }
 
     /// Begins a takeover, and returns the records to append to the metadata.
-    pub(crate) fn begin(&self) -> Result<Vec<Record>, String> {
+    pub fn begin(&self) -> Result<Vec<Record>, String> {
         let Some((recovery, runtime)) = self.recovery.as_ref().zip(self.runtime.as_ref()) else {
             return Ok(Vec::new());
         };
@@ -74,7 +74,7 @@ impl BucketPlan {
     }
 
     /// Completes a takeover, or prints the next step. The records of `begin` must be durable.
-    pub(crate) fn finish(&self) -> Result<(), String> {
+    pub fn finish(&self) -> Result<(), String> {
         let Some((recovery, runtime)) = self.recovery.as_ref().zip(self.runtime.as_ref()) else {
             return Ok(());
         };

@@ -3,15 +3,14 @@
 use clap::{Args, Subcommand};
 use dohle_broker::access_syntax::{Mistake, Operations, Pattern, Principal, acl_mistake};
 use dohle_client::Client;
+use dohle_command::admin::acl_bindings::{
+    self, ALLOW, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED,
+};
+use dohle_command::connect::{Cluster, Failure, fail_if_any};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::println_line;
 use dohle_security::{Operation, ResourceType};
 use serde_json::json;
-
-use crate::admin::acl_bindings::{self};
-use crate::admin::acl_bindings::{ALLOW, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED};
-use crate::connection::connect::{Failure, fail_if_any};
-use crate::println_line;
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Acls {
@@ -163,7 +162,9 @@ fn add(cluster: &Cluster, rule: &Rule, permission: i8) -> Result<(), String> {
             &rule.resource,
             &rule.host,
         ) {
-            crate::terminal::print_error(&format!("warning: the ACL may have no effect: {reason}"));
+            dohle_command::terminal::print_error(&format!(
+                "warning: the ACL may have no effect: {reason}"
+            ));
         }
         Ok(())
     })

@@ -5,14 +5,12 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use dohle_base::config::BrokerConfig;
+use dohle_command::admin_http;
+use dohle_command::terminal::output::{short_size, table};
+use dohle_command::terminal::{print_text, println_added, println_line};
 use dohle_controller::balance::overview::Overview;
 use dohle_metadata_driver::zab_peer::balance_status::{BrokerShare, Named, Spread};
 use dohle_node::ensemble::balancer::Status;
-
-use crate::connection::admin_http;
-use crate::terminal::output::{short_size, table};
-use crate::terminal::println_added;
-use crate::{print_text, println_line};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many polls must confirm that a drain is blocked. One is not enough, because a partition without a leader may soon get a new one.

@@ -2,12 +2,10 @@
 
 use clap::Args;
 use dohle_client::{Client, Refusal, To};
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_protocol::messages::DescribeClusterRequest;
 use serde_json::json;
-
-use crate::connection::connect::Failure;
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Brokers {
@@ -18,7 +16,7 @@ pub struct Brokers {
     output: OutputArgs,
 }
 
-pub fn run(brokers: &Brokers, cluster: &Cluster) -> Result<(), String> {
+pub fn run(brokers: Brokers, cluster: &Cluster) -> Result<(), String> {
     cluster.run(async |client| list(client, brokers.output).await)
 }
 

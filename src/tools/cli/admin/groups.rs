@@ -1,22 +1,20 @@
 //! `dohle groups`: lists, describes and deletes consumer groups, and resets their offsets.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use dohle_base::types::TopicPartition;
 use dohle_client::lag::{self, PartitionLags};
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::offset_reset::{self, Offsets, Target};
-use dohle_client::{Client, Group, GroupMember, Range, Reads, When};
+use dohle_client::{Client, Group, GroupMember, Range, Reads};
+use dohle_command::admin::groups::owners;
+use dohle_command::connect::{Cluster, Failure, fail_if_any};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{plain, print_text, println_line};
 use dohle_host::legacy;
 use regex::Regex;
 use serde_json::{Value, json};
-
-use crate::connection::connect::{Failure, fail_if_any};
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::plain;
-use crate::{print_text, println_line};
 
 #[derive(Debug, Args)]
 pub struct Groups {
@@ -156,55 +154,6 @@ async fn describe(client: &Client, groups: &[String], output: OutputArgs) -> Res
         rows(&group, &lags).print(output);
     }
     fail_if_any(&failed)
-}
-
-/// A partition that has a committed offset or is assigned to a member.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Progress<'a> {
-    pub partition: TopicPartition,
-    pub committed: Option<i64>,
-    /// `None` if no leader responds.
-    pub end: Option<i64>,
-    pub member: Option<&'a GroupMember>,
-}
-
-/// Fetches the end offsets of a group's partitions.
-pub async fn ends(
-    client: &Client,
-    group: &Group,
-) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
-    let owned = group.members.iter().flat_map(|member| &member.owns);
-    let leaders = client
-        .leaders_of(group.committed.keys().chain(owned))
-        .await?;
-    let ends = client.offsets(&leaders, When::End, false).await?;
-    let known = ends.into_iter();
-    let known = known.filter_map(|(partition, found)| Some((partition, found.ok()?.offset)));
-    Ok(known.collect())
-}
-
-fn owners(group: &Group) -> BTreeMap<&TopicPartition, &GroupMember> {
-    let mut owners = BTreeMap::new();
-    for member in &group.members {
-        owners.extend(member.owns.iter().map(|partition| (partition, member)));
-    }
-    owners
-}
-
-pub fn progress<'a>(group: &'a Group, ends: &BTreeMap<TopicPartition, i64>) -> Vec<Progress<'a>> {
-    let owners = owners(group);
-    let all: BTreeSet<&TopicPartition> = group
-        .committed
-        .keys()
-        .chain(owners.keys().copied())
-        .collect();
-    let progress = all.into_iter().map(|partition| Progress {
-        partition: partition.clone(),
-        committed: group.committed.get(partition).copied(),
-        end: ends.get(partition).copied(),
-        member: owners.get(partition).copied(),
-    });
-    progress.collect()
 }
 
 fn head(group: &Group, lags: &PartitionLags) -> String {
@@ -349,7 +298,7 @@ async fn reset(
         print_reset_time(ms);
     }
     if !yes {
-        crate::print_error("dry run; add --yes to apply the new offsets");
+        dohle_command::terminal::print_error("dry run; add --yes to apply the new offsets");
     }
     Ok(())
 }
@@ -389,13 +338,15 @@ fn print_reset_time(ms: i64) {
     } else {
         ""
     };
-    crate::print_error(&format!(
+    dohle_command::terminal::print_error(&format!(
         "the new offsets point to the first records since {time}{note}"
     ));
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn group() -> Group {

@@ -5,15 +5,15 @@ use std::str::FromStr;
 use clap::{Args, Subcommand};
 use dohle_broker::access_syntax::{QUOTA_NAMES, parse_quota_name};
 use dohle_client::config_units::{readable, to_kafka_value};
-use dohle_client::{Client, ClientError, Refusal, To};
-use dohle_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
-use dohle_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest, StrBytes};
+use dohle_client::{Client, Refusal, To};
+use dohle_command::admin::quotas::alter_quotas;
+use dohle_command::admin::text;
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::println_line;
+use dohle_protocol::messages::DescribeClientQuotasRequest;
+use dohle_protocol::messages::alter_client_quotas_request::OpData;
 use serde_json::{Value, json};
-
-use crate::connection::connect::Failure;
-use crate::println_line;
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Quotas {
@@ -112,10 +112,6 @@ pub fn run(quotas: Quotas, cluster: &Cluster) -> Result<(), String> {
     }
 }
 
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
-
 async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
     let answer = client
         .call(To::Any, &DescribeClientQuotasRequest::default())
@@ -178,27 +174,6 @@ async fn alter(client: &Client, entity: &Entity, ops: Vec<OpData>) -> Result<(),
     let names = names.collect::<Vec<_>>().join(" with ");
     println_line(&format!("updated the quotas of {names}"));
     Ok(())
-}
-
-/// Changes the quotas of an entity, given as (type, name) pairs. A missing name selects the default quota.
-pub async fn alter_quotas(
-    client: &Client,
-    entity: &[(&str, Option<&str>)],
-    ops: Vec<OpData>,
-) -> Result<(), ClientError> {
-    let parts = entity.iter().map(|(kind, name)| {
-        let part = EntityData::default().with_entity_type(text(kind));
-        part.with_entity_name(name.map(text))
-    });
-    let entry = EntryData::default()
-        .with_entity(parts.collect())
-        .with_ops(ops);
-    let request = AlterClientQuotasRequest::default().with_entries(vec![entry]);
-    let answer = client.call(To::Controller, &request).await?;
-    let mut entries = answer.entries.iter();
-    let refused =
-        entries.find_map(|entry| Refusal::of(entry.error_code, entry.error_message.as_deref()));
-    refused.map_or(Ok(()), |refusal| Err(refusal.about("quotas")))
 }
 
 #[cfg(test)]

@@ -6,6 +6,10 @@ use clap::{Args, Subcommand};
 use dohle_base::types::{TopicId, TopicPartition};
 use dohle_client::configs::is_topic_default;
 use dohle_client::{Client, FoundOffsets, Refusal, To, When, facts};
+use dohle_command::admin::configs::{self, Resource};
+use dohle_command::connect::{Cluster, Failure, fail_if_any};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{print_text, println_line};
 use dohle_explain::tiers::{Usage, Usages};
 use dohle_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use dohle_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -20,13 +24,6 @@ use dohle_protocol::messages::{
 };
 use regex::Regex;
 use serde_json::{Value, json};
-
-use crate::admin::configs::Resource;
-use crate::admin::configs::{self};
-use crate::connection::connect::{Failure, fail_if_any};
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::{print_text, println_line};
 
 /// The timeout for creating or deleting topics.
 const TIMEOUT_MS: i32 = 30_000;
@@ -418,7 +415,7 @@ async fn delete(client: &Client, topics: &[String], if_exists: bool) -> Result<(
                 println_line(&format!("deleted {name}"));
                 for table in tables.iter().filter(|table| table.topic == name) {
                     if let Some(warning) = table.deletion_warning() {
-                        crate::terminal::print_error(&format!("warning: {warning}"));
+                        dohle_command::terminal::print_error(&format!("warning: {warning}"));
                     }
                 }
             }

@@ -1,15 +1,12 @@
 //! `dohle transactions`: lists transactional ids and describes their current transactions.
 
 use clap::{Args, Subcommand};
-use dohle_client::Client;
-use dohle_client::log_position;
+use dohle_client::{Client, log_position};
+use dohle_command::admin::partitions_of;
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_protocol::messages::ListTransactionsRequest;
-use dohle_protocol::messages::describe_transactions_response::TransactionState as Described;
 use serde_json::json;
-
-use crate::connection::connect::Failure;
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
 
 #[derive(Debug, Args)]
 pub struct Transactions {
@@ -40,14 +37,6 @@ pub fn run(transactions: Transactions, cluster: &Cluster) -> Result<(), String> 
             cluster.run(async |client| describe(client, &id, output).await)
         }
     }
-}
-
-pub fn partitions_of(state: &Described) -> Vec<String> {
-    let partitions = state.topics.iter().flat_map(|topic| {
-        let partitions = topic.partitions.iter();
-        partitions.map(|partition| format!("{}-{partition}", topic.topic.as_str()))
-    });
-    partitions.collect()
 }
 
 async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {

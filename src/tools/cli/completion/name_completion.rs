@@ -12,10 +12,10 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::{Arg, ArgAction, Command};
+use dohle_command::terminal::print_text;
 
 use crate::command_line::{self, BOOTSTRAP_SERVER, COMMAND_CONFIG, CONTEXT, Process};
 use crate::selection::{self, Inputs as _, Target};
-use crate::terminal::print_text;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

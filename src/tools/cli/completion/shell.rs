@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use clap_complete::Shell;
+use dohle_command::terminal::print_text;
 
 use crate::command_line::definition;
-use crate::print_text;
 
 /// Each script calls `name_completion`, and falls back to the generated completion of commands and options.
 const BASH: &str = r#"_dohle() {

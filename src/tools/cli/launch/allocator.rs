@@ -27,7 +27,7 @@ pub(crate) fn limit_arenas() {
         && let Ok(program) = std::env::current_exe()
         && let Err(error) = execute_again(&program, arenas)
     {
-        crate::print_error(&format!(
+        dohle_command::terminal::print_error(&format!(
             "cannot set {VARIABLE}={arenas}, so the node may exceed its memory limit: {error}"
         ));
     }

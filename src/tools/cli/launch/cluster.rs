@@ -17,17 +17,15 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
+use dohle_base::disk::private;
+use dohle_command::admin_http;
+use dohle_command::terminal::{output, print_text, println_line};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
-use dohle_base::disk::private;
-
-use crate::connection::admin_http;
 use crate::launch::test_cluster::{self, TestArgs};
 use crate::monitoring::status;
-use crate::terminal::output;
-use crate::{print_text, println_line};
 use node_options::{check_options, options};
 
 const NODES: u16 = 3;
@@ -551,7 +549,7 @@ fn start(dir: &Path, args: &ClusterArgs, set: &[String]) -> Result<(), String> {
     // Signal all nodes first, so that they stop in parallel.
     for (node, process) in &running {
         if let Err(error) = node.signal(process, Signal::TERM) {
-            crate::print_error(&error);
+            dohle_command::terminal::print_error(&error);
         }
     }
     let handles = running

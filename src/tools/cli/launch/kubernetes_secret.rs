@@ -8,11 +8,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::Args;
-use serde_json::{Map, Value, json};
-
-use crate::println_line;
 use dohle_base::config::BrokerConfig;
+use dohle_command::terminal::println_line;
 use dohle_http_client::{ClientTls, HttpClient, HttpResponse};
+use serde_json::{Map, Value, json};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 

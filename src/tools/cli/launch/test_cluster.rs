@@ -15,12 +15,12 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use dohle_command::terminal::{DataOutput, Notation};
 use dohle_embedded::{Coordinator, launcher};
 use rustix::fs::{FileType, fstat};
 use rustix::process::getppid;
 use serde_json::{Map, Value, json};
 
-use crate::terminal::{DataOutput, Notation};
 use commands::Session;
 use data_dir::DataDir;
 use report::Log;

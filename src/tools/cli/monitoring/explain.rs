@@ -2,20 +2,16 @@
 //! protocol, so it works with any cluster; dohle brokers report additional details.
 
 use clap::{Args, Subcommand};
-use dohle_client::Client;
-use dohle_client::facts;
+use dohle_client::{Client, facts};
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{plain, print_error, print_text, println_line, stderr_is_terminal};
 use dohle_explain::diagnostics::ClientActivity;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
     tables, tiers, zones,
 };
 use serde_json::json;
-
-use crate::connection::connect::Failure;
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::{plain, stderr_is_terminal};
-use crate::{print_error, print_text, println_line};
 
 /// The maximum number of unhealthy topics to inspect.
 const TOPICS: usize = 100;

@@ -3,11 +3,10 @@
 use std::fmt::Write as _;
 
 use dohle_base::config::BrokerConfig;
+use dohle_command::admin_http;
+use dohle_command::terminal::output::table;
+use dohle_command::terminal::print_text;
 use serde_json::Value;
-
-use crate::connection::admin_http;
-use crate::print_text;
-use crate::terminal::output::table;
 
 pub(crate) fn show(config: &BrokerConfig) -> Result<(), String> {
     let shown = read(&config.http_listen, admin_http::page(config, "/ensemble")?)?;
@@ -23,7 +22,7 @@ pub(crate) fn fetch(http: &str) -> Result<Value, String> {
     read(http, admin_http::get(http, "/ensemble")?)
 }
 
-fn read(http: &str, answer: admin_http::HttpResponse) -> Result<Value, String> {
+fn read(http: &str, answer: dohle_http_client::HttpResponse) -> Result<Value, String> {
     if answer.status != 200 {
         return Err(format!("{http}: the node is not part of an ensemble yet"));
     }

@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use dohle_client::facts::{self, Snapshot};
 use dohle_client::{Client, ClientError};
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::screen::{Event, Screen};
+use dohle_command::terminal::{is_interactive, print_error, print_json, print_text};
 
-use crate::connection::connect::Failure;
-use crate::selection::Cluster;
-use crate::terminal::screen::{Event, Screen};
-use crate::terminal::{is_interactive, print_error, print_json, print_text};
 use dashboard::Dashboard;
 use rates::History;
 use table::{SortKey, View};

@@ -13,19 +13,20 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use dohle_client::{Client, Fetched, Outcome, each_marked_record};
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::progress::{Progress, records};
+use dohle_command::terminal::{
+    DataOutput, Notation, note_lost_output, print_error, wait_until_read,
+};
+use dohle_registry_commands::record_schemas::Decoding;
 use tokio::time::{sleep, timeout};
 
-pub use args::Consume;
-
-use crate::connection::connect::Failure;
 use crate::launch::signals::{StopSignals, hangup};
-use crate::records::record_schemas::Decoding;
-use crate::selection::Cluster;
-use crate::terminal::progress::{Progress, records};
-use crate::terminal::{DataOutput, Notation, note_lost_output, print_error, wait_until_read};
 use args::{Plan, Style};
 use layout::{Entry, Layout};
 use subscription::Subscription;
+
+pub use args::Consume;
 
 const CHUNK_BYTES: usize = 64 << 10;
 /// A group member prints this many initial records one at a time, so that with `| head` it commits only the records that `head` reads.
@@ -114,7 +115,7 @@ struct Session<'a> {
 
 impl Session<'_> {
     async fn print(&mut self, client: &Client, renderer: &mut Renderer<'_>) -> Result<(), Failure> {
-        let (mut progress, mut scanned) = (Progress::new(), 0_i64);
+        let (mut progress, mut scanned) = (Progress::start(), 0_i64);
         while !self.subscription.is_done() && renderer.remaining > 0 {
             let response = tokio::select! {
                 biased;

@@ -1,9 +1,5 @@
 //! `dohle produce`: writes records from the command line or standard input to a topic.
 
-mod carriage_returns;
-mod input;
-mod writer;
-
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal as _};
@@ -13,16 +9,12 @@ use dohle_client::key_placement::KeyPlacement;
 use dohle_client::record_format::Format;
 use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{Acks, Client, Partitioner, Placed, Producer, ProducerOptions};
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::record_lines::{LineFormat, input, split, waits, write_lines};
+use dohle_command::terminal::progress::{Progress, records};
+use dohle_command::terminal::{print_error, println_line};
 use dohle_protocol::compression::Compression;
-
-pub use carriage_returns::LineFormat;
-pub use writer::write_lines;
-
-use crate::connection::connect::Failure;
-use crate::records::record_schemas::{Encoding, EncodingArgs};
-use crate::selection::Cluster;
-use crate::terminal::progress::{Progress, records};
-use crate::terminal::{print_error, println_line};
+use dohle_registry_commands::record_schemas::{Encoding, EncodingArgs};
 
 /// Progress is shown only after this many records. With fewer, the user may be typing them, even through a pipe, as in `cat | dohle produce`.
 const MIN_RECORDS_FOR_PROGRESS: u64 = 1000;
@@ -226,13 +218,6 @@ fn convert(name: &str, format: Option<Format>, data: &mut Option<Vec<u8>>) -> Re
     Ok(())
 }
 
-/// Splits a line at the first separator.
-pub fn split<'a>(line: &'a [u8], separator: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
-    let mut places = line.windows(separator.len().max(1));
-    let at = places.position(|window| window == separator)?;
-    Some((line.get(..at)?, line.get(at + separator.len()..)?))
-}
-
 /// The first offset and the number of the written records, by partition.
 #[derive(Default)]
 struct Summary(BTreeMap<i32, (i64, i64)>);
@@ -261,10 +246,6 @@ impl Summary {
             println_line(&format!("{topic}-{partition}: {count} {records}{place}"));
         }
     }
-}
-
-pub fn waits(reason: &dohle_client::ClientError) {
-    print_error(&format!("{reason}; retrying for up to two minutes"));
 }
 
 fn placement_warning(
@@ -309,7 +290,7 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
         }
         parsed
     };
-    let mut progress = Progress::new();
+    let mut progress = Progress::start();
     let is_typed = io::stdin().is_terminal();
     let on_written = |placed| {
         summary.add(placed);
@@ -332,16 +313,4 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
         false => "record",
     };
     outcome.map_err(|stopped| Failure(stopped.report(unit, summary.count())))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_line_is_split_at_the_first_separator() {
-        assert_eq!(split(b"a:b:c", b":"), Some((&b"a"[..], &b"b:c"[..])));
-        assert_eq!(split(b"a->b", b"->"), Some((&b"a"[..], &b"b"[..])));
-        assert_eq!(split(b"ab", b":"), None);
-    }
 }

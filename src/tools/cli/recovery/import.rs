@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::Args;
 use dohle_base::config::BrokerConfig;
-use dohle_broker::import::{check_target, examine, import};
-
-use crate::{NodeArgs, print_text, println_line};
+use dohle_command::NodeArgs;
+use dohle_command::terminal::{print_text, println_line};
+use dohle_import::{check_target, examine, import};
 
 #[derive(Debug, Args)]
 pub struct ImportArgs {
@@ -69,7 +69,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
         dirs.join(", ")
     ));
     advise();
-    crate::terminal::println_added(crate::storage::retention::NEXT_STEP);
+    dohle_command::terminal::println_added(crate::storage::retention::NEXT_STEP);
     Ok(())
 }
 

@@ -3,16 +3,15 @@
 use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::TimestampMs;
-use dohle_broker::import::check_target;
-use dohle_broker::import::restore::{
-    Archive, Request, Restore, RestorePlan, Restored, Scope, complete_staged,
-};
+use dohle_command::NodeArgs;
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{check_output, plain, println_line};
+use dohle_import::check_target;
+use dohle_import::restore::{Request, Restore, Restored, complete_staged};
+use dohle_tiered::restore::{Archive, RestorePlan, Scope};
 use serde_json::{Value, json};
 
 use crate::recovery::restore_progress::{showing, size};
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::{check_output, plain};
-use crate::{NodeArgs, println_line};
 
 const COMPLETE: &str = "restore complete; start this node with the same options, and any other nodes with empty log directories";
 
@@ -92,7 +91,7 @@ fn print_plan(plan: &RestorePlan, output: OutputArgs) {
     for truncation in &plan.truncations {
         match output.json {
             true => notes.push(truncation.clone()),
-            false => crate::terminal::print_warning(truncation),
+            false => dohle_command::terminal::print_warning(truncation),
         }
     }
     print_notes(&notes, output);
@@ -216,7 +215,7 @@ fn print_result(plan: &RestorePlan, restored: &Restored, args: &RestoreArgs) {
     print_notes(&[ownership, COMPLETE.to_owned()], args.output);
     let hold = crate::storage::retention::NEXT_STEP;
     match dohle_host::legacy::is_enabled() {
-        true => crate::print_error(hold),
+        true => dohle_command::terminal::print_error(hold),
         false => print_notes(&[hold.to_owned()], args.output),
     }
 }

@@ -3,11 +3,10 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use dohle_broker::import::restore::{Phase, Report, Status};
-
-use crate::terminal::output::short_size;
-use crate::terminal::progress::{Progress, grouped};
-use crate::terminal::{eprint_text, plain, stderr_is_terminal};
+use dohle_command::terminal::output::short_size;
+use dohle_command::terminal::progress::{Progress, grouped};
+use dohle_command::terminal::{eprint_text, plain, stderr_is_terminal};
+use dohle_tiered::restore::{Phase, Report, Status};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The initial and the maximum interval between progress lines. The interval doubles after each line.
@@ -48,7 +47,7 @@ pub(crate) fn showing<T>(status: &Status, work: impl FnOnce() -> T) -> T {
     let (running, ended) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         scope.spawn(move || {
-            let (mut progress, started) = (Progress::new(), Instant::now());
+            let (mut progress, started) = (Progress::start(), Instant::now());
             let (mut printed, mut interval) = (started, LINE_INTERVALS.0);
             while ended.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 let report = status.report();

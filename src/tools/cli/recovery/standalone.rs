@@ -4,12 +4,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 use dohle_base::config::BrokerConfig;
+use dohle_command::terminal::{print_text, println_line};
+use dohle_controller::table_owner::TableOwner;
 use dohle_metadata_driver::standalone::RecoveredNode;
+use dohle_tiered_commands::standalone::{BucketPlan, TakeOverArgs};
 
 use crate::launch::as_owner;
-use crate::recovery::standalone_bucket::{BucketPlan, TakeOverArgs};
-use crate::{print_text, println_line};
-use dohle_controller::table_owner::TableOwner;
 
 /// Writes nothing without confirmation.
 pub(crate) fn run(
@@ -35,14 +35,14 @@ pub(crate) fn run(
     records.extend(TableOwner::removal(&image));
     let appended = survivor.stand_alone_with(records);
     for line in appended.map_err(|error| error.to_string())? {
-        crate::terminal::print_warning(&line);
+        dohle_command::terminal::print_warning(&line);
     }
     let noted =
         dohle_broker::offline_audit::leave_note(&config.log_dirs, "standalone", "local metadata");
     bucket.finish().and(noted)?;
     println_line(&format!("done; you can now start node {}", config.node_id));
     if has_cluster {
-        crate::terminal::println_added(crate::storage::retention::NEXT_STEP);
+        dohle_command::terminal::println_added(crate::storage::retention::NEXT_STEP);
     }
     Ok(())
 }

@@ -11,15 +11,15 @@ use dohle_client::configs::TOPIC;
 use dohle_client::delete_records::{delete_before, past_end};
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::{Client, ClientError, Position, Range, Refusal, To};
+use dohle_command::NodeArgs;
+use dohle_command::connect::{Cluster, Failure, fail_if_any};
+use dohle_command::terminal::is_attended;
+use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_host::legacy;
 use serde_json::json;
 
-use crate::connection::connect::{Failure, fail_if_any};
-use crate::selection::Cluster;
 use crate::storage::{log_adopt, log_damage};
-use crate::terminal::is_attended;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::{NodeArgs, wrong_target};
+use crate::wrong_target;
 
 /// A time that is at most this far ahead may be the present on another machine.
 const CLOCK_SKEW_MS: i64 = 60_000;
@@ -263,7 +263,7 @@ pub async fn truncate(
         ]);
     }
     rows.print(output);
-    crate::print_error("dry run; add --yes to delete all of these records");
+    dohle_command::terminal::print_error("dry run; add --yes to delete all of these records");
     Ok(())
 }
 
@@ -343,7 +343,7 @@ fn confirm_trim(
     match consent {
         Consent::Given => Ok(true),
         Consent::DryRun => {
-            crate::print_error(&format!("dry run; {records} would be deleted"));
+            dohle_command::terminal::print_error(&format!("dry run; {records} would be deleted"));
             Ok(false)
         }
         Consent::UnlessAll => Err(format!(
@@ -351,7 +351,7 @@ fn confirm_trim(
         )
         .into()),
         Consent::Prompt => {
-            crate::print_error(&format!("type yes to delete {records} permanently"));
+            dohle_command::terminal::print_error(&format!("type yes to delete {records} permanently"));
             let mut line = String::new();
             match stdin().read_line(&mut line).is_ok() && line.trim() == "yes" {
                 true => Ok(true),

@@ -3,12 +3,12 @@
 use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::TopicId;
-use dohle_broker::bucket_ownership::offline::describe_stray_tiers;
+use dohle_command::NodeArgs;
+use dohle_command::terminal::{eprint_text, is_confirmed, plain, print_warning, println_line};
 use dohle_metadata_driver::standalone::{Adoption, RecoveredNode, Selection};
+use dohle_tiered::ownership::offline::describe_stray_tiers;
 
-use crate::NodeArgs;
 use crate::recovery::standalone;
-use crate::terminal::{eprint_text, is_confirmed, plain, print_warning, println_line};
 
 #[derive(Debug, Args)]
 pub struct Adopt {

@@ -8,16 +8,17 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::disk::storage::RealStorage;
+use dohle_command::NodeArgs;
+use dohle_command::admin_http::{Session, quoted};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::progress::Progress;
+use dohle_command::terminal::{print_error, println_line};
 use dohle_explain::damage::{
     DamagedFile, DamagedReplica, JobReport, OffsetRange, Outcome, RepairState, Scope,
 };
 use serde_json::json;
 
-use crate::admin::link::quoted;
-use crate::connection::admin_http::Session;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::progress::Progress;
-use crate::{NodeArgs, lines, print_error, println_line};
+use crate::lines;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a command waits for the remaining repairs, counted from the end of the most recent repair.
@@ -146,7 +147,7 @@ fn run_job(
 
 /// The damage that remains once the repairs in progress have ended.
 fn remaining_damage(session: &Session<'_>, scope: &Scope) -> Result<Vec<DamagedReplica>, String> {
-    let (mut progress, mut fewest, mut since) = (Progress::new(), usize::MAX, Instant::now());
+    let (mut progress, mut fewest, mut since) = (Progress::start(), usize::MAX, Instant::now());
     loop {
         let replicas: Vec<DamagedReplica> =
             session.json(&format!("GET /logs/damage?{}", query(scope)))?;
@@ -171,7 +172,7 @@ pub(crate) fn verify(args: Verify, config: &BrokerConfig) -> Result<(), String> 
         topic: args.topic,
         partition: args.partition,
     };
-    let mut progress = Progress::new();
+    let mut progress = Progress::start();
     let (report, remaining) = if reads_files {
         (verify_files(config, &scope, &mut progress)?, None)
     } else {

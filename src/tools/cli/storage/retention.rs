@@ -5,14 +5,12 @@ use dohle_base::config::retention_hold::OPTION;
 use dohle_client::config_units::readable;
 use dohle_client::configs::BROKER;
 use dohle_client::{Client, facts};
+use dohle_command::admin::configs::{Resource, alter, changes};
+use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::output::{OutputArgs, Rows};
+use dohle_command::terminal::{is_confirmed, print_error, println_line};
 use dohle_explain::retention_hold::{Expiry, Setting};
 use serde_json::json;
-
-use crate::admin::configs::{Resource, alter, changes};
-use crate::connection::connect::Failure;
-use crate::selection::Cluster;
-use crate::terminal::output::{OutputArgs, Rows};
-use crate::terminal::{is_confirmed, print_error, println_line};
 
 /// Printed by every command that sets the hold.
 pub(crate) const NEXT_STEP: &str = "retention is on hold, so nothing expires yet. Once the node runs, review `dohle retention status`, then run `dohle retention resume`";

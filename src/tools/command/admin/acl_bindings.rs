@@ -3,9 +3,9 @@
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::create_acls_request::AclCreation;
 use dohle_protocol::messages::delete_acls_request::DeleteAclsFilter;
-use dohle_protocol::messages::{
-    CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest, StrBytes,
-};
+use dohle_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
+
+use crate::admin::text;
 
 /// In a filter, matches any value.
 pub const ANY: i8 = 1;
@@ -63,10 +63,6 @@ impl Filter {
             permission: Some(entry.permission),
         }
     }
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 pub async fn described(client: &Client, filter: &Filter) -> Result<Vec<Binding>, ClientError> {

@@ -80,7 +80,7 @@ impl Rows {
 }
 
 /// For example `1.5MiB`. There is no space, so that a script can still split a row into columns.
-pub(crate) fn short_size(bytes: u64) -> String {
+pub fn short_size(bytes: u64) -> String {
     const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
     match UNITS.iter().find(|(bits, _)| bytes >> bits > 0) {
         Some((bits, unit)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << bits) as f64),
@@ -141,7 +141,7 @@ pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
 }
 
 /// Appends spaces up to `width` characters. `format!` would panic at a width above 65,535.
-pub(crate) fn padded(cell: &str, width: usize) -> String {
+pub fn padded(cell: &str, width: usize) -> String {
     cell.to_owned() + &" ".repeat(width.saturating_sub(cell.chars().count()))
 }
 

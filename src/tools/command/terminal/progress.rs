@@ -18,7 +18,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    pub fn new() -> Self {
+    pub fn start() -> Self {
         let now = Instant::now();
         Self {
             is_enabled: stderr_is_terminal(),

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::import::Result;
 use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
 use dohle_group::records::{Decoded, OffsetCommitValue, Record};
 use dohle_protocol::batch_builder::BatchBuilder;
@@ -14,6 +13,8 @@ use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::Batches;
 use dohle_tiered_logic::backup::recovery::LogTail;
+
+use crate::Result;
 
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 

@@ -4,12 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::import::kafka_log::CHECKPOINTS;
-use crate::import::{Result, at};
 use dohle_base::disk::storage::{RealStorage, write_atomically};
 use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 use dohle_log::{LogConfig, OpenLog, PartitionLog};
 use dohle_protocol::record_batch::BatchHeader;
+
+use crate::kafka_log::CHECKPOINTS;
+use crate::{Result, at};
 
 pub(super) struct NewLog {
     dir: PathBuf,

@@ -6,14 +6,6 @@ use std::fs;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use parking_lot::Mutex;
-use tokio::runtime::Handle;
-
-use super::commits::{Commits, LogEnds};
-use super::new_log::NewLog;
-use super::placement::Disks;
-use super::progress_file::ProgressFile;
-use crate::import::{Result, at};
 use dohle_base::config::{BrokerConfig, TopicConfig};
 use dohle_base::types::TopicPartition;
 use dohle_controller::topics::CONSUMER_OFFSETS;
@@ -24,6 +16,14 @@ use dohle_tiered_logic::backup::progress::{RestoredLog, Step};
 use dohle_tiered_logic::backup::recovery::{LogTail, PartitionPlan};
 use dohle_tiered_logic::list::Segment;
 use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+
+use super::commits::{Commits, LogEnds};
+use super::new_log::NewLog;
+use super::placement::Disks;
+use super::progress_file::ProgressFile;
+use crate::{Result, at};
 
 /// The number of partitions that are restored at once. Each has its own thread and several concurrent requests.
 const CONCURRENT_PARTITIONS: usize = 16;

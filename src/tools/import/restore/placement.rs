@@ -5,9 +5,10 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use crate::import::{Result, at};
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::{RealStorage, Storage as _};
+
+use crate::{Result, at};
 
 /// A log's directory and small files.
 const LOG_OVERHEAD_BYTES: u64 = 32 << 10;

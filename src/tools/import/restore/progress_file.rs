@@ -9,10 +9,11 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use crate::import::{Result, at, finish};
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_tiered_logic::backup::progress::{Progress, Step};
+
+use crate::{Result, at, finish};
 
 const PROGRESS: &str = ".restore-progress";
 const STAGED: &str = ".restore-staged";

@@ -11,10 +11,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::declare;
+use crate::access_errors::first_error;
 use crate::declared_access::declaration::{self, Declaration, QuotaId};
 use crate::declared_access::plan::{self, Managed, PasswordHasher, Step};
 use crate::declared_access::revisions::{Fingerprints, Revisions};
-use crate::import::access::first_error;
 use dohle_base::types::NodeId;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand, decide};
 use dohle_controller::security_image::SecurityImage;

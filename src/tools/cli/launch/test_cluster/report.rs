@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use dohle_client::{Client, When};
+use dohle_command::connect::{Failure, block_on};
+use dohle_command::terminal::plain;
 use dohle_embedded::{Control, launcher};
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
@@ -15,9 +17,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt as _};
 
-use crate::connection::connect::{Failure, block_on};
 use crate::monitoring::explain;
-use crate::terminal::plain;
 
 const MAX_LINES: usize = 200;
 const MAX_GROUPS: usize = 20;

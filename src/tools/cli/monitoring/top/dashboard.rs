@@ -1,7 +1,8 @@
 //! The interactive screen of `dohle top`: its keys and its layout. Performs no I/O.
 
+use dohle_command::terminal::plain;
+
 use super::table::{SortKey, Table, View, fitted};
-use crate::terminal::plain;
 
 const HELP: &str = "[q]uit | [a]ll [t]opics [c]lients [g]roups | [n]ame [r]ecords [i]n [o]ut [l]ag";
 /// A blank line, the heading, and the line that counts the hidden rows.

@@ -4,10 +4,9 @@ use std::cmp::Ordering;
 
 use clap::ValueEnum;
 use dohle_client::record_json::object;
+use dohle_command::terminal::plain;
+use dohle_command::terminal::progress::grouped;
 use serde_json::{Value, json};
-
-use crate::terminal::plain;
-use crate::terminal::progress::grouped;
 
 /// The first column is shortened to this width before other columns are dropped.
 const MIN_NAME_WIDTH: usize = 24;

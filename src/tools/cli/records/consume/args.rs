@@ -5,10 +5,10 @@ use dohle_client::Range;
 use dohle_client::log_position::Moment;
 use dohle_client::record_filter::Filter;
 use dohle_client::record_format::Format;
+use dohle_registry_commands::connection::RegistryArgs;
 use regex::bytes::Regex;
 
 use super::template::Template;
-use crate::connection::registry_connection::RegistryArgs;
 
 #[derive(Debug, Args)]
 pub struct Consume {

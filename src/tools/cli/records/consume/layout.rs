@@ -7,14 +7,14 @@ use dohle_client::json_text::laid_out;
 use dohle_client::record_filter::ShownRecord;
 use dohle_client::record_format::Format;
 use dohle_client::{Outcome, log_position, record_json};
+use dohle_command::terminal::plain;
 use dohle_protocol::record::Record;
+use dohle_registry_commands::record_schemas::Decoded;
 use regex::bytes::Regex;
 use serde_json::Value;
 
 use super::args::{Consume, Plan, Style};
 use super::template::Fields;
-use crate::records::record_schemas::Decoded;
-use crate::terminal::plain;
 
 const MAX_COLUMN_WIDTH: usize = 40;
 

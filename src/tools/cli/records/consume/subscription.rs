@@ -14,11 +14,11 @@ use dohle_client::{
     Client, ClientError, Committed, Fetched, MarkingReader, Member, Position, Range, Read,
     RetryDeadline, When,
 };
+use dohle_command::connect::Failure;
+use dohle_command::terminal::{plain, print_error};
 use tokio::time::sleep;
 
 use super::args::Plan;
-use crate::connection::connect::Failure;
-use crate::terminal::{plain, print_error};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
