@@ -10,6 +10,8 @@ RUN set -eu; if [ "$TARGETARCH" != "$(dpkg --print-architecture)" ]; then \
     fi
 WORKDIR /build
 COPY . .
+# The context has no .git. For `dohle --version` to name the commit, add --build-arg DOHLE_COMMIT="$(git rev-parse HEAD)".
+ARG DOHLE_COMMIT
 RUN packages/image-files.sh "$TARGETARCH" /
 
 FROM busybox:1.37

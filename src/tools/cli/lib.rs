@@ -146,16 +146,23 @@ enum Command {
     ManPages { dir: PathBuf },
 }
 
-/// Runs the command. Each error is one line on standard error.
-pub fn run() -> ExitCode {
+/// Runs the command. Each error is one line on standard error. `commit` is the commit that the binary was built from.
+pub fn run(commit: Option<&str>) -> ExitCode {
     if let Some(status) = dohle_kafka_tools::run(std::env::args_os()) {
         return status;
     }
     if let Some(status) = name_completion::run(std::env::args_os()) {
         return status;
     }
-    let (cli, invocation) = command_line::parse(std::env::args_os())
-        .unwrap_or_else(|error| terminal::exit_with_usage(&error));
+    let (cli, invocation) = command_line::parse(std::env::args_os()).unwrap_or_else(|error| {
+        if let (clap::error::ErrorKind::DisplayVersion, Some(commit)) = (error.kind(), commit) {
+            print_text(&error.render().to_string());
+            // Scripts expect only the name and the version on standard output.
+            terminal::eprint_text(&format!("commit {commit}\n"));
+            std::process::exit(0);
+        }
+        terminal::exit_with_usage(&error)
+    });
     if matches!(cli.command, None | Some(Command::Run(_))) {
         launch::allocator::limit_arenas();
     }
