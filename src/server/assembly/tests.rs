@@ -71,8 +71,8 @@ fn create_topic(
     let levels = Arc::new(LogLevels::detached(&config.log_level).unwrap());
     let mut topic = CreatableTopic::with_defaults(topic);
     topic.configs.push(ConfigEntry {
-        name: name.to_owned(),
-        value: Some(value.to_owned()),
+        name: name.into(),
+        value: Some(value.into()),
     });
     let runtime = dohle_node::build(2).unwrap();
     let outcome = runtime.block_on(async {
