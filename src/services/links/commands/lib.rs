@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
 use dohle_base::config::BrokerConfig;
+use dohle_base::percent;
 use dohle_client::config_units::readable;
 use dohle_client::servers;
-use dohle_command::admin_http::{self, quoted};
 use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::{print_text, println_line};
-use dohle_command::{NodeArgs, NodeCommand};
+use dohle_command::{NodeArgs, NodeCommand, admin_http};
 use dohle_controller::links::Returns;
 use dohle_links::access::Access;
 use dohle_links::defaults::StatusWithDefaults;
@@ -172,12 +172,12 @@ fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
             servers(&from).map_err(|reason| format!("--from: {reason}"))?;
             let file = command_config.as_deref().map(absolute).transpose()?;
             let file = file.map_or(String::new(), |file| {
-                format!("&command_config={}", quoted(&file))
+                format!("&command_config={}", percent::encode(&file))
             });
-            let (from, topics) = (quoted(&from), quoted(&topics));
+            let (from, topics) = (percent::encode(&from), percent::encode(&topics));
             let path = format!(
                 "PUT /links/{}?from={from}&topics={topics}&access={}{file}",
-                quoted(&name),
+                percent::encode(&name),
                 !without_access
             );
             admin_http::changed(config, &path, user)?;
@@ -208,7 +208,11 @@ fn run(config: &BrokerConfig, link: LinkArgs) -> Result<(), String> {
         Action::Delete { name, .. } => {
             let mut last = status_of(config, &name);
             print_warnings(&mut last);
-            admin_http::changed(config, &format!("DELETE /links/{}", quoted(&name)), user)?;
+            admin_http::changed(
+                config,
+                &format!("DELETE /links/{}", percent::encode(&name)),
+                user,
+            )?;
             let troubles = last.topics.iter().flat_map(|topic| &topic.troubles);
             troubles.for_each(|trouble| println_line(trouble));
             println_line(&format!("deleted link {name}; the data it copied is kept"));
@@ -223,7 +227,7 @@ fn access(
     apply: bool,
     user: Option<&str>,
 ) -> Result<(), String> {
-    let path = format!("PUT /links/{}/access?apply={apply}", quoted(name));
+    let path = format!("PUT /links/{}/access?apply={apply}", percent::encode(name));
     let response = admin_http::change(config, &path, user)?;
     if response.status != 200 {
         return Err(response.body.trim().to_owned());
@@ -428,13 +432,13 @@ fn promote(
     };
     let mut path = format!(
         "PUT /links/{}/promotion?topics={}&as_it_is={}&cancel={}",
-        quoted(name),
-        quoted(&what.topic.join(",")),
+        percent::encode(name),
+        percent::encode(&what.topic.join(",")),
         what.as_it_is,
         what.cancel
     );
     for group in &what.group {
-        path += &format!("&group={}", quoted(group));
+        path += &format!("&group={}", percent::encode(group));
     }
     admin_http::changed(config, &path, user)?;
     if what.cancel {
@@ -606,7 +610,7 @@ fn reverse(
             "reverse link started: new records of promoted topics are copied back to the source cluster; run `dohle link status` to see the progress",
         ),
     };
-    let path = format!("PUT /links/{}/reverse?on={on}", quoted(name));
+    let path = format!("PUT /links/{}/reverse?on={on}", percent::encode(name));
     admin_http::changed(config, &path, user)?;
     if finish {
         // Print the remarks while waiting, because they disappear from the status when the reverse link stops.

@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::disk::storage::RealStorage;
+use dohle_base::percent;
 use dohle_command::NodeArgs;
-use dohle_command::admin_http::{Session, quoted};
+use dohle_command::admin_http::Session;
 use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::progress::Progress;
 use dohle_command::terminal::{print_error, println_line};
@@ -105,7 +106,7 @@ fn query(scope: &Scope) -> String {
     let topic = scope
         .topic
         .iter()
-        .map(|topic| format!("topic={}", quoted(topic)));
+        .map(|topic| format!("topic={}", percent::encode(topic)));
     let partition = scope
         .partition
         .map(|partition| format!("partition={partition}"));
