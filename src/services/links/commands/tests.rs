@@ -99,7 +99,7 @@ fn a_finish_that_cannot_complete_fails_with_the_cause() {
 
 #[test]
 fn what_is_typed_arrives_as_it_is() {
-    assert_eq!(quoted("a.b|c d&e=ü"), "a.b%7Cc%20d%26e%3D%C3%BC");
+    assert_eq!(percent::encode("a.b|c d&e=ü"), "a.b%7Cc%20d%26e%3D%C3%BC");
 }
 
 #[test]
