@@ -2,11 +2,11 @@
 //! that applies committed metadata. The simulation calls the background work directly instead of using threads.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use super::versions::Version;
-use crate::disk::SimDisk;
 use dohle_base::config::BrokerConfig;
+use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
 use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId, Zxid};
 use dohle_broker::stop::close_logs;
@@ -24,15 +24,16 @@ use dohle_partition_driver::storage::replica_mover::MoveContext;
 /// The size of each of the two journal files, enough for a few dozen flushes.
 const JOURNAL_BYTES: u64 = 8 << 10;
 
+static CONFIG: LazyLock<BrokerConfig> = LazyLock::new(BrokerConfig::default);
+
 pub(super) struct LogDirs<'a> {
-    pub disk: &'a SimDisk,
+    pub disk: &'a CrashStorage,
     pub dirs: &'a [PathBuf],
 }
 
 pub(super) struct SimBroker {
     partitions: Partitions,
     flushers: Vec<ManualFlusher>,
-    config: BrokerConfig,
 }
 
 impl SimBroker {
@@ -45,11 +46,10 @@ impl SimBroker {
         lease: &Arc<HeldLease>,
         mut look: impl FnMut(&PartitionLog),
     ) -> Self {
-        let config = BrokerConfig::default();
         let storage: Arc<dyn Storage> = Arc::new(disk.clone());
         let logs = LogManager::open(storage, dirs.to_vec()).unwrap();
         logs.claim(me, Some(version.image.cluster_id())).unwrap();
-        let configs = TopicConfigs::new(&version.image, &config);
+        let configs = TopicConfigs::new(&version.image, &CONFIG);
         let config_of = |topic: &str| LogConfig::from(&*configs.of(topic));
         let found = logs.load(&config_of, 1, &RecoveryProgress::default());
         let found = found.unwrap();
@@ -62,7 +62,6 @@ impl SimBroker {
         let broker = Self {
             flushers: flushers.collect(),
             partitions,
-            config,
         };
         let all = MetadataDelta::whole(&version.image);
         broker.apply(version, &all);
@@ -76,7 +75,7 @@ impl SimBroker {
 
     fn apply(&self, version: &Version, delta: &MetadataDelta) {
         let (image, now) = (&version.image, version.at);
-        self.partitions.apply(image, delta, &self.config, now);
+        self.partitions.apply(image, delta, &CONFIG, now);
     }
 
     pub(super) fn partition(&self, topic: TopicId) -> Option<Arc<Partition>> {
@@ -130,7 +129,7 @@ impl SimBroker {
 }
 
 /// For a mutation: rewrites the checkpoints so that they identify logs only by name.
-pub(super) fn forget_numbers(disk: &SimDisk, dir: &Path) {
+pub(super) fn forget_numbers(disk: &CrashStorage, dir: &Path) {
     let files = disk.list(dir).unwrap().into_iter();
     for file in files.filter(|file| file.name.ends_with("-offset-checkpoint")) {
         let path = dir.join(file.name);
@@ -145,7 +144,7 @@ pub(super) fn forget_numbers(disk: &SimDisk, dir: &Path) {
     }
 }
 
-pub(super) fn remove_logs(disk: &SimDisk, dir: &Path) {
+pub(super) fn remove_logs(disk: &CrashStorage, dir: &Path) {
     for entry in disk.list(dir).unwrap() {
         let folder = dir.join(entry.name);
         if entry.is_dir && disk.exists(&folder.join("partition.metadata")) {
@@ -157,12 +156,12 @@ pub(super) fn remove_logs(disk: &SimDisk, dir: &Path) {
 /// An unrelated file in a directory that is named like a log.
 const ALBUM: &str = "photos-2024/1.jpg";
 
-pub(super) fn has_album(disk: &SimDisk, dir: &Path) -> bool {
+pub(super) fn has_album(disk: &CrashStorage, dir: &Path) -> bool {
     disk.exists(&dir.join(ALBUM))
 }
 
 /// For a mutation: deletes directories that are named like logs but are not logs.
-pub(super) fn delete_strangers(disk: &SimDisk, dir: &Path) {
+pub(super) fn delete_strangers(disk: &CrashStorage, dir: &Path) {
     let folders = disk.list(dir).unwrap().into_iter();
     for name in folders.filter(|entry| entry.is_dir).map(|entry| entry.name) {
         let partition = name.rsplit_once('-').map(|(_, partition)| partition);
@@ -175,7 +174,7 @@ pub(super) fn delete_strangers(disk: &SimDisk, dir: &Path) {
 }
 
 /// Formats an empty log directory with the given identity, and adds the unrelated `ALBUM` file.
-pub(super) fn format(disk: &SimDisk, dir: &Path, me: NodeId, cluster: &str, id: DirectoryId) {
+pub(super) fn format(disk: &CrashStorage, dir: &Path, me: NodeId, cluster: &str, id: DirectoryId) {
     disk.create_dir_all(dir).unwrap();
     let id = TopicId(id.0);
     let text = format!("#\ncluster.id={cluster}\ndirectory.id={id}\nnode.id={me}\nversion=1\n");
