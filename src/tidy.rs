@@ -25,6 +25,7 @@ const PURE_CRATES: &[&str] = &[
     "coordinators/txn",
     "services/registry/formats",
     "services/registry/logic",
+    "services/links/logic",
     "services/tiered/logic",
     "services/zones/logic",
     "services/iceberg/format",

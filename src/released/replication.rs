@@ -1,9 +1,7 @@
 //! `dohle::replication` of release 0.1.
 
 pub mod cutover {
-    pub use dohle_partition_logic::cutover::{
-        Progress, QUIET_MS, Seen, SourceEnd, is_held_back, look,
-    };
+    pub use dohle_links_logic::cutover::{Progress, QUIET_MS, Seen, SourceEnd, is_held_back, look};
 }
 
 pub mod diverging {
@@ -26,11 +24,11 @@ pub mod high_watermark {
 }
 
 pub mod mirrored_offsets {
-    pub use dohle_partition_logic::mirrored_offsets::{Offsets, Owner, has_arrived, take_over};
+    pub use dohle_links_logic::mirrored_offsets::{Offsets, Owner, has_arrived, take_over};
 }
 
 pub mod mirroring {
-    pub use dohle_partition_logic::mirroring::{Allowance, Next, Offsets, Outside, next, outside};
+    pub use dohle_links_logic::mirroring::{Allowance, Next, Offsets, Outside, next, outside};
 }
 
 pub mod pace {
@@ -47,7 +45,7 @@ pub mod replicas {
 }
 
 pub mod returning {
-    pub use dohle_partition_logic::reverse_link::{
+    pub use dohle_links_logic::reverse_link::{
         Digest, Translation, Written, producer, recognize, sequence,
     };
 
@@ -57,13 +55,7 @@ pub mod returning {
         last: Option<Written>,
         is_compacted: bool,
     ) -> Translation {
-        dohle_partition_logic::reverse_link::translation(
-            offset,
-            own_from,
-            written,
-            last,
-            is_compacted,
-        )
+        dohle_links_logic::reverse_link::translation(offset, own_from, written, last, is_compacted)
     }
 }
 

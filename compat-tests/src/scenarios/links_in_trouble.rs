@@ -191,7 +191,7 @@ fn late_batch() -> Result<()> {
     })?;
     let cluster: serde_json::Value = serde_json::from_str(&new.http_get("/ensemble")?)?;
     let mark = format!("{} 0 ", cluster["cluster_id"].as_str().unwrap_or_default());
-    let producer = dohle_partition_logic::reverse_link::producer(&mark, 0);
+    let producer = dohle_links_logic::reverse_link::producer(&mark, 0);
     let record = json!({"key": "k", "value": "late", "timestamp": "now"});
     let batch = json!({"records": [record], "producer_id": producer.0});
     let topic = json!({"name": "c", "partition_data": [{"records": batch}]});

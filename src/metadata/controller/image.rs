@@ -252,6 +252,12 @@ impl MetadataImage {
         self.brokers.values()
     }
 
+    /// Services run their cluster-wide work on this broker. Two brokers can briefly both consider themselves the first.
+    pub fn is_first_active_broker(&self, node: NodeId) -> bool {
+        let mut active = self.brokers().filter(|broker| broker.is_active());
+        active.next().is_some_and(|broker| broker.id == node)
+    }
+
     /// Counts the broker's out-of-sync replicas, excluding those being removed. While there are any, stopping another broker may leave too few
     /// replicas in sync.
     pub fn partitions_behind(&self, id: NodeId) -> usize {

@@ -16,6 +16,7 @@ use crate::decide::*;
 use crate::image::MetadataImage;
 use crate::image::delta::{ConfigResource, MetadataDelta};
 use crate::image::node_list::NodeList;
+use crate::links::{Link, LinkCommand, MirrorTopic, Promote, Promoted};
 use crate::records::*;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
@@ -231,5 +232,45 @@ pub fn make(image: &mut MetadataImage, topics: Vec<CreatableTopic>) -> Vec<Creat
     match run(image, command) {
         Reply::CreateTopics(results) => results.into_iter().map(Result::unwrap).collect(),
         other => panic!("{other:?}"),
+    }
+}
+
+pub fn run_link(image: &mut MetadataImage, command: LinkCommand) {
+    let reply = run(image, Command::Link(command));
+    assert!(matches!(reply, Reply::Done(Ok(()))), "{reply:?}");
+}
+
+/// Creates the link `old`, and promotes its topic `t` at `end`.
+pub fn promote_at(image: &mut MetadataImage, end: i64) {
+    let (link, topic) = ("old".to_owned(), "t".to_owned());
+    let commands = [
+        LinkCommand::Create(Link {
+            name: link.clone(),
+            bootstrap: "old:9092".to_owned(),
+            command_config: None,
+            topics: ".*".to_owned(),
+            returns: None,
+            copies_access: None,
+        }),
+        LinkCommand::MirrorTopic(MirrorTopic {
+            link: link.clone(),
+            name: topic.clone(),
+            source_id: TopicId(Uuid::from_u128(77)),
+            epochs: vec![LeaderEpoch(0)],
+            configs: Vec::new(),
+            replicas: 1,
+        }),
+        LinkCommand::Promote(Promote {
+            link,
+            ..Promote::default()
+        }),
+        LinkCommand::Promoted(Promoted {
+            topic,
+            ends: vec![end],
+            closed_ms: 1000,
+        }),
+    ];
+    for command in commands {
+        run_link(image, command);
     }
 }

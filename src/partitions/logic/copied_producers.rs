@@ -125,9 +125,8 @@ pub fn has_id_collision(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::reverse_link::tests::{decide, promoted_at};
     use dohle_controller::links::LinkCommand;
-    use dohle_controller::testing::cluster_of;
+    use dohle_controller::testing::{cluster_of, promote_at, run_link};
 
     const OLD: ProducerId = ProducerId(7);
 
@@ -141,11 +140,11 @@ mod tests {
     #[test]
     fn only_an_old_id_aborts_and_only_on_a_linked_topic() {
         let mut image = cluster_of(&[(1, None)]);
-        promoted_at(&mut image, 100);
+        promote_at(&mut image, 100);
         assert!(must_abort(&image, "t", OLD));
         assert!(!must_abort(&image, "other", OLD));
         assert!(!must_abort(&image, "t", image.next_producer_id()));
-        decide(&mut image, LinkCommand::Delete("old".to_owned()));
+        run_link(&mut image, LinkCommand::Delete("old".to_owned()));
         assert!(must_abort(&image, "t", OLD), "after the link is deleted");
     }
 
@@ -184,7 +183,7 @@ mod tests {
             !mistaken(&image, "t", false, duplicate(99, 4)),
             "without a link"
         );
-        promoted_at(&mut image, 100);
+        promote_at(&mut image, 100);
         let table = [
             (LogCheck::Accepted, false),
             (duplicate(99, 4), true),
@@ -195,7 +194,7 @@ mod tests {
             (rejected(1, Some(100)), false),
         ];
         let mut without_link = image.clone();
-        decide(&mut without_link, LinkCommand::Delete("old".to_owned()));
+        run_link(&mut without_link, LinkCommand::Delete("old".to_owned()));
         for (check, expected) in table {
             let found =
                 [&image, &without_link].map(|metadata| mistaken(metadata, "t", false, check));
@@ -206,7 +205,7 @@ mod tests {
     #[test]
     fn a_retry_of_a_local_batch_may_have_a_new_timestamp() {
         let mut image = cluster_of(&[(1, None)]);
-        promoted_at(&mut image, 100);
+        promote_at(&mut image, 100);
         assert!(!mistaken(&image, "other", false, duplicate(99, 4)));
         assert!(!mistaken(&image, "t", false, duplicate(100, 4)));
     }
@@ -214,7 +213,7 @@ mod tests {
     #[test]
     fn an_idempotent_producer_retries_only_across_a_small_epoch_gap() {
         let mut image = cluster_of(&[(1, None)]);
-        promoted_at(&mut image, 100);
+        promote_at(&mut image, 100);
         for last_offset in [Some(99), None] {
             assert!(mistaken(&image, "t", false, rejected(4, last_offset)));
             assert!(!mistaken(&image, "t", false, rejected(5, last_offset)));
@@ -225,7 +224,7 @@ mod tests {
     #[test]
     fn a_transaction_conflicts_only_with_copied_state() {
         let mut image = cluster_of(&[(1, None)]);
-        promoted_at(&mut image, 100);
+        promote_at(&mut image, 100);
         let table = [
             ("t", None, false),
             ("t", Some(stored(0, Some(99), -1)), true),

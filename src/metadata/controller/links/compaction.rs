@@ -1,4 +1,4 @@
-//! Records that the source cluster compacted a partition ahead of its mirror. `partitions/logic/mirror_compaction.rs` decides what that implies.
+//! Records that the source cluster compacted a partition ahead of its mirror. `services/links/logic/mirror_compaction.rs` decides what that implies.
 
 use minicbor::{Decode, Encode};
 

@@ -10,8 +10,7 @@ use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId, Timestamp
 use dohle_log::{AppendError, Checked, ProducerEntry};
 use dohle_partition_logic::copied_producers::{LogCheck, StoredProducer};
 use dohle_partition_logic::fetcher::Position;
-use dohle_partition_logic::link_lifecycle::cleanup::{self, DiskUsage};
-use dohle_partition_logic::link_lifecycle::sealing;
+use dohle_partition_logic::mirror_rules::{self, DiskUsage};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, next_batch};
 
@@ -53,7 +52,7 @@ impl State {
     }
 
     pub(super) fn applies_retention(&self) -> bool {
-        cleanup::may_delete_records(self.may_be_mirrored())
+        mirror_rules::may_delete_records(self.may_be_mirrored())
     }
 
     /// Whether this node appends mirrored batches, and those fetched in `epoch` are still valid.
@@ -110,7 +109,7 @@ impl Partition {
 
     /// Whether a DeleteRecords request may move the log start offset.
     pub fn may_delete_records(&self) -> bool {
-        cleanup::may_delete_records(self.state.lock().mirrors)
+        mirror_rules::may_delete_records(self.state.lock().mirrors)
     }
 
     pub(crate) fn may_compact(&self) -> bool {
@@ -121,7 +120,7 @@ impl Partition {
             free: space.usable(),
             min_free: space.floor(),
         };
-        cleanup::may_compact(state.may_be_mirrored(), disk)
+        mirror_rules::may_compact(state.may_be_mirrored(), disk)
     }
 
     /// The position to fetch from the source, or `None` if this node is not mirroring the partition.
@@ -193,7 +192,7 @@ impl Partition {
             let mut epochs = log.leader_epochs().entries().iter();
             let own = epochs.find(|(epoch, _)| *epoch > last_epoch);
             let is_copied = |first: Offset| {
-                sealing::is_copied(first.0, log.epoch_of(first), last_epoch, recorded)
+                mirror_rules::is_copied(first.0, log.epoch_of(first), last_epoch, recorded)
             };
             let mut markers = Vec::new();
             if log.producers().first_undecided_offset().is_some() {
@@ -216,7 +215,7 @@ impl Partition {
             self.append(&marker, origin, false, now).ok()?;
             dohle_base::warn!(partition = %self, "aborted a transaction that the source cluster left open");
         }
-        sealing::is_final(own_from.0, self.offsets().high_watermark.0).then_some(own_from)
+        mirror_rules::is_final(own_from.0, self.offsets().high_watermark.0).then_some(own_from)
     }
 }
 

@@ -11,7 +11,6 @@
 //! * A command is checked against the metadata as of the last response, not as of the start of its round.
 
 pub mod blocker;
-pub mod cleanup;
 mod failback;
 mod group_promotion;
 pub mod preconditions;
@@ -38,8 +37,7 @@ const PERMANENT_ERROR_BACKOFF_MS: u64 = 5_000;
 /// Whether `node` does the cluster-wide work of all cluster links. It is harmless if two brokers briefly both do it, because the controller makes the
 /// final decisions.
 pub fn is_coordinator(image: &MetadataImage, node: NodeId) -> bool {
-    let mut active = image.brokers().filter(|broker| broker.is_active());
-    active.next().is_some_and(|broker| broker.id == node)
+    image.is_first_active_broker(node)
 }
 
 /// Whether the tasks that were started for `known` can continue with `current`. Only the reverse link's state changes during a link's life, so any

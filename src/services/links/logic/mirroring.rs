@@ -4,12 +4,12 @@
 //! The link fetches as a `read_uncommitted` consumer, so the source returns only replicated records. If a copied record later disappears, the source
 //! has lost it. The partition then stops until an operator decides how to proceed.
 
-use crate::diverging::{self, LeadersEpoch};
-use crate::fetcher::Position;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_controller::links::Trouble;
+use dohle_partition_logic::diverging::{self, LeadersEpoch};
+use dohle_partition_logic::fetcher::Position;
 
 /// A range of offsets, with an exclusive end.
 pub type Offsets = (Offset, Offset);

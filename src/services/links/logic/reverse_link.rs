@@ -197,52 +197,14 @@ pub fn translation(
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
-    use dohle_base::types::{LeaderEpoch, TopicId};
-    use dohle_controller::command::{Command, Reply};
-    use dohle_controller::links::{Link, LinkCommand, MirrorTopic, Promote, Promoted};
+    use dohle_controller::links::LinkCommand;
     use dohle_controller::records::{Record, RemoveTopicRecord};
-    use dohle_controller::testing::{cluster_of, commit, run};
+    use dohle_controller::testing::{cluster_of, commit, promote_at, run_link};
 
-    pub(crate) fn decide(image: &mut MetadataImage, command: LinkCommand) {
-        let reply = run(image, Command::Link(command));
-        assert!(matches!(reply, Reply::Done(Ok(()))), "{reply:?}");
-    }
-
-    /// Creates the link `old`, and promotes its topic `t` at `end`.
-    pub(crate) fn promoted_at(image: &mut MetadataImage, end: i64) -> Promotion {
-        let (link, topic) = ("old".to_owned(), "t".to_owned());
-        let commands = [
-            LinkCommand::Create(Link {
-                name: link.clone(),
-                bootstrap: "old:9092".to_owned(),
-                command_config: None,
-                topics: ".*".to_owned(),
-                returns: None,
-                copies_access: None,
-            }),
-            LinkCommand::MirrorTopic(MirrorTopic {
-                link: link.clone(),
-                name: topic.clone(),
-                source_id: TopicId(uuid::Uuid::from_u128(77)),
-                epochs: vec![LeaderEpoch(0)],
-                configs: Vec::new(),
-                replicas: 1,
-            }),
-            LinkCommand::Promote(Promote {
-                link,
-                ..Promote::default()
-            }),
-            LinkCommand::Promoted(Promoted {
-                topic,
-                ends: vec![end],
-                closed_ms: 1000,
-            }),
-        ];
-        for command in commands {
-            decide(image, command);
-        }
+    fn promoted_at(image: &mut MetadataImage, end: i64) -> Promotion {
+        promote_at(image, end);
         Promotion::of(image, "t", PartitionId(0)).unwrap()
     }
 
@@ -250,7 +212,7 @@ pub(crate) mod tests {
     fn a_checkpoint_counts_only_for_its_own_promotion() {
         let mut image = cluster_of(&[(1, None)]);
         let first = promoted_at(&mut image, 100);
-        decide(&mut image, LinkCommand::Delete("old".to_owned()));
+        run_link(&mut image, LinkCommand::Delete("old".to_owned()));
         let topic_id = image.topic_id("t").unwrap();
         commit(
             &mut image,

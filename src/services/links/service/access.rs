@@ -14,8 +14,8 @@ use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_controller::links::access::{self, Bring, Grant};
 use dohle_controller::links::{Link, LinkCommand, Note};
 use dohle_controller::records::ConfigResourceType;
+use dohle_links_logic::link_lifecycle::is_coordinator;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
     ListConfigResourcesRequest,

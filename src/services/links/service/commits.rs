@@ -9,8 +9,8 @@ use dohle_client::{Client, ClientError, Committed};
 use dohle_group::command::{
     OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, OffsetFetch, Reply, Request,
 };
+use dohle_links_logic::mirrored_commits::{Commit, CommitSize, commit_bytes};
 use dohle_node::Node;
-use dohle_partition_logic::mirrored_commits::{Commit, CommitSize, commit_bytes};
 
 pub(super) type Commits = BTreeMap<TopicPartition, Commit>;
 

@@ -10,12 +10,10 @@ use dohle_controller::links::compaction::{CompactedAhead, Tombstones, is_compact
 use dohle_controller::links::{LinkedTopic, MirrorState};
 use dohle_controller::records::ConfigResourceType;
 use dohle_host::wall_clock;
+use dohle_links_logic::mirror_compaction::{Gap, GapWatch, OpenTransaction, doubtful_transaction};
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_logic::fetcher::FollowedPartition;
-use dohle_partition_logic::mirror_compaction::{
-    Gap, GapWatch, OpenTransaction, doubtful_transaction,
-};
 use dohle_partition_logic::observer_copy::compacted_range;
 use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::record_batch::Batches;

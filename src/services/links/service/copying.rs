@@ -25,6 +25,8 @@ use dohle_controller::links::{
     Link, LinkCommand, MirrorState, Note, PartitionTrouble, RaiseEpoch, Report, Trouble,
 };
 use dohle_host::{monotonic_clock, wall_clock};
+use dohle_links_logic::mirror_compaction::GapWatch;
+use dohle_links_logic::mirroring::{self, Allowance, Next, Offsets, Outside};
 use dohle_log::AppendError;
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
@@ -32,8 +34,6 @@ use dohle_partition_driver::partition::mirroring::{FromSource, MirrorError};
 use dohle_partition_driver::storage::checkpoints::Beginning;
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetcher::{FollowedPartition, NextFetch, Position};
-use dohle_partition_logic::mirror_compaction::GapWatch;
-use dohle_partition_logic::mirroring::{self, Allowance, Next, Offsets, Outside};
 use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{FetchRequest, FetchResponse, StrBytes, TopicName};
 

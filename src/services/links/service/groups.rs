@@ -27,13 +27,11 @@ use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_coordinator_driver::coordinator::holders;
 use dohle_group::command::{OffsetDelete, Reply, Request};
 use dohle_group::share::command::{ShareReply, ShareRequest};
+use dohle_links_logic::link_lifecycle::{is_coordinator, owner};
+use dohle_links_logic::mirrored_commits::{Commit, Forward, is_returned, needs_renewal, to_copy};
+use dohle_links_logic::mirrored_offsets::Owner;
 use dohle_node::Node;
 use dohle_node::clients::audit_trail::record_copied_offsets;
-use dohle_partition_logic::link_lifecycle::{is_coordinator, owner};
-use dohle_partition_logic::mirrored_commits::{
-    Commit, Forward, is_returned, needs_renewal, to_copy,
-};
-use dohle_partition_logic::mirrored_offsets::Owner;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a round, as a multiple of its duration, which limits the load with many groups.

@@ -13,8 +13,8 @@ use super::submit;
 use dohle_controller::balance::coordinators::missing_copies;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::LinkCommand;
+use dohle_links_logic::link_lifecycle::is_coordinator;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

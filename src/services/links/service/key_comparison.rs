@@ -15,10 +15,10 @@ use dohle_client::{Client, ClientError, Position, Range, Read, Reader, each_reco
 use dohle_controller::links::compaction::{CompactedAhead, Tombstones, partitions_with};
 use dohle_controller::links::{Link, MirrorState, Note};
 use dohle_host::monotonic_clock;
+use dohle_links_logic::link_lifecycle::is_coordinator;
+use dohle_links_logic::mirror_compaction::{Ends, KeyComparison, RecordKind, lacks_marker};
+use dohle_links_logic::mirroring::Allowance;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
-use dohle_partition_logic::mirror_compaction::{Ends, KeyComparison, RecordKind, lacks_marker};
-use dohle_partition_logic::mirroring::Allowance;
 use dohle_service::records;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

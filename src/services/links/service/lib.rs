@@ -59,11 +59,11 @@ use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, Note, Notes, Promote};
+use dohle_links_logic::link_lifecycle::is_same_link;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::links::Links;
-use dohle_partition_logic::link_lifecycle::is_same_link;
 use dohle_service::{Context, Service, Stop};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

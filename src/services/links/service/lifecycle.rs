@@ -17,13 +17,13 @@ use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::links::Link;
 use dohle_host::monotonic_clock;
-use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::LifeCycle;
-use dohle_partition_logic::link_lifecycle::blocker::Blocker;
-use dohle_partition_logic::link_lifecycle::query::{
+use dohle_links_logic::link_lifecycle::LifeCycle;
+use dohle_links_logic::link_lifecycle::blocker::Blocker;
+use dohle_links_logic::link_lifecycle::query::{
     Action, GroupOffsets, NextRecords, Query, Response, ReverseProgress, SourceLog, TopicEnds,
 };
-use dohle_partition_logic::reverse_link::{Digest, Written};
+use dohle_links_logic::reverse_link::{Digest, Written};
+use dohle_node::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Limits the search for the next committed record among aborted ones.

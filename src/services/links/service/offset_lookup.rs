@@ -10,9 +10,9 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicPartition};
 use dohle_client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, To, When};
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_links_logic::cutover::SourceEnd;
+use dohle_links_logic::mirrored_commits;
 use dohle_node::Node;
-use dohle_partition_logic::cutover::SourceEnd;
-use dohle_partition_logic::mirrored_commits;
 use dohle_protocol::messages::DescribeClusterRequest;
 
 /// The number of groups that are queried concurrently.

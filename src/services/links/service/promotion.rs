@@ -7,8 +7,8 @@ use super::ClusterLinks;
 use super::source::Source;
 use dohle_client::ClientError;
 use dohle_controller::links::{LinkedTopic, Promote};
+use dohle_links_logic::link_lifecycle::preconditions;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::preconditions;
 
 pub(super) async fn check(
     service: &ClusterLinks,

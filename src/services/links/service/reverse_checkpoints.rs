@@ -13,8 +13,8 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{Client, ClientError};
 use dohle_controller::links::Link;
+use dohle_links_logic::reverse_link::{Promotion, Written};
 use dohle_node::Node;
-use dohle_partition_logic::reverse_link::{Promotion, Written};
 
 fn offsets_group(link: &Link) -> String {
     format!("{NOTES}{}", link.name)

@@ -13,11 +13,11 @@ use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, MirrorState, Note};
+use dohle_links_logic::link_lifecycle::owner;
+use dohle_links_logic::mirrored_commits::{self, Commit, Return, to_return};
+use dohle_links_logic::reverse_link::{Translation, Written, translation, would_rewind};
 use dohle_node::Node;
 use dohle_node::clients::audit_trail::record_source_offsets;
-use dohle_partition_logic::link_lifecycle::owner;
-use dohle_partition_logic::mirrored_commits::{self, Commit, Return, to_return};
-use dohle_partition_logic::reverse_link::{Translation, Written, translation, would_rewind};
 
 pub(super) struct OffsetCopy<'a> {
     node: &'a Node,

@@ -28,11 +28,9 @@ use dohle_controller::links::{
     Link, LinkCommand, Note, PartitionTrouble, Report, Returns, Trouble,
 };
 use dohle_controller::records::ConfigResourceType;
+use dohle_links_logic::reverse_batches::{Placement, Round, RoundSize};
+use dohle_links_logic::reverse_link::{self, Digest, Promotion, Written, behind_others, recognize};
 use dohle_node::Node;
-use dohle_partition_logic::reverse_batches::{Placement, Round, RoundSize};
-use dohle_partition_logic::reverse_link::{
-    self, Digest, Promotion, Written, behind_others, recognize,
-};
 use dohle_protocol::record::{Header, Record};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -7,8 +7,8 @@ use tokio::time::sleep;
 
 use super::submit_all;
 use dohle_controller::image::MetadataImage;
+use dohle_links_logic::link_lifecycle::sealing::Sealer;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::sealing::Sealer;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

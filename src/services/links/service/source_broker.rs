@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use dohle_base::types::TopicId;
 use dohle_client::Client;
+use dohle_links_logic::mirroring::SourceQuota;
 use dohle_partition_logic::fetcher::{Fetcher, FollowedPartition, NextFetch};
-use dohle_partition_logic::mirroring::SourceQuota;
 use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 use dohle_protocol::messages::{FetchRequest, TopicName};
 

@@ -19,11 +19,11 @@ use dohle_controller::links::source::{absent, name_conflict};
 use dohle_controller::links::{
     Link, LinkedTopic, MirrorState, Note, Returns, Trouble, promotion_obstacle,
 };
+use dohle_links_logic::cutover::SourceEnd;
+use dohle_links_logic::link_lifecycle::blocker::Blocker;
+use dohle_links_logic::link_lifecycle::sealing;
+use dohle_links_logic::reverse_link::Written;
 use dohle_node::Node;
-use dohle_partition_logic::cutover::SourceEnd;
-use dohle_partition_logic::link_lifecycle::blocker::Blocker;
-use dohle_partition_logic::link_lifecycle::sealing;
-use dohle_partition_logic::reverse_link::Written;
 
 /// An unresponsive source cluster must not block the rest of the status.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

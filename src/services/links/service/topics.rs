@@ -25,8 +25,8 @@ use dohle_controller::links::options::{Fate, fate, is_no_choice};
 use dohle_controller::links::source::news;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Note};
 use dohle_controller::records::ConfigResourceType;
+use dohle_links_logic::link_lifecycle::is_coordinator;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult,

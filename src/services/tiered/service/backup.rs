@@ -16,7 +16,6 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_controller::tiers::cluster_directory;
 use dohle_controller::{MetadataImage, TopicImage};
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_tiered_logic::backup::health::Health;
 use dohle_tiered_logic::backup::heartbeat::Heartbeat;
 use dohle_tiered_logic::backup::metadata::{self, SavedMetadata};
@@ -116,7 +115,7 @@ impl Backup {
         loop {
             let image = self.next_image().await;
             let first_term = image.ownership().first_backup_term;
-            if !is_coordinator(&image, self.node.id) || state.first_term != first_term {
+            if !image.is_first_active_broker(self.node.id) || state.first_term != first_term {
                 state = MetadataState {
                     first_term,
                     ..MetadataState::default()

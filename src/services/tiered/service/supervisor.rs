@@ -25,7 +25,6 @@ use dohle_host::{long_work, monotonic_clock};
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::storage::maintenance::delete_old_segments_of;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_service::Context;
 use dohle_tiered_logic::leader::Leader;
 use dohle_tiered_logic::policy::LeaderView;
@@ -373,7 +372,8 @@ impl Supervisor {
     /// One broker purges the objects of all deleted topics.
     fn start_purges(&mut self, reader: &Reader) {
         let (image, now) = (self.node.metadata(), monotonic_clock());
-        let is_responsible = is_coordinator(&image, self.node.id) && reader.store.admits_jobs();
+        let is_responsible =
+            image.is_first_active_broker(self.node.id) && reader.store.admits_jobs();
         self.purges
             .retain(|key, _| is_responsible && image.tier(*key).is_some());
         let deleted = self.agenda.deleted.iter().take_while(|_| is_responsible);

@@ -8,9 +8,9 @@ use super::tasks::OFFSETS_RETENTION_MS;
 use super::world::{LINK, World};
 use dohle_base::types::TopicPartition;
 use dohle_controller::links::{LinkCommand, MirrorState, Promoted, Returns};
-use dohle_partition_logic::link_lifecycle::blocker::Blocker;
-use dohle_partition_logic::link_lifecycle::owner;
-use dohle_partition_logic::mirrored_offsets::Owner;
+use dohle_links_logic::link_lifecycle::blocker::Blocker;
+use dohle_links_logic::link_lifecycle::owner;
+use dohle_links_logic::mirrored_offsets::Owner;
 
 /// How long a step may be pending without a reported blocker, as long as no fault or operator action interferes.
 const MAX_SILENCE_MS: u64 = 8_000;

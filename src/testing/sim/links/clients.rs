@@ -10,7 +10,7 @@ use dohle_controller::command::{AllocateProducerIds, Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::MirrorState;
 use dohle_controller::{producer_ids, testing};
-use dohle_partition_logic::mirrored_commits::Commit;
+use dohle_links_logic::mirrored_commits::Commit;
 
 const SOURCE_PRODUCER: i64 = 0;
 

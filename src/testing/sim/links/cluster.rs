@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
 use dohle_controller::links::source::SourceTopic;
-use dohle_partition_logic::cutover::SourceEnd;
-use dohle_partition_logic::mirrored_commits::Commit;
-use dohle_partition_logic::reverse_link::Digest;
+use dohle_links_logic::cutover::SourceEnd;
+use dohle_links_logic::mirrored_commits::Commit;
+use dohle_links_logic::reverse_link::Digest;
 use uuid::Uuid;
 
 pub(super) const TOPICS: [(&str, i32); 2] = [("a", 2), ("b", 1)];

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::chance::Chance;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_controller::links::compaction::{CompactedAhead, Tombstones};
-use dohle_partition_logic::mirror_compaction::{Gap, GapWatch, KeyComparison, RecordKind};
+use dohle_links_logic::mirror_compaction::{Gap, GapWatch, KeyComparison, RecordKind};
 
 const SEEDS: u64 = 1000;
 const DELETE_RETENTION_MS: i64 = 15;

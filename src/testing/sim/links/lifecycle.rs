@@ -10,12 +10,13 @@ use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, TopicPartition};
 use dohle_controller::links::{MirrorState, Note};
-use dohle_partition_logic::link_lifecycle::query::{
+use dohle_links_logic::link_lifecycle::query::{
     Action, GroupOffsets, NextRecords, Query, Response, ReverseProgress, SourceLog, TopicEnds,
 };
-use dohle_partition_logic::link_lifecycle::{LifeCycle, owner, sealing};
-use dohle_partition_logic::mirrored_commits::{self, Commit, Return, Reverse};
-use dohle_partition_logic::reverse_link::{Translation, Written, translation, would_rewind};
+use dohle_links_logic::link_lifecycle::{LifeCycle, owner};
+use dohle_links_logic::mirrored_commits::{self, Commit, Return, Reverse};
+use dohle_links_logic::reverse_link::{Translation, Written, translation, would_rewind};
+use dohle_partition_logic::mirror_rules;
 
 pub(super) struct Driver {
     pub(super) machine: LifeCycle,
@@ -58,12 +59,12 @@ impl World {
             }
             let log = &self.logs[partition];
             let own_from = log.end_of_epoch(seal.last_epoch.0).1;
-            let is_final = sealing::is_final(own_from, log.high_watermark);
+            let is_final = mirror_rules::is_final(own_from, log.high_watermark);
             let mut open = log.open_transactions(log.end());
             open.retain(|_, first| {
                 let epoch = LeaderEpoch(log.records[*first as usize].epoch);
                 let epoch = (*first >= log.start).then_some(epoch);
-                sealing::is_copied(*first, epoch, seal.last_epoch, seal.own_from)
+                mirror_rules::is_copied(*first, epoch, seal.last_epoch, seal.own_from)
             });
             for producer in open.into_keys() {
                 let commits = false;

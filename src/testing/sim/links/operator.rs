@@ -7,7 +7,7 @@ use super::world::{LINK, World};
 use dohle_controller::command::Command;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote, Returns, Reverse};
 use dohle_controller::testing;
-use dohle_partition_logic::link_lifecycle::preconditions::{check_promotion, needs_source};
+use dohle_links_logic::link_lifecycle::preconditions::{check_promotion, needs_source};
 
 /// The procedure that the operator follows between random steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -18,14 +18,15 @@ use dohle_controller::links::{
     GroupNews, Link, LinkCommand, MirrorState, MirrorTopic, PartitionTrouble, RaiseEpoch, Report,
     Trouble,
 };
+use dohle_links_logic::link_lifecycle::sealing::Sealer;
+use dohle_links_logic::link_lifecycle::{self, owner};
+use dohle_links_logic::mirrored_commits::{self, Commit, CommitSize, Forward};
+use dohle_links_logic::mirroring::{self, Next, Outside, SourceQuota};
+use dohle_links_logic::reverse_batches::{Placement, RoundSize};
+use dohle_links_logic::reverse_link::{Promotion, Written, recognize};
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetcher::Position;
-use dohle_partition_logic::link_lifecycle::sealing::Sealer;
-use dohle_partition_logic::link_lifecycle::{self, cleanup, owner};
-use dohle_partition_logic::mirrored_commits::{self, Commit, CommitSize, Forward};
-use dohle_partition_logic::mirroring::{self, Next, Outside, SourceQuota};
-use dohle_partition_logic::reverse_batches::{Placement, RoundSize};
-use dohle_partition_logic::reverse_link::{Promotion, Written, recognize};
+use dohle_partition_logic::mirror_rules;
 
 /// The local `retention.ms` and `offsets.retention.minutes`.
 const RETENTION_MS: u64 = 10_000;
@@ -83,7 +84,7 @@ impl World {
             let log = self.logs.get_mut(&partition).unwrap();
             log.replicate();
             let is_seen_as_mirror = self.mutation != Mutation::ApplyLocalRetention;
-            if is_mirrored && cleanup::may_delete_records(is_seen_as_mirror) {
+            if is_mirrored && mirror_rules::may_delete_records(is_seen_as_mirror) {
                 let is_expired = |record: &Record| record.time + RETENTION_MS < self.now;
                 log.start = log
                     .start

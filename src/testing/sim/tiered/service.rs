@@ -17,7 +17,6 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::storage::maintenance::delete_old_segments_of;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_tiered_logic::leader::{Environment as _, Leader};
 use dohle_tiered_logic::policy::LeaderView;
 use dohle_tiered_logic::purge::Purge;
@@ -185,7 +184,7 @@ impl Service {
     fn start_purges(&mut self, cluster: &Cluster) {
         let (node, now) = (&cluster.nodes[self.node], self.store.0.borrow().clock());
         let image = &cluster.versions[node.applied].image;
-        let is_responsible = is_coordinator(image, NodeId(node.id));
+        let is_responsible = image.is_first_active_broker(NodeId(node.id));
         self.purges
             .retain(|key, _| is_responsible && image.tier(*key).is_some());
         for (key, head) in image.tiers() {

@@ -77,26 +77,6 @@ impl Sealer {
     }
 }
 
-/// Whether `own_from` is final and may be reported. Copied records above the high watermark can still be lost in a leader change, and the reverse
-/// link would then skip the local records that reuse their offsets.
-pub fn is_final(own_from: i64, high_watermark: i64) -> bool {
-    own_from <= high_watermark
-}
-
-/// Whether an open transaction was copied from the source cluster. `first` is its first offset and the leader epoch of that offset,
-/// which is unknown once the record has been deleted.
-pub fn is_copied(
-    first: i64,
-    epoch: Option<LeaderEpoch>,
-    last_epoch: LeaderEpoch,
-    own_from: Option<i64>,
-) -> bool {
-    match epoch {
-        Some(epoch) => epoch <= last_epoch,
-        None => own_from.is_none_or(|own_from| first < own_from),
-    }
-}
-
 /// Why a promoted topic is not sealed yet, based on its first unsealed partition.
 pub fn blocker(image: &MetadataImage, linked: &LinkedTopic) -> Option<Blocker> {
     let indexes = (0..).zip(&linked.own_from);

@@ -1,6 +1,5 @@
 use std::collections::BTreeMap;
 
-use super::cleanup::{DiskUsage, may_compact};
 use super::query::*;
 use super::sealing::{self, Sealer};
 use super::*;
@@ -255,16 +254,4 @@ fn the_first_active_broker_coordinates() {
     assert_eq!(roles(&image), [true, false, false]);
     fence(&mut image, 1);
     assert_eq!(roles(&image), [false, true, false]);
-}
-
-#[test]
-fn a_mirror_is_compacted_only_when_space_is_short() {
-    let disk = |free| DiskUsage {
-        log: 100,
-        free,
-        min_free: 10,
-    };
-    assert!(may_compact(false, disk(1_000)));
-    assert!(!may_compact(true, disk(120)));
-    assert!(may_compact(true, disk(119)));
 }

@@ -13,7 +13,6 @@ use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId};
 use dohle_explain::tiers::{Problem, ProblemKind, Query};
 use dohle_host::log_limit::Repeated;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_tiered_logic::backup::health::{Condition, Health};
 use dohle_tiered_logic::backup::writer::Loss;
 use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
@@ -66,7 +65,7 @@ fn describe_health(health: &Health, node: &Node) -> Option<(ProblemKind, String)
 /// The partitions that no broker backs up. Only one broker reports them.
 fn leaderless(node: &Node) -> Vec<Problem> {
     let (image, mut problems) = (node.metadata(), Vec::new());
-    if !is_coordinator(&image, node.id) {
+    if !image.is_first_active_broker(node.id) {
         return problems;
     }
     for topic in covered_topics(node, &image) {
