@@ -25,7 +25,7 @@ use crate::records::{BrokerEndpoint, ConfigResourceType, DirectoryId, SupportedF
 use crate::security::security_image::SecurityImage;
 use crate::tiers::Tiers;
 use crate::tiers::ownership::Ownership;
-use dohle_base::config::ConfigOverrides;
+use dohle_base::config::{ConfigOverrides, tiered_topic};
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid};
 
 static NO_OVERRIDES: ConfigOverrides = ConfigOverrides::new();
@@ -250,6 +250,11 @@ impl MetadataImage {
     /// Sorted by id.
     pub fn brokers(&self) -> impl Iterator<Item = &Arc<BrokerRegistration>> {
         self.brokers.values()
+    }
+
+    /// Whether the topic has `remote.storage.enable`.
+    pub fn is_tiered(&self, topic: &str) -> bool {
+        tiered_topic::is_enabled(self.configs(ConfigResourceType::Topic, topic))
     }
 
     /// Services run their cluster-wide work on this broker. Two brokers can briefly both consider themselves the first.

@@ -54,7 +54,7 @@ pub(crate) fn topic_creation(ctx: &RequestContext, api: &str, topic: &str) {
 }
 
 /// Notes that a request moves the log start offset of a partition.
-pub(crate) fn log_start(topic: &str, partition: PartitionId, before: Offset, after: Offset) {
+pub fn log_start(topic: &str, partition: PartitionId, before: Offset, after: Offset) {
     if let Some(trail) = Trail::current() {
         let [before, after] = [before, after].map(|offset| {
             let mut state = State::default();

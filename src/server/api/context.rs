@@ -14,9 +14,9 @@ use dohle_controller::command::ApiError;
 use dohle_coordinator_driver::share_partitions::ShareConnection;
 use dohle_host::monotonic_clock;
 use dohle_host::sharing::Application;
-use dohle_node::Node;
 use dohle_node::clients::client_activity::Activity;
 use dohle_node::clients::client_quotas::Used;
+use dohle_node::{Node, peer_requests};
 use dohle_partition_logic::pace::Pace;
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::quota::QuotaKey;
@@ -198,5 +198,15 @@ impl RequestContext {
     /// Empty for a client without an id, as Kafka logs and stores it.
     pub fn client_id(&self) -> &str {
         self.client_id.as_deref().unwrap_or("")
+    }
+}
+
+impl peer_requests::Sender for RequestContext {
+    fn authorize(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        Self::authorize(self, operation, kind, name)
+    }
+
+    fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        Self::may(self, operation, kind, name)
     }
 }

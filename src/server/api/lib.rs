@@ -10,6 +10,7 @@ mod configs;
 mod context;
 mod faults;
 mod groups;
+mod hooks;
 mod legacy;
 mod long_requests;
 mod records;
@@ -33,9 +34,11 @@ use dohle_protocol::frame::encode_response;
 use dohle_protocol::guard::{self, GuardError};
 use dohle_protocol::schema;
 
+pub use audit::log_start as audit_log_start;
 pub use cluster::broker_hosts::{BrokerHosts, ConnectionEndpoint, advertised_listener};
 pub use context::{RequestContext, Unsettled};
 pub use records::flush_report::apply_flush_report;
+pub use records::list_offsets::{is_searched_for, search_follower};
 pub use records::refused_batches::RefusedBatches;
 pub use response::{FileRange, Response, ResponsePart};
 

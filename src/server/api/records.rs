@@ -13,7 +13,6 @@ pub(crate) mod list_offsets;
 mod long_polls;
 pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod produce;
-mod proxy;
 pub(crate) mod refused_batches;
 pub(crate) mod transactional_produce;
 mod unflushed_acks;

@@ -330,9 +330,9 @@ impl Connection {
             return false;
         }
         let key = self.inbox.next_key();
-        if self.activity.zones.is_forwarding() {
-            let must_wait =
-                self.unsettled.is_any() || self.activity.zones.must_drain.load(Ordering::Relaxed);
+        if self.activity.forwarding.is_active() {
+            let must_wait = self.unsettled.is_any()
+                || self.activity.forwarding.must_drain.load(Ordering::Relaxed);
             return !must_wait
                 && match key {
                     produce::KEY => self.pipeline.admits_behind_forwarded(),

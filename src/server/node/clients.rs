@@ -9,6 +9,6 @@ pub mod client_metrics;
 pub mod client_quotas;
 pub mod declared_access;
 pub(crate) mod denials;
+pub mod forwarding;
 pub mod legacy_clients;
 pub mod networks;
-pub mod zone_state;

@@ -3,27 +3,28 @@
 //! The hooks do not change afterward, so calling one takes no lock. The node owns them, so a hook must not own the node.
 
 pub mod faults;
+pub mod leaders;
+pub mod records;
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::Node;
-use crate::clients::declared_access::DeclarationHook;
-use crate::monitoring::tiers::TierMonitor;
-use crate::peer_requests::{PeerHandler, PeerHandlers};
-use crate::zones::ZoneHook;
+use crate::clients::declared_access::SecurityChangeHook;
+use crate::peer_requests::{PeerHandler, PeerHandlers, QueryHandler};
 use dohle_audit_events::Event;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
-use dohle_explain::tables::TableStatus;
 use dohle_protocol::record_summary::RecordSummary;
 use dohle_security::{Operation, ResourceType};
 use faults::FaultHook;
+use leaders::LeaderHook;
+use records::{FetchHook, ProduceHook};
 
 /// A produced batch, with the options that an `AppendHook` has read from its topic.
 #[derive(Debug)]
@@ -85,16 +86,6 @@ pub trait DeletionHook: Send + Sync {
     ) -> BoxFuture<'a, ()>;
 }
 
-/// Gathers the statuses of Iceberg tables for `dohle explain`.
-pub trait TableMonitor: Send + Sync {
-    /// `is_selected` sees the names of each table and its topic.
-    fn statuses<'a>(
-        &'a self,
-        node: &'a Node,
-        is_selected: &dyn Fn(&TableStatus) -> bool,
-    ) -> BoxFuture<'a, Vec<TableStatus>>;
-}
-
 /// An `AppendHook` together with its options for one topic.
 type Check = Arc<dyn Fn(Arc<Node>, Arc<str>, Bytes) -> BoxFuture<'static, Verdict> + Send + Sync>;
 type SelectCheck = Box<dyn Fn(&ConfigOverrides) -> Option<Check> + Send + Sync>;
@@ -120,12 +111,12 @@ pub struct Hooks {
     appends: Vec<SelectCheck>,
     events: Vec<Arc<dyn EventHook>>,
     access: Vec<Arc<dyn AccessHook>>,
-    declarations: Option<Arc<dyn DeclarationHook>>,
-    deletion: Option<Arc<dyn DeletionHook>>,
+    security_changes: Option<Arc<dyn SecurityChangeHook>>,
+    deletions: Vec<Arc<dyn DeletionHook>>,
     pub(crate) peers: PeerHandlers,
-    tier_monitor: Option<Box<dyn TierMonitor>>,
-    table_monitor: Option<Box<dyn TableMonitor>>,
-    zones: Option<Arc<dyn ZoneHook>>,
+    produce: Option<Arc<dyn ProduceHook>>,
+    fetch: Option<Arc<dyn FetchHook>>,
+    leaders: Option<Arc<dyn LeaderHook>>,
     faults: Option<Arc<dyn FaultHook>>,
     /// There is an event hook or a fault hook. Requests check both with one branch.
     wraps_requests: bool,
@@ -162,8 +153,8 @@ impl Hooks {
         self.access.push(hook);
     }
 
-    pub fn set_declarations(&mut self, hook: Arc<dyn DeclarationHook>) {
-        self.declarations = Some(hook);
+    pub fn before_security_change(&mut self, hook: Arc<dyn SecurityChangeHook>) {
+        set_once(&mut self.security_changes, hook);
     }
 
     /// Each type of request has one handler.
@@ -171,22 +162,33 @@ impl Hooks {
         self.peers.insert(handler);
     }
 
-    /// For the one service that stores records below the local log start (`RemoteLog`).
-    pub fn on_tier_query(&mut self, monitor: Box<dyn TierMonitor>) {
-        self.tier_monitor = Some(monitor);
+    /// Like `on_peer_request`, for a request that clients send too.
+    pub fn on_query<H: QueryHandler>(&mut self, handler: H) {
+        self.peers.insert_query(handler);
     }
 
-    pub fn on_table_query(&mut self, monitor: Box<dyn TableMonitor>) {
-        self.table_monitor = Some(monitor);
+    pub fn before_deletion(&mut self, hook: Arc<dyn DeletionHook>) {
+        self.deletions.push(hook);
     }
 
-    pub fn set_deletion(&mut self, hook: Arc<dyn DeletionHook>) {
-        self.deletion = Some(hook);
+    pub fn on_produce(&mut self, hook: Arc<dyn ProduceHook>) {
+        set_once(&mut self.produce, hook);
     }
 
-    pub fn set_zones(&mut self, zones: Arc<dyn ZoneHook>) {
-        self.zones = Some(zones);
+    pub fn on_fetch(&mut self, hook: Arc<dyn FetchHook>) {
+        set_once(&mut self.fetch, hook);
     }
+
+    pub fn on_leader_lookup(&mut self, hook: Arc<dyn LeaderHook>) {
+        set_once(&mut self.leaders, hook);
+    }
+}
+
+/// For a hook whose decisions cannot be combined with those of a second service.
+fn set_once<H: ?Sized>(slot: &mut Option<Arc<H>>, hook: Arc<H>) {
+    let name = std::any::type_name::<H>();
+    assert!(slot.is_none(), "two services register {name}");
+    *slot = Some(hook);
 }
 
 /// Calls by the core.
@@ -231,24 +233,32 @@ impl Hooks {
         hooks.any(|hook| hook.requires_acl(operation, kind, name))
     }
 
-    pub fn declarations(&self) -> Option<&Arc<dyn DeclarationHook>> {
-        self.declarations.as_ref()
+    pub fn security_changes(&self) -> Option<&Arc<dyn SecurityChangeHook>> {
+        self.security_changes.as_ref()
     }
 
-    pub fn zones(&self) -> Option<&Arc<dyn ZoneHook>> {
-        self.zones.as_ref()
+    /// Runs all `DeletionHook`s concurrently, and returns within `limit`.
+    pub async fn prepare_deletion(&self, node: &Node, topics: &[TopicId], limit: Duration) {
+        let mut calls = Vec::new();
+        for hook in &self.deletions {
+            calls.push(hook.before_deletion(node, topics, limit));
+        }
+        join_all(calls).await;
     }
 
-    pub fn deletion(&self) -> Option<&dyn DeletionHook> {
-        self.deletion.as_deref()
+    #[inline]
+    pub fn produce(&self) -> Option<&Arc<dyn ProduceHook>> {
+        self.produce.as_ref()
     }
 
-    pub fn table_monitor(&self) -> Option<&dyn TableMonitor> {
-        self.table_monitor.as_deref()
+    #[inline]
+    pub fn fetch(&self) -> Option<&dyn FetchHook> {
+        self.fetch.as_deref()
     }
 
-    pub fn tier_monitor(&self) -> Option<&dyn TierMonitor> {
-        self.tier_monitor.as_deref()
+    #[inline]
+    pub fn leaders(&self) -> Option<&dyn LeaderHook> {
+        self.leaders.as_deref()
     }
 }
 

@@ -14,7 +14,6 @@ mod released;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod testing;
 pub mod topic_lists;
-pub mod zones;
 
 pub use node::{CheckListeners, Node, NodeParts};
 

@@ -6,6 +6,5 @@ pub mod partition_capacity;
 pub mod rates;
 pub mod readiness;
 pub mod slow_replicas;
-pub mod tiers;
 mod topic_rates;
 pub mod traffic;

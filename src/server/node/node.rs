@@ -343,7 +343,7 @@ impl Node {
         &self,
         mut command: SecurityCommand,
     ) -> Result<(SecurityCommand, Rejected), ApiError> {
-        let Some(hook) = self.hooks.declarations().cloned() else {
+        let Some(hook) = self.hooks.security_changes().cloned() else {
             return Ok((command, Rejected::default()));
         };
         let (image, config) = (self.metadata(), self.config());

@@ -2,12 +2,14 @@
 //!
 //! They use the brokers' authenticated connections, as a tagged field of DescribeCluster. A request is JSON. A response is one line of
 //! JSON, followed by raw bytes. A broker that cannot read a request omits the field from its response, as Kafka does with any unknown tag.
+//!
+//! A query is a request that clients such as `dohle explain` send too. It has its own tag, and its response is only JSON.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt as _};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -15,19 +17,27 @@ use crate::Node;
 use dohle_base::types::NodeId;
 use dohle_metadata_driver::peers::broker_connection::ConnectionError;
 use dohle_protocol::messages::DescribeClusterRequest;
+use dohle_security::{Operation, ResourceType};
 
-/// The tagged field for every request that is not in `OWN_TAGS`. The first line of its value is `PeerRequest::NAME`.
+/// The default of `PeerRequest::TAG`. The first line of this field's value is `PeerRequest::NAME`.
 const SHARED_TAG: i32 = 9446;
-/// The requests that keep their own tag, because other releases expect them there. A new request needs no entry.
-const OWN_TAGS: [(&str, i32); 1] = [("schema.registry", 9445)];
 
 type TaggedFields = BTreeMap<i32, Bytes>;
+/// The names of the requests that have their own tag.
+type OwnTags = BTreeMap<i32, &'static str>;
 
 /// The serialized forms of a request and its response must remain readable by the previous release.
 pub trait PeerRequest: Serialize + DeserializeOwned + 'static {
     /// Unique among all requests, and the same in every release.
     const NAME: &'static str;
+    /// Only a query needs its own tag, or a request that other releases expect under one.
+    const TAG: i32 = SHARED_TAG;
     type Response: Serialize + DeserializeOwned + 'static;
+
+    /// Only a query may override this method, because `send` always writes JSON.
+    fn decode(body: &[u8]) -> Option<Self> {
+        serde_json::from_slice(body).ok()
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -65,25 +75,112 @@ pub trait PeerHandler: Send + Sync + 'static {
     ) -> BoxFuture<'static, PeerResponse<<Self::Request as PeerRequest>::Response>>;
 }
 
+/// The sender of a query.
+pub trait Sender: Sync {
+    /// Records a denial in the node's log and in the audit log.
+    fn authorize(&self, operation: Operation, kind: ResourceType, name: &str) -> bool;
+
+    /// Like `authorize`, but records nothing.
+    fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool;
+
+    /// The response stays in this process, so its size needs no limit.
+    fn is_local(&self) -> bool {
+        false
+    }
+}
+
+struct ThisNode;
+
+impl Sender for ThisNode {
+    fn authorize(&self, _: Operation, _: ResourceType, _: &str) -> bool {
+        true
+    }
+
+    fn may(&self, _: Operation, _: ResourceType, _: &str) -> bool {
+        true
+    }
+
+    fn is_local(&self) -> bool {
+        true
+    }
+}
+
+/// Serves one type of query. Any client can be the sender, so the handler must authorize everything that it returns.
+pub trait QueryHandler: Send + Sync + 'static {
+    type Request: PeerRequest;
+
+    /// `None` omits the field from the response.
+    fn respond(
+        &self,
+        node: &Node,
+        sender: &dyn Sender,
+        request: Self::Request,
+    ) -> impl Future<Output = Option<<Self::Request as PeerRequest>::Response>> + Send;
+}
+
+/// A `QueryHandler` without its types.
+trait ServeQuery: Send + Sync {
+    fn serve<'a>(
+        &'a self,
+        node: &'a Node,
+        sender: &'a dyn Sender,
+        body: &[u8],
+    ) -> Option<BoxFuture<'a, Option<Vec<u8>>>>;
+}
+
+impl<H: QueryHandler> ServeQuery for H {
+    fn serve<'a>(
+        &'a self,
+        node: &'a Node,
+        sender: &'a dyn Sender,
+        body: &[u8],
+    ) -> Option<BoxFuture<'a, Option<Vec<u8>>>> {
+        let response = self.respond(node, sender, H::Request::decode(body)?);
+        Some(Box::pin(
+            response.map(|value| serde_json::to_vec(&value?).ok()),
+        ))
+    }
+}
+
 /// Returns `None` if it cannot decode the request.
 type Serve = Box<dyn Fn(Arc<Node>, &[u8]) -> Option<BoxFuture<'static, Bytes>> + Send + Sync>;
 
 #[derive(Default)]
-pub(crate) struct PeerHandlers(BTreeMap<&'static str, Serve>);
+pub(crate) struct PeerHandlers {
+    requests: BTreeMap<&'static str, Serve>,
+    own_tags: OwnTags,
+    queries: BTreeMap<i32, Box<dyn ServeQuery>>,
+}
 
 impl PeerHandlers {
     pub(crate) fn insert<H: PeerHandler>(&mut self, handler: Arc<H>) {
         let serve: Serve = Box::new(move |node, body| {
-            let response = Arc::clone(&handler).handle(node, serde_json::from_slice(body).ok()?);
+            let response = Arc::clone(&handler).handle(node, H::Request::decode(body)?);
             Some(Box::pin(async move { encode_response(&response.await) }))
         });
         let name = <H::Request as PeerRequest>::NAME;
-        let previous = self.0.insert(name, serve);
+        let previous = self.requests.insert(name, serve);
         assert!(previous.is_none(), "two peer requests are named {name}");
+        if H::Request::TAG != SHARED_TAG {
+            self.assert_unused(H::Request::TAG, name);
+            self.own_tags.insert(H::Request::TAG, name);
+        }
+    }
+
+    pub(crate) fn insert_query<H: QueryHandler>(&mut self, handler: H) {
+        self.assert_unused(H::Request::TAG, H::Request::NAME);
+        self.queries.insert(H::Request::TAG, Box::new(handler));
+    }
+
+    fn assert_unused(&self, tag: i32, name: &str) {
+        let is_used = tag == SHARED_TAG
+            || self.own_tags.contains_key(&tag)
+            || self.queries.contains_key(&tag);
+        assert!(!is_used, "the tag {tag} of the request {name} is in use");
     }
 }
 
-/// Sends a request to any broker, including this one. It does not retry, and times out after `request.timeout.ms`.
+/// Sends a request to the `PeerHandler` on any broker, including this one. It does not retry, and times out after `request.timeout.ms`.
 pub async fn send<R: PeerRequest>(
     node: &Node,
     to: NodeId,
@@ -102,9 +199,41 @@ pub async fn serve(
     fields: &TaggedFields,
     is_authorized: impl FnOnce() -> bool,
 ) -> Option<(i32, Bytes)> {
-    let (name, body) = find_request(fields).filter(|_| is_authorized())?;
-    let response = node.hooks.peers.0.get(name)?(Arc::clone(node), body)?;
-    Some((tag_of(name), response.await))
+    let handlers = &node.hooks.peers;
+    let (tag, name, body) = find_request(&handlers.own_tags, fields).filter(|_| is_authorized())?;
+    let response = handlers.requests.get(name)?(Arc::clone(node), body)?;
+    Some((tag, response.await))
+}
+
+/// Serves the queries in the tagged fields of a request, and returns the tagged fields of the response.
+pub async fn serve_queries(
+    node: &Node,
+    fields: &TaggedFields,
+    sender: &dyn Sender,
+) -> TaggedFields {
+    let mut responses = TaggedFields::new();
+    for (tag, body) in fields {
+        let handler = node.hooks.peers.queries.get(tag);
+        let Some(response) = handler.and_then(|handler| handler.serve(node, sender, body)) else {
+            continue;
+        };
+        if let Some(json) = response.await {
+            responses.insert(*tag, json.into());
+        }
+    }
+    responses
+}
+
+/// Queries a service of this node with all permissions. The caller must filter the response for its user.
+pub async fn query_local<T: DeserializeOwned>(
+    node: &Node,
+    tag: i32,
+    query: impl Serialize,
+) -> Option<T> {
+    let body = serde_json::to_vec(&query).ok()?;
+    let handler = node.hooks.peers.queries.get(&tag)?;
+    let json = handler.serve(node, &ThisNode, &body)?.await?;
+    serde_json::from_slice(&json).ok()
 }
 
 /// Like `send`, to a node in this process that has no listener.
@@ -117,13 +246,8 @@ pub async fn send_in_process<R: PeerRequest>(
     decode_response::<R>(&field.into_iter().collect())
 }
 
-fn tag_of(name: &str) -> i32 {
-    let own = OWN_TAGS.iter().find(|(owner, _)| *owner == name);
-    own.map_or(SHARED_TAG, |(_, tag)| *tag)
-}
-
 fn encode_request<R: PeerRequest>(request: &R) -> TaggedFields {
-    let (tag, mut field) = (tag_of(R::NAME), Vec::new());
+    let (tag, mut field) = (R::TAG, Vec::new());
     if tag == SHARED_TAG {
         field.extend_from_slice(R::NAME.as_bytes());
         field.push(b'\n');
@@ -133,15 +257,18 @@ fn encode_request<R: PeerRequest>(request: &R) -> TaggedFields {
     [(tag, field.into())].into()
 }
 
-/// The name and the body of the request.
-fn find_request(fields: &TaggedFields) -> Option<(&str, &[u8])> {
-    for (name, tag) in OWN_TAGS {
+/// The tag, the name and the body of the request.
+fn find_request<'a>(
+    own_tags: &OwnTags,
+    fields: &'a TaggedFields,
+) -> Option<(i32, &'a str, &'a [u8])> {
+    for (&tag, &name) in own_tags {
         if let Some(body) = fields.get(&tag) {
-            return Some((name, body));
+            return Some((tag, name, body));
         }
     }
     let (name, body) = split_line(fields.get(&SHARED_TAG)?)?;
-    Some((str::from_utf8(name).ok()?, body))
+    Some((SHARED_TAG, str::from_utf8(name).ok()?, body))
 }
 
 fn encode_response(response: &PeerResponse<impl Serialize>) -> Bytes {
@@ -154,7 +281,7 @@ fn encode_response(response: &PeerResponse<impl Serialize>) -> Bytes {
 fn decode_response<R: PeerRequest>(
     fields: &TaggedFields,
 ) -> Result<PeerResponse<R::Response>, PeerError> {
-    let field = fields.get(&tag_of(R::NAME)).ok_or(PeerError::Unsupported)?;
+    let field = fields.get(&R::TAG).ok_or(PeerError::Unsupported)?;
     let (line, payload) = split_line(field).ok_or(PeerError::Unsupported)?;
     Ok(PeerResponse {
         value: serde_json::from_slice(line).map_err(|_| PeerError::Unsupported)?,
@@ -178,6 +305,7 @@ mod tests {
 
     impl PeerRequest for WithOwnTag {
         const NAME: &'static str = "schema.registry";
+        const TAG: i32 = 9445;
         type Response = String;
     }
 
@@ -198,9 +326,16 @@ mod tests {
         let (own, shared) = (fields(9445, "7"), fields(9446, "example\n7"));
         assert_eq!(encode_request(&WithOwnTag(7)), own);
         assert_eq!(encode_request(&WithSharedTag(7)), shared);
-        assert_eq!(find_request(&own), Some(("schema.registry", &b"7"[..])));
-        assert_eq!(find_request(&shared), Some(("example", &b"7"[..])));
-        assert_eq!(find_request(&fields(9446, "example")), None);
+        let tags = OwnTags::from([(9445, "schema.registry")]);
+        assert_eq!(
+            find_request(&tags, &own),
+            Some((9445, "schema.registry", &b"7"[..]))
+        );
+        assert_eq!(
+            find_request(&tags, &shared),
+            Some((9446, "example", &b"7"[..]))
+        );
+        assert_eq!(find_request(&tags, &fields(9446, "example")), None);
     }
 
     #[test]
@@ -213,6 +348,46 @@ mod tests {
             assert_eq!(encode_response(&response), field);
             let decoded = decode_response::<WithOwnTag>(&fields(9445, field));
             assert_eq!(decoded.unwrap(), response);
+        }
+    }
+
+    struct Echo;
+
+    impl QueryHandler for Echo {
+        type Request = WithOwnTag;
+
+        async fn respond(
+            &self,
+            _: &Node,
+            sender: &dyn Sender,
+            request: WithOwnTag,
+        ) -> Option<String> {
+            let is_allowed = sender.authorize(Operation::Describe, ResourceType::Topic, "t");
+            is_allowed.then(|| request.0.to_string())
+        }
+    }
+
+    impl Sender for bool {
+        fn authorize(&self, _: Operation, _: ResourceType, _: &str) -> bool {
+            *self
+        }
+
+        fn may(&self, _: Operation, _: ResourceType, _: &str) -> bool {
+            *self
+        }
+    }
+
+    #[tokio::test]
+    async fn a_query_gets_plain_json_or_no_field() {
+        let mut hooks = crate::hooks::Hooks::default();
+        hooks.on_query(Echo);
+        let node = crate::testing::node_with_hooks(Default::default(), hooks).await;
+        let response = serve_queries(&node, &fields(9445, "7"), &true).await;
+        assert_eq!(response, fields(9445, "\"7\""));
+        assert_eq!(query_local::<String>(&node, 9445, 7).await.unwrap(), "7");
+        for (tag, body, is_allowed) in [(9445, "7", false), (9445, "x", true), (1, "7", true)] {
+            let response = serve_queries(&node, &fields(tag, body), &is_allowed).await;
+            assert!(response.is_empty(), "{tag} {body}");
         }
     }
 

@@ -116,7 +116,7 @@ fn a_cluster_link_leaves_declared_entries_alone() {
     broker
         .node
         .hooks
-        .declarations()
+        .security_changes()
         .unwrap()
         .screen_link(&image, &mut removal);
     let removed = Vec::from_iter(removal.gone.iter().map(ToString::to_string));

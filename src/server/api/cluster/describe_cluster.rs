@@ -2,8 +2,8 @@
 //!
 //! v1 can ask for either brokers or controllers (KIP-919). Unlike in Kafka, every broker accepts controller requests, so tools can use
 //! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). A tagged
-//! field that is specific to dohle requests diagnostics (`diagnostics`), and others carry the requests of services between
-//! brokers (`peer_requests`). Otherwise matches Apache Kafka 4.4.0.
+//! field that is specific to dohle requests diagnostics (`diagnostics`), and others carry the requests and queries of
+//! services (`peer_requests`). Otherwise matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
@@ -72,8 +72,9 @@ pub(crate) async fn handle(
     let is_peer = || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
     let served = peer_requests::serve(&ctx.node, &request.unknown_tagged_fields, is_peer).await;
     response.unknown_tagged_fields.extend(served);
-    let tables = diagnostics::table_statuses(&ctx, &request.unknown_tagged_fields).await;
-    response.unknown_tagged_fields.extend(tables);
+    let queried =
+        peer_requests::serve_queries(&ctx.node, &request.unknown_tagged_fields, &ctx).await;
+    response.unknown_tagged_fields.extend(queried);
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations =
             if ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER) {

@@ -14,13 +14,8 @@ use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::internal_topics;
 use dohle_explain::legacy_clients;
-use dohle_explain::tables::{self, TableStatus};
-use dohle_explain::tiers::{self, Query, Subject};
-use dohle_explain::{
-    declared_access, low_space, memory, slow_replicas, stalled_disk, traffic, zones,
-};
+use dohle_explain::{low_space, memory, slow_replicas, stalled_disk, traffic};
 use dohle_node::monitoring::memory_report;
-use dohle_node::monitoring::tiers::remote_usages;
 use dohle_partition_driver::storage::disk_monitor;
 use dohle_partition_driver::storage::repairs::status::damaged_replicas;
 use dohle_security::authorizer::CLUSTER;
@@ -87,46 +82,13 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
         );
         fields.extend(usages.map(|usages| (legacy_clients::TAG, usages.into())));
     }
-    if tagged_fields.contains_key(&declared_access::TAG) {
-        fields.extend(disagreements(ctx).map(|found| (declared_access::TAG, found.into())));
-    }
-    if tagged_fields.contains_key(&zones::TAG) {
-        fields.extend(zone_report(ctx).map(|report| (zones::TAG, report.into())));
-    }
     if tagged_fields.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));
-    }
-    if let Some(query) = tagged_fields.get(&tiers::TAG) {
-        fields.extend(tiered(ctx, query).map(|report| (tiers::TAG, report.into())));
     }
     if let Some(query) = tagged_fields.get(&traffic::TAG) {
         fields.extend(traffic_report(ctx, query).map(|report| (traffic::TAG, report.into())));
     }
     fields
-}
-
-/// Separate from `answer`, because it waits for the tables' committers.
-pub(super) async fn table_statuses(
-    ctx: &RequestContext,
-    tagged_fields: &BTreeMap<i32, Bytes>,
-) -> Option<(i32, Bytes)> {
-    let topic = str::from_utf8(tagged_fields.get(&tables::TAG)?).ok()?;
-    let is_selected = |status: &TableStatus| {
-        (topic.is_empty() || status.topic == topic)
-            && ctx.may(Operation::Describe, ResourceType::Topic, &status.topic)
-    };
-    let gathering = ctx
-        .node
-        .hooks
-        .table_monitor()?
-        .statuses(&ctx.node, &is_selected);
-    let mut statuses = gathering.await;
-    for status in &mut statuses {
-        if !ctx.may(Operation::Read, ResourceType::Topic, &status.topic) {
-            status.hide_records();
-        }
-    }
-    Some((tables::TAG, json(statuses)?.into()))
 }
 
 /// The report is not filtered by ACLs. The console that requests it filters it for each viewer.
@@ -136,65 +98,6 @@ fn traffic_report(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
         return None;
     }
     dohle_node::monitoring::traffic::respond(&ctx.node, &query)
-}
-
-/// Like DescribeLogDirs, sizes require Describe on the cluster. That permission is checked last, so that a cluster without tiered topics logs no denial.
-fn tiered(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
-    const MAX_PROBLEMS: usize = 1000;
-    let query: Query = serde_json::from_slice(query).ok()?;
-    let is_allowed = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
-    let mut usages = match query.subject {
-        Subject::Metadata => remote_usages(&ctx.node.metadata(), &query),
-        Subject::Leader => ctx.node.hooks.tier_monitor()?.usages(&query),
-        Subject::Problems | Subject::Backup => {
-            let monitor = ctx.node.hooks.tier_monitor()?;
-            let mut problems = match query.subject {
-                Subject::Backup => monitor.backup_problems(&ctx.node, &query)?,
-                _ => Some(monitor.problems(&ctx.node, &query)).filter(|found| !found.is_empty())?,
-            };
-            if !is_allowed(ResourceType::Cluster, CLUSTER) {
-                return None;
-            }
-            problems.retain(|entry| {
-                entry.topic.is_empty() || is_allowed(ResourceType::Topic, &entry.topic)
-            });
-            problems.sort_by_key(|problem| problem.kind);
-            problems.truncate(MAX_PROBLEMS);
-            return json(problems);
-        }
-    };
-    // Respond even without tiered topics if the backup has a problem. The client asks for problems only after it gets this response.
-    let monitor = ctx.node.hooks.tier_monitor();
-    let has_problem =
-        || monitor.is_some_and(|tier_monitor| !tier_monitor.problems(&ctx.node, &query).is_empty());
-    if usages.is_empty() && !has_problem() || !is_allowed(ResourceType::Cluster, CLUSTER) {
-        return None;
-    }
-    usages.retain(|topic, _| is_allowed(ResourceType::Topic, topic));
-    json(usages)
-}
-
-fn disagreements(ctx: &RequestContext) -> Option<Vec<u8>> {
-    let found = ctx
-        .node
-        .hooks
-        .declarations()?
-        .disagreements(&ctx.node.metadata());
-    (!found.is_empty() && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER))
-        .then(|| json(found))?
-}
-
-fn zone_report(ctx: &RequestContext) -> Option<Vec<u8>> {
-    let service = ctx
-        .node
-        .hooks
-        .zones()
-        .filter(|_| ctx.node.config().broker_rack.is_some())?;
-    let is_allowed = |resource, name: &str| ctx.authorize(Operation::Describe, resource, name);
-    let mut report =
-        is_allowed(ResourceType::Cluster, CLUSTER).then(|| service.report(&ctx.node))?;
-    report.hide_topics(&|topic| is_allowed(ResourceType::Topic, topic));
-    json(report)
 }
 
 fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {

@@ -106,7 +106,7 @@ pub(super) async fn check(ctx: &RequestContext, batches: Vec<Batch>) -> Verdicts
             error_message: Some(StrBytes::from_string(rejection.message)),
             ..ProducePartitionResponse::failed(index, rejection.code)
         };
-        super::produce::count_append(ctx, &partition, batch.records.len(), Some(&response));
+        super::produce::append::count_append(ctx, &partition, batch.records.len(), Some(&response));
         verdicts.rejections.insert(place, response);
     }
     verdicts

@@ -1,7 +1,8 @@
 //! Leases the memory for validating the compressed batches of a produce request. They are validated one at a time, so the largest need counts.
 
 use super::append_hooks::Verdicts;
-use super::produce::{count_append, topic_name};
+use super::produce::append::count_append;
+use super::produce::checks::authorize_topic;
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
@@ -41,7 +42,7 @@ pub(super) fn needed_bytes(
             };
             // An append hook counts its own rejections.
             if !verdicts.rejections.contains_key(&(topic_at, partition_at))
-                && let Ok(name) = topic_name(ctx, topic)
+                && let Ok(name) = authorize_topic(ctx, topic)
             {
                 let received_bytes = partition.records.as_deref().map_or(0, <[u8]>::len);
                 count_rejection(ctx, &name, received_bytes, &rejection);

@@ -27,6 +27,7 @@ use dohle_controller::tiers::TierChange;
 use dohle_controller::topics::is_internal;
 use dohle_host::long_work;
 use dohle_log::CheckpointKind;
+use dohle_node::hooks::leaders::Exchange;
 use dohle_partition_driver::partition::Partition;
 use dohle_security::{Operation, ResourceType};
 
@@ -105,7 +106,8 @@ pub(crate) async fn handle(
     }
     let mut response = DeleteRecordsResponse::default().with_topics(topics);
     if ctx.has_proxies() {
-        super::proxy::delete_records(&ctx, &request, &mut response).await;
+        ctx.consult_leaders(Exchange::DeleteRecords(&request, &mut response))
+            .await;
     }
     response
 }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use self::reader::Reader;
 use self::session_state::SessionState;
-use super::{long_polls, proxy};
+use super::long_polls;
 use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Holder;
@@ -31,7 +31,7 @@ use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_host::monotonic_clock;
 use dohle_log::FetchedSlice;
 use dohle_node::clients::client_activity::Activity;
-use dohle_node::zones::Flow;
+use dohle_node::hooks::leaders::Exchange;
 use dohle_partition_driver::fetch::{FetchParams, FetchResult, FetchTarget, FetchingReplica};
 use dohle_partition_driver::partition::Isolation;
 use dohle_partition_driver::storage::repairs::REPAIR_REPLICA_ID;
@@ -126,7 +126,8 @@ pub(crate) async fn handle(
         _ => reader.read(requested).await,
     };
     if results.iter().any(Result::is_err) && ctx.may_mistake_leader() {
-        Box::pin(proxy::confirm_out_of_range(&ctx, &targets, &mut results)).await;
+        ctx.consult_leaders(Exchange::Fetch(&targets, &mut results))
+            .await;
     } else if params.isolation != Isolation::LogEnd {
         reader::refer_to_leader(&targets, &mut results);
     }
@@ -303,9 +304,9 @@ impl<'a> InSession<'a> {
                     error: result.as_ref().err().copied().unwrap_or(ErrorCode::None),
                 });
             }
-            let stubs = cross_zones(self.ctx, request, target, &result);
+            let replacement = apply_hook(self.ctx, request, target, &result);
             let mut partition = partition_response(target, result);
-            partition.records = stubs.map(ResponsePart::Bytes).or(partition.records);
+            partition.records = replacement.map(ResponsePart::Bytes).or(partition.records);
             if self.ctx.version <= 5 && partition.error == ErrorCode::KafkaStorageError {
                 // Older clients know only this error code (KIP-112).
                 partition.error = ErrorCode::NotLeaderOrFollower;
@@ -481,14 +482,14 @@ fn partition_response(
     }
 }
 
-/// Counts a slice as traffic between zones. Returns its replacement if the follower has received batches through the bucket.
-fn cross_zones(
+/// Passes a slice to the `FetchHook`, and returns any bytes that replace it.
+fn apply_hook(
     ctx: &RequestContext,
     request: &FetchRequest,
     target: &FetchTarget,
     result: &FetchResult,
 ) -> Option<Bytes> {
-    let (zones, follower) = (ctx.node.hooks.zones()?, request.replica_id);
+    let (hook, follower) = (ctx.node.hooks.fetch()?, request.replica_id);
     let (partition, slice) = (
         target.partition.as_ref().ok()?,
         result.as_ref().ok()?.slice.as_ref()?,
@@ -497,18 +498,14 @@ fn cross_zones(
         ctx.count_consumed(&request.rack_id, partition, slice.len as usize);
         return None;
     }
-    let stubs = ctx
+    let replacement = ctx
         .principal
         .is_server()
-        .then(|| zones.replace_batches(partition, follower, slice))
+        .then(|| hook.replace_batches(partition, follower, slice))
         .flatten();
-    zones.count(
-        &ctx.node,
-        Flow::ToFollower(follower),
-        partition,
-        stubs.as_ref().map_or(slice.len as usize, Bytes::len),
-    );
-    stubs
+    let bytes = replacement.as_ref().map_or(slice.len as usize, Bytes::len);
+    hook.on_replicated(&ctx.node, follower, partition, bytes);
+    replacement
 }
 
 /// Adds a consumer's slice to the topic's counters and the client's activity.

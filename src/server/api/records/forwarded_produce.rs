@@ -1,13 +1,14 @@
-//! Passes authorized batches to the zone service, which delays them for the bucket transport or forwards them to their leaders.
+//! Passes authorized batches to the `ProduceHook`, which delays them or forwards them to their leaders.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::BoxFuture;
 
+use super::produce::RequestOptions;
 use crate::RequestContext;
 use dohle_node::clients::client_activity::Activity;
-use dohle_node::zones::{ForwardedBatch, ForwardedRequest};
+use dohle_node::hooks::records::{ForwardedBatch, ForwardedRequest};
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceResponse};
 
 /// The positions of a topic and a partition in the request.
@@ -24,15 +25,23 @@ impl Forwarding {
     pub(super) fn start(
         ctx: &RequestContext,
         batches: Vec<(RequestIndex, ForwardedBatch)>,
-        request: impl FnOnce() -> ForwardedRequest,
+        options: RequestOptions,
+        transactional_id: Option<&str>,
     ) -> Option<Self> {
-        let zones = ctx.node.hooks.zones().filter(|_| !batches.is_empty())?;
+        let hook = ctx.node.hooks.produce().filter(|_| !batches.is_empty())?;
         let (places, batches) = batches.into_iter().unzip();
+        let request = ForwardedRequest {
+            version: ctx.version,
+            acks: options.acks,
+            timeout_ms: options.timeout_ms,
+            transactional_id: transactional_id.map(str::to_owned),
+            is_closed: Arc::clone(&ctx.activity.forwarding.is_closed),
+        };
         let responses =
-            Arc::clone(zones).forward(&ctx.node, &ctx.activity.zones, request(), batches);
+            Arc::clone(hook).forward(&ctx.node, &ctx.activity.forwarding, request, batches);
         ctx.activity
-            .zones
             .forwarding
+            .requests
             .fetch_add(1, Ordering::Relaxed);
         Some(Self {
             activity: Arc::clone(&ctx.activity),
@@ -59,8 +68,8 @@ impl Forwarding {
 impl Drop for Forwarding {
     fn drop(&mut self) {
         self.activity
-            .zones
             .forwarding
+            .requests
             .fetch_sub(1, Ordering::Relaxed);
     }
 }

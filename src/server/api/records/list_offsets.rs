@@ -17,6 +17,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs};
 use dohle_host::long_work;
 use dohle_log::{PartitionLog, TimeSearch};
+use dohle_node::hooks::leaders::{Exchange, ProxyContext};
 use dohle_partition_driver::leadership_check::Certain;
 use dohle_partition_driver::partition::{LogView, Partition};
 use dohle_protocol::messages::list_offsets_request::ListOffsetsPartition;
@@ -25,7 +26,6 @@ use dohle_protocol::messages::list_offsets_response::{
 };
 use dohle_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use dohle_security::{Operation, ResourceType};
-use dohle_zones_logic::reading::may_miss_records;
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -85,7 +85,8 @@ pub(crate) async fn handle(
         }
     }
     if request.replica_id.0 == CONSUMER && ctx.has_proxies() {
-        super::proxy::list_offsets(&ctx, &request, &mut response).await;
+        ctx.consult_leaders(Exchange::ListOffsets(&request, &mut response))
+            .await;
     }
     response
 }
@@ -242,7 +243,7 @@ fn is_beginning(timestamp: i64) -> bool {
 }
 
 /// Whether the lookup has to read records.
-pub(super) fn is_searched_for(timestamp: i64) -> bool {
+pub fn is_searched_for(timestamp: i64) -> bool {
     timestamp >= 0 || timestamp == MAX_TIMESTAMP
 }
 
@@ -289,16 +290,16 @@ fn search(
     })
 }
 
-/// Searches the log of a proxy that has already deleted the record which the leader found.
-pub(super) async fn search_follower(
-    ctx: &RequestContext,
+/// Searches the log of a proxy that has already deleted the record which the leader found. `lags` returns whether committed records can follow an offset.
+pub async fn search_follower(
+    ctx: &ProxyContext<'_>,
     partition: Arc<Partition>,
     requested: &ListOffsetsPartition,
     isolation_level: i8,
-    leader_latest: Option<Offset>,
+    lags: impl Fn(Offset) -> bool + Send + 'static,
 ) -> ListOffsetsPartitionResponse {
     let timestamp = requested.timestamp;
-    let searched = long_work::block_for(ctx.application(), move || {
+    let searched = long_work::block_for(ctx.application, move || {
         run_search(&partition, timestamp, |from| {
             let offsets = partition.offsets();
             partition.with_log(|log| {
@@ -313,7 +314,7 @@ pub(super) async fn search_follower(
                 let end = unstable.unwrap_or(end).min(end);
                 let readable = Readable {
                     end,
-                    may_regress: may_miss_records(end, leader_latest),
+                    may_regress: lags(end),
                 };
                 Ok((next_range(log, timestamp, from), readable))
             })

@@ -11,6 +11,7 @@ use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpoch
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId};
+use dohle_node::hooks::leaders::Exchange;
 use dohle_partition_driver::leadership_check::Certain;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
@@ -64,7 +65,8 @@ pub(crate) async fn handle(
         .collect();
     let mut response = OffsetForLeaderEpochResponse::default().with_topics(topics);
     if ctx.has_proxies() {
-        super::proxy::offset_for_leader_epoch(&ctx, &request, &mut response).await;
+        ctx.consult_leaders(Exchange::OffsetForLeaderEpoch(&request, &mut response))
+            .await;
     }
     response
 }

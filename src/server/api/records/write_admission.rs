@@ -19,7 +19,7 @@ pub(super) async fn acquire(
     ctx: &RequestContext,
     request: &ProduceRequest,
 ) -> Option<(Arc<Partition>, WritePermit)> {
-    if ctx.principal.is_server() || ctx.activity.zones.is_forwarding() {
+    if ctx.principal.is_server() || ctx.activity.forwarding.is_active() {
         return None;
     }
     let (partition, bytes) = weigh(ctx, request)?;

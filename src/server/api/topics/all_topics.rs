@@ -98,10 +98,10 @@ fn build_list(ctx: &RequestContext, image: &MetadataImage) -> TopicList {
 fn adapted(ctx: &RequestContext, listed: &ListedTopic) -> Option<BytesMut> {
     let (image, mut bytes) = (ctx.node.metadata(), BytesMut::new());
     let topic = image.topic(&listed.name)?;
-    let has_used_bucket = ctx
-        .zones()
-        .is_some_and(|(zones, _)| zones.has_used_bucket(topic.id));
-    if !has_used_bucket && listed.errors.is_empty() {
+    let had_proxies = ctx
+        .leader_hook()
+        .is_some_and(|(hook, _)| hook.has_applied_to(topic.id));
+    if !had_proxies && listed.errors.is_empty() {
         return None;
     }
     let mut shown = describe(ctx, &image, topic);

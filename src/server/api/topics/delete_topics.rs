@@ -299,11 +299,12 @@ async fn delete(
     if ids.is_empty() {
         return (verdicts, 0);
     }
-    if let Some(hook) = ctx.node.hooks.deletion() {
-        // A negative timeout is unlimited.
-        let limit = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(u64::MAX) / 2);
-        hook.before_deletion(&ctx.node, &ids, limit).await;
-    }
+    // A negative timeout is unlimited.
+    let limit = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(u64::MAX) / 2);
+    ctx.node
+        .hooks
+        .prepare_deletion(&ctx.node, &ids, limit)
+        .await;
     let count = ids.len();
     let command = Command::DeleteTopics(ids);
     let (reply, throttle_ms) = submit_with_quota(ctx, command, timeout_ms, REFUSED_SINCE).await;

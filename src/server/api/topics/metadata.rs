@@ -27,7 +27,6 @@ use dohle_base::internal_topics::{self, Owner};
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::command::{Command, CreatableTopic, CreateTopics, Reply};
 use dohle_controller::image::MetadataImage;
-use dohle_controller::partitions::proxies;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topics::{is_internal, validate_name};
 use dohle_host::long_work;
@@ -162,9 +161,11 @@ pub(super) fn adapt_leaders(
     let Some(topic) = image.topic_by_id(TopicId(shown.topic_id)) else {
         return;
     };
-    let uses_bucket = proxies::uses_bucket(image, topic);
+    let has_proxies = ctx
+        .leader_hook()
+        .is_some_and(|(hook, _)| hook.applies_to(image, topic));
     let partitions = shown.partitions.iter_mut().zip(topic.partitions());
-    for (shown, (_, state)) in partitions.filter(|(shown, _)| uses_bucket || shown.leader_id.0 < 0)
+    for (shown, (_, state)) in partitions.filter(|(shown, _)| has_proxies || shown.leader_id.0 < 0)
     {
         let serving = Some(NodeId(shown.leader_id.0)).filter(|id| *id != NodeId::NONE);
         let (leader, epoch) = shown_leader(ctx, image, (topic.id, state), serving);

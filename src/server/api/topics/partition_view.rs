@@ -76,7 +76,7 @@ pub(crate) fn serving_leader(
 }
 
 /// The leader and the epoch to show to this client, given the result of `serving_leader`. Only the metadata may pair a leader with an epoch, because
-/// a client must see one leader per epoch (`services/zones/README.md`).
+/// a client must see one leader per epoch.
 pub(crate) fn shown_leader(
     ctx: &RequestContext,
     image: &MetadataImage,

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::changes::quota_name;
 use super::declaration::{ACLS, Declaration, QUOTAS, USERS};
 use super::plan::{Managed, exact_filter};
@@ -16,22 +18,27 @@ use dohle_controller::command::ApiError;
 use dohle_controller::links::access::{Bring, Grant};
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_controller::security_image::{SecurityImage, SecurityRecord};
-use dohle_explain::declared_access::Disagreement;
-use dohle_node::clients::declared_access::{DeclarationHook, Rejected};
+use dohle_explain::declared_access::{Disagreement, TAG};
+use dohle_node::Node;
+use dohle_node::clients::declared_access::{Rejected, SecurityChangeHook};
 use dohle_node::hooks::Hooks;
+use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_security::acl::AclFilter;
+use dohle_security::authorizer::CLUSTER;
 use dohle_security::scram::{MAX_ITERATIONS, ScramCredential, ScramMechanism};
+use dohle_security::{Operation, ResourceType};
 use dohle_service::Service;
 
 pub(crate) struct DeclarationGuard;
 
 impl Service for DeclarationGuard {
     fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
-        hooks.set_declarations(Arc::new(Self));
+        hooks.before_security_change(Arc::new(Self));
+        hooks.on_query(Disagreements);
     }
 }
 
-impl DeclarationHook for DeclarationGuard {
+impl SecurityChangeHook for DeclarationGuard {
     fn screen(
         &self,
         image: &MetadataImage,
@@ -77,11 +84,36 @@ impl DeclarationHook for DeclarationGuard {
         changes.new.retain(|grant| !conflicts(grant, true));
         changes.gone.retain(|grant| !conflicts(grant, false));
     }
+}
 
-    fn disagreements(&self, image: &MetadataImage) -> Vec<Disagreement> {
-        stored::<Revisions>(image)
-            .unwrap_or_default()
-            .disagreements()
+#[derive(Serialize, Deserialize)]
+struct DisagreementQuery;
+
+impl PeerRequest for DisagreementQuery {
+    const NAME: &'static str = "declared.disagreements";
+    const TAG: i32 = TAG;
+    type Response = Vec<Disagreement>;
+
+    fn decode(_: &[u8]) -> Option<Self> {
+        Some(Self)
+    }
+}
+
+struct Disagreements;
+
+impl QueryHandler for Disagreements {
+    type Request = DisagreementQuery;
+
+    async fn respond(
+        &self,
+        node: &Node,
+        sender: &dyn Sender,
+        _: DisagreementQuery,
+    ) -> Option<Vec<Disagreement>> {
+        let revisions: Revisions = stored(&node.metadata()).unwrap_or_default();
+        let found = revisions.disagreements();
+        (!found.is_empty() && sender.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER))
+            .then_some(found)
     }
 }
 

@@ -124,8 +124,8 @@ impl Connection {
             return closed;
         }
         (self.muted_until, self.outbox) = Default::default();
-        if let Some(zones) = self.node.hooks.zones() {
-            zones.on_closed(&self.node, &self.activity.zones);
+        if let Some(hook) = self.node.hooks.produce() {
+            hook.on_closed(&self.node, &self.activity.forwarding);
         }
         // Boxed, so that idle connections need no memory for this future.
         let drained = Box::pin(self.drain(matches!(closed, Closed::ByClient))).await;

@@ -106,7 +106,7 @@ pub struct Activity {
     is_dismissed: AtomicBool,
     pub fetch_interrupt: FetchInterrupt,
     pub audited_topics: super::audit::SeenTopics,
-    pub zones: super::zone_state::ConnectionState,
+    pub forwarding: super::forwarding::ConnectionState,
 }
 
 impl Activity {
@@ -119,7 +119,7 @@ impl Activity {
             is_dismissed: AtomicBool::new(false),
             fetch_interrupt: FetchInterrupt::default(),
             audited_topics: Default::default(),
-            zones: Default::default(),
+            forwarding: Default::default(),
         })
     }
 

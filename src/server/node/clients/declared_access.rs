@@ -7,9 +7,8 @@ use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
 use dohle_controller::links::access::Bring;
 use dohle_controller::security_changes::SecurityCommand;
-use dohle_explain::declared_access::Disagreement;
 
-pub trait DeclarationHook: Send + Sync {
+pub trait SecurityChangeHook: Send + Sync {
     /// Removes the entries that contradict a declaration, and may append others. Blocks while it hashes passwords.
     fn screen(
         &self,
@@ -20,8 +19,6 @@ pub trait DeclarationHook: Send + Sync {
 
     /// Removes a cluster link's changes that contradict a declaration.
     fn screen_link(&self, image: &MetadataImage, changes: &mut Bring);
-
-    fn disagreements(&self, image: &MetadataImage) -> Vec<Disagreement>;
 }
 
 /// The errors of the removed entries, by their index in the original command.

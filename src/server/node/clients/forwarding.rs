@@ -1,4 +1,4 @@
-//! The zone service's state for one connection.
+//! The state of one connection whose batches a `ProduceHook` forwards.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -6,9 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 #[derive(Debug, Default)]
 pub struct ConnectionState {
+    /// Belongs to the hook.
     pub session: OnceLock<Arc<dyn Any + Send + Sync>>,
     /// The number of produce requests whose batches have not reached their logs yet.
-    pub forwarding: AtomicUsize,
+    pub requests: AtomicUsize,
     /// The last of those requests has exceeded a quota, or still holds its frame because memory is short. No request starts until it has finished.
     pub must_drain: AtomicBool,
     /// The client has closed its side, so it will read no more responses.
@@ -16,7 +17,7 @@ pub struct ConnectionState {
 }
 
 impl ConnectionState {
-    pub fn is_forwarding(&self) -> bool {
-        self.forwarding.load(Ordering::Relaxed) > 0
+    pub fn is_active(&self) -> bool {
+        self.requests.load(Ordering::Relaxed) > 0
     }
 }

@@ -1,4 +1,6 @@
-//! The interface through which request handlers use the zone service (`services/zones/README.md`). A broker with neither a rack nor a store has no such service.
+//! The hooks on the path of records: a service can take over the append of a batch, and observe or replace the bytes of a fetch.
+//!
+//! They run within every produce and fetch request, so they must not block.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,11 +11,9 @@ use futures_util::future::BoxFuture;
 
 use crate::Node;
 use crate::clients::client_activity::Activity;
-pub use crate::clients::zone_state::ConnectionState;
+use crate::clients::forwarding::ConnectionState;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{NodeId, TopicId};
-use dohle_controller::{MetadataImage, PartitionState};
-use dohle_explain::zones::Report;
+use dohle_base::types::NodeId;
 use dohle_log::FetchedSlice;
 use dohle_partition_driver::partition::Partition;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
@@ -27,23 +27,12 @@ pub struct Client<'a> {
     pub listener: &'a str,
 }
 
-impl Client<'_> {
-    /// A broker that is cut off from the ensemble does not know which replicas are in sync. It sends clients to the real leaders, if they can follow.
-    pub fn may_be_proxied_by(&self, node: &Node) -> bool {
-        node.metadata.lease().is_in_contact() || self.activity.ignores_leader_without_epoch()
-    }
-}
-
-/// The other end of a transfer of record bytes.
-#[derive(Debug, Clone, Copy)]
-pub enum Flow<'a> {
-    FromProducer(Client<'a>),
-    /// With the consumer's `client.rack`, which may be empty.
-    ToConsumer(Client<'a>, &'a str),
-    /// Produced batches or their pointers, from a proxy.
-    ToLeader(NodeId),
-    /// Batches or their stubs.
-    ToFollower(NodeId),
+/// An authorized batch of a client, before its append.
+pub struct ProducedBatch<'a> {
+    pub partition: &'a Partition,
+    pub bytes: usize,
+    pub acks: i16,
+    pub timeout_ms: u64,
 }
 
 /// An authorized batch that the service appends.
@@ -51,7 +40,7 @@ pub enum Flow<'a> {
 pub struct ForwardedBatch {
     pub partition: Arc<Partition>,
     pub records: Bytes,
-    /// The brokers that get the batch through the bucket. Empty for the direct path.
+    /// The result of `ProduceHook::intercept`.
     pub receivers: Vec<NodeId>,
 }
 
@@ -66,49 +55,25 @@ pub struct ForwardedRequest {
     pub is_closed: Arc<AtomicBool>,
 }
 
-pub trait ZoneHook: Send + Sync {
-    fn count(&self, node: &Node, flow: Flow<'_>, partition: &Partition, bytes: usize);
-
-    /// The recent traffic. The caller must hide the topics that its user may not describe.
-    fn report(&self, node: &Node) -> Report;
-
-    fn uses_bucket(&self, topic: TopicId) -> bool;
-
-    /// Also true for a topic that has returned to `direct` since this broker started.
-    fn has_used_bucket(&self, topic: TopicId) -> bool;
-
-    /// Such a client can take a follower for the leader, even after the last topic has stopped using the bucket.
-    fn has_zone(&self, node: &Node, client: Client<'_>) -> bool;
-
-    /// Whether any partition can have a proxy for this client.
-    fn has_proxies(&self, node: &Node, client: Client<'_>) -> bool;
-
-    /// The follower that serves this client as the partition's leader. The result depends only on the arguments, so all brokers agree within a leader epoch.
-    fn proxy(
+/// Delays batches, or sends them to their leaders. The methods are in the order of their calls.
+pub trait ProduceHook: Send + Sync {
+    /// Restores the batches of a request that another broker has forwarded. After an error, nothing may be appended.
+    fn resolve(
         &self,
-        image: &MetadataImage,
-        client: Client<'_>,
-        partition: (TopicId, &PartitionState),
-    ) -> Option<NodeId>;
+        connection: &ConnectionState,
+        request: &mut ProduceRequest,
+    ) -> Result<(), ErrorCode>;
 
-    /// Whether this client is shown the real leaders instead of its proxies.
-    fn is_exempt(&self, client: Client<'_>) -> bool;
-
-    /// Exempts the client on all brokers, unless that was done within `repeat_after_ms`.
-    fn exempt(&self, node: &Arc<Node>, client: Client<'_>, repeat_after_ms: u64);
-
-    /// Returns the batch's receivers if it must be passed to `forward`, and `None` if the caller appends it. `size` has the batch's bytes and the request's
-    /// timeout in milliseconds.
-    fn route(
+    /// `None` if the handler appends the batch. Otherwise the batch goes to `forward`, and the result lists the replicas that get it before the append.
+    fn intercept(
         &self,
-        node: &Node,
+        node: &Arc<Node>,
         client: Client<'_>,
-        partition: &Partition,
-        size: (usize, u64),
+        batch: ProducedBatch<'_>,
     ) -> Option<Vec<NodeId>>;
 
-    /// Call for each batch that the caller appends, if its request gets a response.
-    fn on_awaited_append(&self, node: &Arc<Node>, connection: &ConnectionState, topic: TopicId);
+    /// Rejects a batch that the handler is about to append, for example because it has overtaken a forwarded one.
+    fn rejection(&self, partition: &Partition, records: &[u8]) -> Option<ProducePartitionResponse>;
 
     /// Queues the batches before it returns. The responses are in the order of the batches.
     fn forward(
@@ -121,22 +86,26 @@ pub trait ZoneHook: Send + Sync {
 
     /// Drops the waiting batches of a client that will read no response.
     fn on_closed(&self, node: &Arc<Node>, connection: &ConnectionState);
+}
 
-    /// On a leader: replaces the pointers in another broker's request with their batches. After an error, nothing may be appended.
-    fn resolve(
-        &self,
-        connection: &ConnectionState,
-        request: &mut ProduceRequest,
-    ) -> Result<(), ErrorCode>;
-
-    /// On a leader: returns a retriable error if the batch may have overtaken its producer's first batch.
-    fn admit(&self, partition: &Partition, records: &[u8]) -> Result<(), ErrorCode>;
-
-    /// On a leader: the bytes to send to a follower instead of `slice`. Never blocks.
+pub trait FetchHook: Send + Sync {
+    /// The bytes to send to a follower of this cluster instead of `slice`. The follower's `StubResolver` restores the batches.
     fn replace_batches(
         &self,
         partition: &Partition,
         follower: NodeId,
         slice: &FetchedSlice,
     ) -> Option<Bytes>;
+
+    fn on_replicated(&self, node: &Node, follower: NodeId, partition: &Partition, bytes: usize);
+
+    /// `rack` is the consumer's `client.rack`, which may be empty.
+    fn on_consumed(
+        &self,
+        node: &Node,
+        client: Client<'_>,
+        rack: &str,
+        partition: &Partition,
+        bytes: usize,
+    );
 }

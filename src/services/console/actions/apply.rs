@@ -247,8 +247,8 @@ async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageE
             Ok(())
         }
         Effect::Partitions(command) => {
-            if let (Command::DeleteTopics(ids), Some(hook)) = (&*command, node.hooks.deletion()) {
-                hook.before_deletion(node, ids, TIMEOUT / 2).await;
+            if let Command::DeleteTopics(ids) = &*command {
+                node.hooks.prepare_deletion(node, ids, TIMEOUT / 2).await;
             }
             let outcome = submit(node, charged(form.viewer, node, command)).await;
             outcome.map_err(|error| PageError::Conflict(message_of(error)))

@@ -23,7 +23,6 @@ use dohle_client::{Client, ListedGroup};
 use dohle_controller::command::Command;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::tiers::Usage;
-use dohle_node::monitoring::tiers::is_tiered;
 
 /// The number of groups whose offsets a preview reads, and how many it reads concurrently.
 const MAX_GROUPS: usize = 512;
@@ -167,7 +166,7 @@ async fn cluster_facts(
         .map(|count| count as f64);
     let image = form.image()?;
     let mut remote = None;
-    if is_tiered(&image, name) {
+    if image.is_tiered(name) {
         let usages = facts::tier_usages(client, Some(BTreeSet::from([name.to_owned()]))).await;
         remote = Some(
             usages

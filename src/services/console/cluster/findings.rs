@@ -29,6 +29,7 @@ use dohle_explain::damage::DamagedReplica;
 use dohle_explain::partition::{self, PartitionFacts};
 use dohle_explain::tiers::{self, Problem, Query, Subject};
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention, tables};
+use dohle_node::peer_requests::query_local;
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) fn routes() -> Router<ConsoleState> {
@@ -126,15 +127,13 @@ pub(crate) async fn of_cluster(state: &ConsoleState, viewer: &Viewer) -> Markup 
         own.health = Some(node.health());
     }
     let known = cluster::explain(&brokers, &partitions, Vec::new());
-    let query = Query {
-        subject: Subject::Problems,
-        topics: None,
-    };
-    let own = node.hooks.tier_monitor().map(|monitor| {
-        let backup = monitor.backup_problems(node, &query).unwrap_or_default();
-        [monitor.problems(node, &query), backup].concat()
-    });
-    let known = with_tiers(viewer, own.unwrap_or_default(), known);
+    let mut own = Vec::new();
+    for subject in [Subject::Problems, Subject::Backup] {
+        let topics = None;
+        let found = query_local::<Vec<Problem>>(node, tiers::TAG, Query { subject, topics }).await;
+        own.extend(found.unwrap_or_default());
+    }
+    let known = with_tiers(viewer, own, known);
     part(&[], "Check the cluster for problems", &known)
 }
 

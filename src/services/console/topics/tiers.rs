@@ -12,7 +12,6 @@ use crate::topics::Topic;
 use crate::topics::topic_list::TopicList;
 use dohle_client::facts;
 use dohle_explain::tiers::{Usage, Usages};
-use dohle_node::monitoring::tiers::is_tiered;
 
 /// The caller has checked that the viewer may describe the topics.
 async fn usages(
@@ -21,7 +20,7 @@ async fn usages(
     mut topics: BTreeSet<String>,
 ) -> Result<Usages, PageError> {
     let image = state.node()?.metadata();
-    topics.retain(|topic| is_tiered(&image, topic));
+    topics.retain(|topic| image.is_tiered(topic));
     if topics.is_empty() || !viewer.may_describe_cluster() {
         return Ok(Usages::new());
     }

@@ -35,7 +35,7 @@ pub use kept::add_kept_sizes;
 type Rejection = (StatusCode, String);
 
 pub fn register(tables: &Tables, hooks: &mut Hooks) {
-    hooks.on_table_query(Box::new(StatusHandler(Arc::clone(tables.statuses()))));
+    hooks.on_query(StatusHandler(Arc::clone(tables.statuses())));
     hooks.on_peer_request(Arc::new(StatusHandler(Arc::clone(tables.statuses()))));
 }
 

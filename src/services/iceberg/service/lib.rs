@@ -127,7 +127,7 @@ impl Service for Tables {
         admin::register(self, hooks);
         let final_commit = Arc::new(FinalCommit(self.clone()));
         hooks.on_peer_request(Arc::clone(&final_commit));
-        hooks.set_deletion(final_commit);
+        hooks.before_deletion(final_commit);
     }
 
     fn routes(&self, _: &HttpState) -> Routes {

@@ -121,7 +121,7 @@ pub(super) async fn follow(
 
 /// Declared ACLs and quotas take precedence over the source cluster's. `None` if no change remains.
 fn without_declared(node: &Node, mut changes: Bring) -> Option<Bring> {
-    if let Some(declarations) = node.hooks.declarations() {
+    if let Some(declarations) = node.hooks.security_changes() {
         declarations.screen_link(&node.metadata(), &mut changes);
     }
     (!changes.new.is_empty() || !changes.gone.is_empty()).then_some(changes)

@@ -1,6 +1,8 @@
 //! Records the changes that a cluster link makes on its own, under the principal `Link:NAME`.
 
 use dohle_audit_events::Actor;
+use dohle_audit_events::changes::{Changes, State};
+use dohle_base::types::TopicPartition;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::LinkCommand;
@@ -36,4 +38,54 @@ fn describe(image: &MetadataImage, command: &Command) -> Option<(Actor, &'static
         _ => return None,
     };
     Some((Actor::link(link), action))
+}
+
+/// A partition, and a group's offset in it before and after a change.
+type OffsetChange = (TopicPartition, Option<i64>, Option<i64>);
+
+/// Records the offsets that a cluster link has copied. Advancing offsets are summarized, but every rewind and deletion gets its own event.
+pub(crate) fn record_copied_offsets(
+    node: &Node,
+    link: &str,
+    group: &str,
+    offsets: &[OffsetChange],
+) {
+    record_offsets(node, link, "copy-offsets", group, Some(offsets));
+}
+
+/// Like `record_copied_offsets`, for the offsets that a reverse link has set on the source cluster. `None` records an unknown outcome.
+pub(crate) fn record_source_offsets(
+    node: &Node,
+    link: &str,
+    group: &str,
+    offsets: Option<&[OffsetChange]>,
+) {
+    record_offsets(node, link, "copy-offsets-to-source", group, offsets);
+}
+
+fn record_offsets(
+    node: &Node,
+    link: &str,
+    action: &str,
+    group: &str,
+    offsets: Option<&[OffsetChange]>,
+) {
+    if !node.hooks.wants_events() {
+        return;
+    }
+    let (is_unknown, offsets) = (offsets.is_none(), offsets.unwrap_or_default());
+    let (mut before, mut after) = (State::default(), State::default());
+    for (partition, old, new) in offsets {
+        for (state, offset) in [(&mut before, old), (&mut after, new)] {
+            if let Some(offset) = offset {
+                state.set(partition, offset);
+            }
+        }
+    }
+    let is_routine = offsets.iter().all(|(_, old, new)| new >= old);
+    let (actor, mut changes) = (Actor::link(link), Changes::default());
+    changes.compare(("GROUP", group.to_owned()), &before, &after);
+    for event in changes.into_events(&actor, action, is_unknown) {
+        node.hooks.emit(|| event.routine(is_routine));
+    }
 }

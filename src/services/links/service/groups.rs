@@ -16,6 +16,7 @@ use super::offset_lookup::{self, Positions};
 use super::promotion::is_at_source;
 use super::source::Source;
 use super::{LinkState, Part, current, reverse_checkpoints, submit};
+use crate::audit::record_copied_offsets;
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{LeaderEpoch, TopicPartition};
@@ -31,7 +32,6 @@ use dohle_links_logic::link_lifecycle::{is_coordinator, owner};
 use dohle_links_logic::mirrored_commits::{Commit, Forward, is_returned, needs_renewal, to_copy};
 use dohle_links_logic::mirrored_offsets::Owner;
 use dohle_node::Node;
-use dohle_node::clients::audit_trail::record_copied_offsets;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a round, as a multiple of its duration, which limits the load with many groups.

@@ -9,6 +9,7 @@ use super::groups::is_mirrored_by;
 use super::offset_lookup::{self, Positions};
 use super::reverse_checkpoints;
 use super::reverse_link::{WrittenPositions, digests, is_compacted};
+use crate::audit::record_source_offsets;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::image::MetadataImage;
@@ -17,7 +18,6 @@ use dohle_links_logic::link_lifecycle::owner;
 use dohle_links_logic::mirrored_commits::{self, Commit, Return, to_return};
 use dohle_links_logic::reverse_link::{Translation, Written, translation, would_rewind};
 use dohle_node::Node;
-use dohle_node::clients::audit_trail::record_source_offsets;
 
 pub(super) struct OffsetCopy<'a> {
     node: &'a Node,

@@ -43,6 +43,7 @@ pub(crate) enum Failure {
 
 impl PeerRequest for Request {
     const NAME: &'static str = "schema.registry";
+    const TAG: i32 = 9445;
     /// The payload of a successful `Read` consists of record batches.
     type Response = Result<Response, Failure>;
 }
@@ -213,7 +214,7 @@ mod tests {
 
     #[test]
     fn the_bytes_of_requests_and_responses_do_not_change() {
-        assert_eq!(Request::NAME, "schema.registry");
+        assert_eq!((Request::NAME, Request::TAG), ("schema.registry", 9445));
         assert_unchanged::<Request>(r#"{"Read":{"topic_id":"id","offset":3}}"#);
         assert_unchanged::<Request>(
             r#"{"Write":{"DeleteSubject":{"subject":"s","permanent":true}}}"#,

@@ -14,6 +14,7 @@ mod memory;
 mod monitor;
 pub mod options;
 pub mod ownership;
+mod query;
 mod reader;
 pub mod restore;
 pub mod status;
@@ -93,13 +94,12 @@ fn is_import(config: &BrokerConfig) -> bool {
 
 impl Service for TieredStorage {
     fn hooks(&self, config: &BrokerConfig, hooks: &mut Hooks) {
-        if !is_import(config) {
-            hooks.on_tier_query(Box::new(Monitor {
-                statuses: Arc::clone(&self.statuses),
-                backup: Arc::clone(&self.backup),
-                reader: Arc::clone(&self.reader),
-            }));
-        }
+        let monitor = (!is_import(config)).then(|| Monitor {
+            statuses: Arc::clone(&self.statuses),
+            backup: Arc::clone(&self.backup),
+            reader: Arc::clone(&self.reader),
+        });
+        hooks.on_query(query::TierQueries(monitor));
     }
 
     fn routes(&self, _: &HttpState) -> Routes {

@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::backup::{BackupStatus, without_backup};
+use crate::query::tiered_topics;
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
 use dohle_base::types::{Offset, PartitionId, TopicId};
 use dohle_explain::tiers::{Problem, ProblemKind, Query, Usage, Usages};
 use dohle_node::Node;
-use dohle_node::monitoring::tiers::{TierMonitor, tiered_topics};
 use dohle_tiered_logic::ownership::Reason;
 use dohle_tiered_logic::{ErrorKind, TierError, TierKey};
 
@@ -170,8 +170,9 @@ fn read_problem(node: &Node, query: &Query, key: TierKey, failed: &ReadError) ->
     Some(problem(node, &topic.name, key, kind, detail))
 }
 
-impl TierMonitor for Monitor {
-    fn usages(&self, query: &Query) -> Usages {
+impl Monitor {
+    /// The tiered partitions that this broker leads.
+    pub(crate) fn usages(&self, query: &Query) -> Usages {
         let mut usages = Usages::new();
         for status in self.statuses.selected(query).values() {
             let usage = Usage {
@@ -188,7 +189,8 @@ impl TierMonitor for Monitor {
         usages
     }
 
-    fn backup_problems(&self, node: &Node, query: &Query) -> Option<Vec<Problem>> {
+    /// `None` if this broker writes no backup, and the cluster has no bucket.
+    pub(crate) fn backup_problems(&self, node: &Node, query: &Query) -> Option<Vec<Problem>> {
         let is_enabled = node.config().remote_log_backup_interval_ms >= 0;
         let Some(reader) = self.reader.get().filter(|_| is_enabled) else {
             return without_backup(node, query);
@@ -200,7 +202,7 @@ impl TierMonitor for Monitor {
         })
     }
 
-    fn problems(&self, node: &Node, query: &Query) -> Vec<Problem> {
+    pub(crate) fn problems(&self, node: &Node, query: &Query) -> Vec<Problem> {
         let Some(reader) = self.reader.get() else {
             return replicas_without_store(node, query);
         };

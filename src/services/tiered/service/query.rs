@@ -1,39 +1,91 @@
-//! The state of tiered partitions for the command line and the console.
+//! Serves the state of tiered partitions to the command line and the console.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
-use crate::Node;
-use dohle_base::config::tiered_topic;
+use serde::{Deserialize, Serialize};
+use serde_json::value::{RawValue, to_raw_value};
+
+use crate::monitor::Monitor;
 use dohle_controller::image::MetadataImage;
-use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_image::TopicImage;
-use dohle_explain::tiers::{Problem, Query, Usage, Usages};
+use dohle_explain::tiers::{Query, Subject, TAG, Usage, Usages};
+use dohle_node::Node;
+use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
 
-/// Implemented by the tiered storage service.
-pub trait TierMonitor: Debug + Send + Sync {
-    /// The tiered partitions that this broker leads.
-    fn usages(&self, query: &Query) -> Usages;
+const MAX_PROBLEMS: usize = 1000;
 
-    fn problems(&self, node: &Node, query: &Query) -> Vec<Problem>;
+#[derive(Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct TierQuery(Query);
 
-    /// `None` if this broker writes no backup, and the cluster has no bucket.
-    fn backup_problems(&self, node: &Node, query: &Query) -> Option<Vec<Problem>>;
+impl PeerRequest for TierQuery {
+    const NAME: &'static str = "tiered.status";
+    const TAG: i32 = TAG;
+    /// The type depends on the query's subject.
+    type Response = Box<RawValue>;
 }
 
-pub fn is_tiered(image: &MetadataImage, topic: &str) -> bool {
-    tiered_topic::is_enabled(image.configs(ConfigResourceType::Topic, topic))
+/// Has no monitor during an import.
+pub(crate) struct TierQueries(pub(crate) Option<Monitor>);
+
+impl QueryHandler for TierQueries {
+    type Request = TierQuery;
+
+    /// Like DescribeLogDirs, sizes require Describe on the cluster. That permission is checked last, so that a cluster without tiered topics logs no denial.
+    async fn respond(
+        &self,
+        node: &Node,
+        sender: &dyn Sender,
+        TierQuery(query): TierQuery,
+    ) -> Option<Box<RawValue>> {
+        let monitor = self.0.as_ref();
+        let is_allowed = |kind, name: &str| sender.authorize(Operation::Describe, kind, name);
+        let mut usages = match query.subject {
+            Subject::Metadata => remote_usages(&node.metadata(), &query),
+            Subject::Leader => monitor?.usages(&query),
+            Subject::Problems | Subject::Backup => {
+                let mut problems = match query.subject {
+                    Subject::Backup => monitor?.backup_problems(node, &query)?,
+                    _ => Some(monitor?.problems(node, &query)).filter(|found| !found.is_empty())?,
+                };
+                if !is_allowed(ResourceType::Cluster, CLUSTER) {
+                    return None;
+                }
+                problems.retain(|entry| {
+                    entry.topic.is_empty() || is_allowed(ResourceType::Topic, &entry.topic)
+                });
+                problems.sort_by_key(|problem| problem.kind);
+                if !sender.is_local() {
+                    problems.truncate(MAX_PROBLEMS);
+                }
+                return to_raw_value(&problems).ok();
+            }
+        };
+        // Respond even without tiered topics if the backup has a problem. The client asks for problems only after it gets this response.
+        let has_problem =
+            || monitor.is_some_and(|monitor| !monitor.problems(node, &query).is_empty());
+        if usages.is_empty() && !has_problem() || !is_allowed(ResourceType::Cluster, CLUSTER) {
+            return None;
+        }
+        usages.retain(|topic, _| is_allowed(ResourceType::Topic, topic));
+        to_raw_value(&usages).ok()
+    }
 }
 
-pub fn tiered_topics<'a>(image: &'a MetadataImage, query: &Query) -> Vec<&'a Arc<TopicImage>> {
+pub(crate) fn tiered_topics<'a>(
+    image: &'a MetadataImage,
+    query: &Query,
+) -> Vec<&'a Arc<TopicImage>> {
     let topics = image.topics();
     topics
-        .filter(|topic| query.selects(&topic.name) && is_tiered(image, &topic.name))
+        .filter(|topic| query.selects(&topic.name) && image.is_tiered(&topic.name))
         .collect()
 }
 
 /// The remote sizes of all tiered partitions, including those without a leader.
-pub fn remote_usages(image: &MetadataImage, query: &Query) -> Usages {
+fn remote_usages(image: &MetadataImage, query: &Query) -> Usages {
     let mut usages = Usages::new();
     for topic in tiered_topics(image, query) {
         let partitions = topic.partitions().map(|(index, _)| {

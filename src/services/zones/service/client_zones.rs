@@ -10,7 +10,7 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::MetadataImage;
 use dohle_controller::partitions::proxies::{self, StaticRanges};
 use dohle_node::Node;
-use dohle_node::zones::Client;
+use dohle_node::hooks::records::Client;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -1,4 +1,4 @@
-//! The service's side of the calls from request handlers and replica fetchers. No call waits for the store.
+//! The hooks of produce requests, fetch requests and replica fetchers. No call waits for the store.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,34 +7,34 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
+use crate::leaders::may_be_proxied;
 use crate::leased::leased;
-use crate::peers::Exemption;
 use crate::session::{Session, Waiter, lifetime_ms};
 use crate::shared::Shared;
+use crate::traffic::Flow;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, TopicId};
-use dohle_controller::partitions::proxies;
-use dohle_controller::{MetadataImage, PartitionState};
-use dohle_explain::zones::Report;
 use dohle_host::monotonic_clock;
 use dohle_log::FetchedSlice;
-use dohle_node::zones::{
-    Client, ConnectionState, Flow, ForwardedBatch, ForwardedRequest, ZoneHook,
+use dohle_node::Node;
+use dohle_node::clients::forwarding::ConnectionState;
+use dohle_node::hooks::records::{
+    Client, FetchHook, ForwardedBatch, ForwardedRequest, ProduceHook, ProducedBatch,
 };
-use dohle_node::{Node, peer_requests};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::stub_resolver::StubResolver;
+use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
 use dohle_protocol::record_batch::BatchHeader;
 use dohle_zones_logic::forwarder::{Batch, Path};
 use dohle_zones_logic::pointer;
-use dohle_zones_logic::proxy;
 use dohle_zones_logic::routing::View;
 use dohle_zones_logic::uploader::Fallback;
 
 /// The memory of a queued batch, in addition to its bytes.
 const BATCH_OVERHEAD_BYTES: usize = 768;
+const UNKNOWN_SEQUENCE: &str = "The partition has no earlier batch from this producer, and one may still be in transit. Retry in sequence order.";
 
 impl Shared {
     /// Copies a batch out of its request frame, whose lease other topics' producers need. Returns false if there is no memory. The batch then takes the direct path.
@@ -49,86 +49,15 @@ impl Shared {
         batch.records = leased(batch.records.to_vec(), lease);
         true
     }
-}
 
-impl ZoneHook for Shared {
-    fn count(&self, node: &Node, flow: Flow<'_>, partition: &Partition, bytes: usize) {
+    pub(crate) fn count(&self, node: &Node, flow: Flow<'_>, partition: &Partition, bytes: usize) {
         if self.has_rack {
             self.traffic
                 .record(node, &self.options.load(), flow, (partition, bytes));
         }
     }
 
-    fn report(&self, node: &Node) -> Report {
-        self.traffic
-            .report(node, &self.options.load(), self.transport.get().is_some())
-    }
-
-    fn uses_bucket(&self, topic: TopicId) -> bool {
-        self.topics.load().contains(&topic)
-    }
-
-    fn has_used_bucket(&self, topic: TopicId) -> bool {
-        self.proxied_topics.load().contains(&topic)
-    }
-
-    fn has_zone(&self, node: &Node, client: Client<'_>) -> bool {
-        self.client_zones(&node.metadata()).has_zone(client)
-    }
-
-    fn has_proxies(&self, node: &Node, client: Client<'_>) -> bool {
-        !self.proxied_topics.load().is_empty() && self.has_zone(node, client)
-    }
-
-    fn proxy(
-        &self,
-        image: &MetadataImage,
-        client: Client<'_>,
-        (topic, state): (TopicId, &PartitionState),
-    ) -> Option<NodeId> {
-        // dohle's own tools report on the real leaders.
-        if !proxies::uses_bucket(image, image.topic_by_id(topic)?) || client.activity.is_dohle() {
-            return None;
-        }
-        let zones = self.client_zones(image);
-        proxy::choose(state.leader, &state.replicas, &state.isr, |id| {
-            proxies::candidate(image, id).is_some_and(|(broker, zone)| {
-                zones.zone(id, client) == Some(zone) && broker.endpoint(client.listener).is_some()
-            })
-        })
-    }
-
-    fn is_exempt(&self, client: Client<'_>) -> bool {
-        self.exempt
-            .read()
-            .contains(monotonic_clock(), client.address, client.id)
-    }
-
-    fn exempt(&self, node: &Arc<Node>, client: Client<'_>, repeat_after_ms: u64) {
-        if self.exempt.read().was_added_within(
-            monotonic_clock(),
-            client.address,
-            client.id,
-            repeat_after_ms,
-        ) {
-            return;
-        }
-        self.add_exemption(client.address, client.id);
-        let request = Exemption {
-            address: client.address,
-            client_id: client.id.to_owned(),
-        };
-        let image = node.metadata();
-        for broker in image
-            .brokers()
-            .filter(|broker| broker.id != node.id && broker.is_active())
-        {
-            let (node, to, request) = (Arc::clone(node), broker.id, request.clone());
-            // If this request is lost, the client reaches a proxy again, which repeats it.
-            tokio::spawn(async move { peer_requests::send(&node, to, &request).await });
-        }
-    }
-
+    /// The batch's receivers, or `None` if the handler appends the batch.
     fn route(
         &self,
         node: &Node,
@@ -137,7 +66,7 @@ impl ZoneHook for Shared {
         (bytes, timeout_ms): (usize, u64),
     ) -> Option<Vec<NodeId>> {
         let (topic, index) = (partition.topic_id, partition.index);
-        let is_ordering = Session::is_ordering(&client.activity.zones, (topic, index));
+        let is_ordering = Session::is_ordering(&client.activity.forwarding, (topic, index));
         if !is_ordering && !self.uses_bucket(topic) {
             return None;
         }
@@ -145,7 +74,7 @@ impl ZoneHook for Shared {
         let state = image.topic_by_id(topic)?.partition(index)?;
         let proxy = self
             .proxy(&image, client, (topic, state))
-            .filter(|_| client.may_be_proxied_by(node));
+            .filter(|_| may_be_proxied(node, client));
         let rack = |id: NodeId| image.broker(id).and_then(|broker| broker.rack.as_deref());
         let view = View {
             me: node.id,
@@ -172,6 +101,7 @@ impl ZoneHook for Shared {
         route.receivers
     }
 
+    /// For a batch that the handler appends, if its request gets a response.
     fn on_awaited_append(&self, node: &Arc<Node>, connection: &ConnectionState, topic: TopicId) {
         if self.options.load().zone_bucket_mixed_producers_enable || self.uses_bucket(topic) {
             return;
@@ -182,6 +112,40 @@ impl ZoneHook for Shared {
             self.traffic.on_fallback(Fallback::Mixed, bytes);
             session.update(node, |_| ());
         }
+    }
+
+    /// Returns a retriable error if the batch may have overtaken its producer's first batch.
+    fn admit(&self, partition: &Partition, records: &[u8]) -> Result<(), ErrorCode> {
+        let key = (partition.topic_id, partition.index);
+        if self.proxied_topics.load().contains(&key.0)
+            && let Ok(batch) = BatchHeader::parse(records)
+            && batch.has_producer_id()
+            && partition.stored_producer(batch.producer_id).is_none()
+        {
+            partition.leader_epoch()?;
+            return self
+                .unknown_producers
+                .lock()
+                .admit(monotonic_clock(), key, &batch);
+        }
+        Ok(())
+    }
+}
+
+impl ProduceHook for Shared {
+    fn intercept(
+        &self,
+        node: &Arc<Node>,
+        client: Client<'_>,
+        batch: ProducedBatch<'_>,
+    ) -> Option<Vec<NodeId>> {
+        let partition = batch.partition;
+        self.count(node, Flow::FromProducer(client), partition, batch.bytes);
+        let receivers = self.route(node, client, partition, (batch.bytes, batch.timeout_ms));
+        if receivers.is_none() && batch.acks != 0 {
+            self.on_awaited_append(node, &client.activity.forwarding, partition.topic_id);
+        }
+        receivers
     }
 
     fn forward(
@@ -238,6 +202,7 @@ impl ZoneHook for Shared {
             let (sender, response) = oneshot::channel();
             waiting.push((partition.index, response));
             let request = Waiter {
+                service: Arc::downgrade(&self),
                 request: Arc::clone(&request),
                 partition,
                 sender,
@@ -272,7 +237,7 @@ impl ZoneHook for Shared {
 
     fn on_closed(&self, node: &Arc<Node>, connection: &ConnectionState) {
         connection.is_closed.store(true, Ordering::Relaxed);
-        if connection.is_forwarding() {
+        if connection.is_active() {
             // The client's next connection could overtake the remaining batches, which have `acks=0`.
             Session::of(connection).update(node, |forwarder| forwarder.expedite(|_| true));
         }
@@ -298,20 +263,30 @@ impl ZoneHook for Shared {
         })
     }
 
-    fn admit(&self, partition: &Partition, records: &[u8]) -> Result<(), ErrorCode> {
-        let key = (partition.topic_id, partition.index);
-        if self.proxied_topics.load().contains(&key.0)
-            && let Ok(batch) = BatchHeader::parse(records)
-            && batch.has_producer_id()
-            && partition.stored_producer(batch.producer_id).is_none()
-        {
-            partition.leader_epoch()?;
-            return self
-                .unknown_producers
-                .lock()
-                .admit(monotonic_clock(), key, &batch);
-        }
-        Ok(())
+    fn rejection(&self, partition: &Partition, records: &[u8]) -> Option<ProducePartitionResponse> {
+        let code = self.admit(partition, records).err()?;
+        Some(ProducePartitionResponse {
+            error_message: (code == ErrorCode::NotEnoughReplicas)
+                .then(|| StrBytes::from_static_str(UNKNOWN_SEQUENCE)),
+            ..ProducePartitionResponse::failed(partition.index, code)
+        })
+    }
+}
+
+impl FetchHook for Shared {
+    fn on_replicated(&self, node: &Node, follower: NodeId, partition: &Partition, bytes: usize) {
+        self.count(node, Flow::ToFollower(follower), partition, bytes);
+    }
+
+    fn on_consumed(
+        &self,
+        node: &Node,
+        client: Client<'_>,
+        rack: &str,
+        partition: &Partition,
+        bytes: usize,
+    ) {
+        self.count(node, Flow::ToConsumer(client, rack), partition, bytes);
     }
 
     fn replace_batches(

@@ -3,9 +3,11 @@
 mod client_zones;
 mod failure;
 mod hook;
+mod leaders;
 mod leased;
 pub mod options;
 mod peers;
+mod proxy;
 mod session;
 mod shared;
 mod store;
@@ -33,7 +35,9 @@ impl Service for Zones {
             || options::ZoneOptions::of(config).zone_bucket_url.is_some();
         if config.broker_rack.is_some() || has_store {
             let shared = self.0.get_or_init(|| Arc::new(Shared::new(config)));
-            hooks.set_zones(Arc::<Shared>::clone(shared));
+            hooks.on_produce(Arc::<Shared>::clone(shared));
+            hooks.on_fetch(Arc::<Shared>::clone(shared));
+            hooks.on_leader_lookup(Arc::<Shared>::clone(shared));
             peers::register(shared, hooks);
         }
     }

@@ -1,4 +1,4 @@
-//! The service's requests between brokers, and their handlers.
+//! The service's requests between brokers, its query, and their handlers.
 
 use std::net::IpAddr;
 use std::ops::Range;
@@ -11,10 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::leased::leased;
 use crate::shared::Shared;
 use crate::traffic::StoreRequest;
+use dohle_explain::zones::{Report, TAG};
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
-use dohle_node::peer_requests::{PeerHandler, PeerRequest, PeerResponse};
+use dohle_node::peer_requests::{PeerHandler, PeerRequest, PeerResponse, QueryHandler, Sender};
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
 use dohle_zones_logic::object;
 use dohle_zones_logic::pointer::ObjectId;
 
@@ -52,11 +55,26 @@ impl PeerRequest for Exemption {
     type Response = ();
 }
 
+/// Requests the recent traffic between zones.
+#[derive(Serialize, Deserialize)]
+struct TrafficQuery;
+
+impl PeerRequest for TrafficQuery {
+    const NAME: &'static str = "zones.traffic";
+    const TAG: i32 = TAG;
+    type Response = Report;
+
+    fn decode(_: &[u8]) -> Option<Self> {
+        Some(Self)
+    }
+}
+
 pub(crate) fn register(shared: &Arc<Shared>, hooks: &mut Hooks) {
     if shared.has_rack {
         hooks.on_peer_request(Arc::new(Downloads(Arc::clone(shared))));
     }
     hooks.on_peer_request(Arc::new(Exemptions(Arc::clone(shared))));
+    hooks.on_query(Reports(Arc::clone(shared)));
 }
 
 struct Downloads(Arc<Shared>);
@@ -110,5 +128,22 @@ impl PeerHandler for Exemptions {
     ) -> BoxFuture<'static, PeerResponse<()>> {
         self.0.add_exemption(request.address, &request.client_id);
         Box::pin(std::future::ready(().into()))
+    }
+}
+
+struct Reports(Arc<Shared>);
+
+impl QueryHandler for Reports {
+    type Request = TrafficQuery;
+
+    async fn respond(&self, node: &Node, sender: &dyn Sender, _: TrafficQuery) -> Option<Report> {
+        let is_allowed = |kind, name: &str| sender.authorize(Operation::Describe, kind, name);
+        if node.config().broker_rack.is_none() || !is_allowed(ResourceType::Cluster, CLUSTER) {
+            return None;
+        }
+        let (options, has_store) = (self.0.options.load(), self.0.transport.get().is_some());
+        let mut report = self.0.traffic.report(node, &options, has_store);
+        report.hide_topics(&|topic| is_allowed(ResourceType::Topic, topic));
+        Some(report)
     }
 }

@@ -4,19 +4,15 @@
 //! unreachable, that error remains.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use super::list_offsets::{is_searched_for, search_follower};
-use crate::RequestContext;
+use dohle_api::{audit_log_start, is_searched_for, search_follower};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{NodeId, Offset, PartitionId, TopicId};
-use dohle_controller::{MetadataImage, PartitionState};
+use dohle_base::types::{NodeId, Offset, PartitionId};
 use dohle_metadata_driver::peers::broker_connection::InterBrokerRequest;
-use dohle_node::zones::{Client, Flow, ZoneHook};
+use dohle_node::hooks::leaders::{Exchange, ProxyContext};
 use dohle_partition_driver::fetch::{FetchResult, FetchTarget};
-use dohle_partition_driver::partition::Partition;
 use dohle_protocol::messages::delete_records_request::DeleteRecordsTopic;
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use dohle_protocol::messages::offset_for_leader_epoch_request::OffsetForLeaderTopic;
@@ -24,102 +20,24 @@ use dohle_protocol::messages::{
     BrokerId, DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, StrBytes, TopicName,
 };
-use dohle_zones_logic::proxy::ExemptionTrigger;
-use dohle_zones_logic::reading::{Lookup, RangeCheck, needs_leader};
+use dohle_zones_logic::reading::{Lookup, RangeCheck, may_miss_records, needs_leader};
 
 const LATEST: i64 = -1;
 
-impl RequestContext {
-    /// `None` for a node of this cluster, and on a broker without the zone service.
-    pub(crate) fn zones(&self) -> Option<(&Arc<dyn ZoneHook>, Client<'_>)> {
-        let zones = self
-            .node
-            .hooks
-            .zones()
-            .filter(|_| !self.principal.is_server())?;
-        Some((
-            zones,
-            Client {
-                activity: &self.activity,
-                address: self.client.ip(),
-                id: self.client_id(),
-                listener: &self.listener,
-            },
-        ))
-    }
-
-    pub(crate) fn uses_bucket(&self, topic: TopicId) -> bool {
-        self.zones()
-            .is_some_and(|(zones, _)| zones.uses_bucket(topic))
-    }
-
-    /// dohle's own tools read from the replica that they choose.
-    pub(crate) fn may_mistake_leader(&self) -> bool {
-        self.zones().is_some_and(|(zones, client)| {
-            zones.has_zone(&self.node, client) && !client.activity.is_dohle()
-        })
-    }
-
-    pub(crate) fn has_proxies(&self) -> bool {
-        self.zones()
-            .is_some_and(|(zones, client)| zones.has_proxies(&self.node, client))
-    }
-
-    /// The follower to show as the leader.
-    pub(crate) fn proxy(
-        &self,
-        image: &MetadataImage,
-        topic: TopicId,
-        state: &PartitionState,
-    ) -> Option<NodeId> {
-        let (zones, client) = self.zones()?;
-        zones
-            .proxy(image, client, (topic, state))
-            .filter(|_| !zones.is_exempt(client))
-    }
-
-    /// The real leader, if this broker is the client's proxy.
-    pub(crate) fn proxied_leader(&self, topic: &str, index: PartitionId) -> Option<NodeId> {
-        let image = self.node.metadata();
-        let topic = image.topic(topic)?;
-        let state = topic.partition(index)?;
-        let (zones, client) = self.zones()?;
-        (zones.proxy(&image, client, (topic.id, state))? == self.node.id
-            && client.may_be_proxied_by(&self.node))
-        .then_some(state.leader)
-    }
-
-    /// For a request that no proxy serves. If the client has a proxy for this partition, it sees the real leaders from now on.
-    pub(crate) fn require_real_leader(&self, topic: TopicId, index: PartitionId) {
-        let image = self.node.metadata();
-        let state = image
-            .topic_by_id(topic)
-            .and_then(|topic| topic.partition(index));
-        if let Some(state) = state {
-            self.exempt(&ExemptionTrigger::LeaderRequest {
-                uses_bucket: self.uses_bucket(topic),
-                is_leader: state.leader == self.node.id,
-            });
+pub(crate) async fn consult_leaders(ctx: ProxyContext<'_>, exchange: Exchange<'_>) {
+    match exchange {
+        Exchange::Fetch(targets, results) => confirm_out_of_range(&ctx, targets, results).await,
+        Exchange::ListOffsets(request, response) => list_offsets(&ctx, request, response).await,
+        Exchange::OffsetForLeaderEpoch(request, response) => {
+            offset_for_leader_epoch(&ctx, request, response).await
         }
+        Exchange::DeleteRecords(request, response) => delete_records(&ctx, request, response).await,
     }
+}
 
-    pub(crate) fn keep_real_leaders(&self) {
-        self.exempt(&ExemptionTrigger::ShareHeartbeat);
-    }
-
-    fn exempt(&self, trigger: &ExemptionTrigger) {
-        if let Some((zones, client)) = self.zones()
-            && let Some(period_ms) = trigger.repeat_after_ms(zones.has_proxies(&self.node, client))
-        {
-            zones.exempt(&self.node, client, period_ms);
-        }
-    }
-
-    pub(crate) fn count_consumed(&self, rack: &str, partition: &Partition, bytes: usize) {
-        if let Some((zones, client)) = self.zones() {
-            zones.count(&self.node, Flow::ToConsumer(client, rack), partition, bytes);
-        }
-    }
+fn real_leader(ctx: &ProxyContext<'_>, topic: &str, index: i32) -> Option<NodeId> {
+    let hook = ctx.node.hooks.leaders()?;
+    hook.proxied_leader(ctx.node, ctx.client, topic, PartitionId(index))
 }
 
 /// The partitions to forward: by leader, their entries in the request, and by partition, their entries in the response.
@@ -138,13 +56,13 @@ impl<'a, Q: Clone, A> Misdirected<'a, Q, A> {
 
     fn add(
         &mut self,
-        ctx: &RequestContext,
+        ctx: &ProxyContext<'_>,
         (topic, index, error): (&TopicName, i32, i16),
         requested: &Q,
         result: &'a mut A,
     ) {
         if needs_leader(error)
-            && let Some(leader) = ctx.proxied_leader(topic, PartitionId(index))
+            && let Some(leader) = real_leader(ctx, topic, index)
         {
             self.requested
                 .entry(leader)
@@ -158,7 +76,7 @@ impl<'a, Q: Clone, A> Misdirected<'a, Q, A> {
 
     async fn send<R: InterBrokerRequest>(
         &mut self,
-        ctx: &RequestContext,
+        ctx: &ProxyContext<'_>,
         build: impl Fn(BTreeMap<TopicName, Vec<Q>>) -> R,
     ) -> Vec<R::Response> {
         let mut calls = Vec::new();
@@ -201,12 +119,12 @@ fn latest_of(partition_index: i32) -> ListOffsetsPartition {
 }
 
 async fn leader_latest(
-    ctx: &RequestContext,
+    ctx: &ProxyContext<'_>,
     topic: &TopicName,
     index: i32,
     isolation_level: i8,
 ) -> Option<Offset> {
-    let leader = ctx.proxied_leader(topic, PartitionId(index))?;
+    let leader = real_leader(ctx, topic, index)?;
     let request = ListOffsetsRequest {
         isolation_level,
         ..list_offsets_request(BTreeMap::from([(topic.clone(), vec![latest_of(index)])]))
@@ -216,8 +134,8 @@ async fn leader_latest(
     (found.error_code == 0).then_some(Offset(found.offset))
 }
 
-pub(super) async fn list_offsets(
-    ctx: &RequestContext,
+async fn list_offsets(
+    ctx: &ProxyContext<'_>,
     request: &ListOffsetsRequest,
     response: &mut ListOffsetsResponse,
 ) {
@@ -260,7 +178,8 @@ pub(super) async fn list_offsets(
                     (Lookup::LocalSearch, Some(&requested)) => {
                         let isolation = request.isolation_level;
                         let latest = leader_latest(ctx, &topic.name, index, isolation).await;
-                        found = search_follower(ctx, partition, requested, isolation, latest).await;
+                        let lags = move |end| may_miss_records(end, latest);
+                        found = search_follower(ctx, partition, requested, isolation, lags).await;
                     }
                     _ => (found.offset, found.leader_epoch) = (start.0, -1),
                 }
@@ -278,8 +197,8 @@ pub(super) async fn list_offsets(
     }
 }
 
-pub(super) async fn offset_for_leader_epoch(
-    ctx: &RequestContext,
+async fn offset_for_leader_epoch(
+    ctx: &ProxyContext<'_>,
     request: &OffsetForLeaderEpochRequest,
     response: &mut OffsetForLeaderEpochResponse,
 ) {
@@ -318,8 +237,8 @@ pub(super) async fn offset_for_leader_epoch(
     }
 }
 
-pub(super) async fn delete_records(
-    ctx: &RequestContext,
+async fn delete_records(
+    ctx: &ProxyContext<'_>,
     request: &DeleteRecordsRequest,
     response: &mut DeleteRecordsResponse,
 ) {
@@ -360,7 +279,7 @@ pub(super) async fn delete_records(
                 .get(&(topic.name.clone(), index))
                 .filter(|_| found.error_code == 0)
             {
-                crate::audit::log_start(
+                audit_log_start(
                     &topic.name,
                     PartitionId(index),
                     before,
@@ -376,8 +295,8 @@ pub(super) async fn delete_records(
 
 /// A consumer resets its position if its supposed leader returns OFFSET_OUT_OF_RANGE. A proxy's log can end before the leader's, so the error stands
 /// only if the leader confirms it.
-pub(super) async fn confirm_out_of_range(
-    ctx: &RequestContext,
+async fn confirm_out_of_range(
+    ctx: &ProxyContext<'_>,
     targets: &[FetchTarget],
     results: &mut [FetchResult],
 ) {

@@ -2,19 +2,22 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use crate::shared::Shared;
+use crate::traffic::Flow;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset, TimestampMs};
 use dohle_host::monotonic_clock;
 use dohle_metadata_driver::peers::broker_connection::BrokerConnection;
 use dohle_node::Node;
-use dohle_node::zones::{ConnectionState, Flow, ForwardedRequest};
+use dohle_node::clients::forwarding::ConnectionState;
+use dohle_node::hooks::records::ForwardedRequest;
 use dohle_partition_driver::partition::Partition;
 use dohle_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use dohle_protocol::messages::produce_response::PartitionProduceResponse;
@@ -43,6 +46,8 @@ pub(crate) fn lifetime_ms(request: &ForwardedRequest) -> u64 {
 
 /// The client's side of one batch.
 pub(crate) struct Waiter {
+    /// Weak, because the service holds the sessions that wait for an object.
+    pub(crate) service: Weak<Shared>,
     pub(crate) request: Arc<ForwardedRequest>,
     pub(crate) partition: Arc<Partition>,
     pub(crate) sender: oneshot::Sender<ProducePartitionResponse>,
@@ -233,7 +238,8 @@ fn build_request(
     leader: NodeId,
     batches: &[Batch<Waiter>],
 ) -> Option<(ProduceRequest, i16)> {
-    let (first, zones) = (batches.first()?, node.hooks.zones()?);
+    let first = batches.first()?;
+    let service = first.request.service.upgrade()?;
     let client = &first.request.request;
     let topics = batches
         .chunk_by(|a, b| a.partition.0 == b.partition.0)
@@ -241,7 +247,7 @@ fn build_request(
             let partitions = batches.iter().map(|batch| {
                 let payload = batch.payload(leader);
                 if leader != node.id {
-                    zones.count(
+                    service.count(
                         node,
                         Flow::ToLeader(leader),
                         &batch.request.partition,

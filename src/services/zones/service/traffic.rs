@@ -27,10 +27,22 @@ use dohle_explain::zones::{Cause, Report};
 use dohle_host::log_limit::Repeated;
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
-use dohle_node::zones::Flow;
+use dohle_node::hooks::records::Client;
 use dohle_partition_driver::partition::Partition;
 use dohle_zones_logic::uploader::Fallback;
 use meter::{Event, FALLBACKS, Meter};
+
+/// The other end of a transfer of record bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Flow<'a> {
+    FromProducer(Client<'a>),
+    /// With the consumer's `client.rack`, which may be empty.
+    ToConsumer(Client<'a>, &'a str),
+    /// Produced batches or their pointers, from a proxy.
+    ToLeader(NodeId),
+    /// Batches or their stubs.
+    ToFollower(NodeId),
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StoreRequest {

@@ -1,4 +1,4 @@
-//! Clients that read through proxies or need the real leaders. The brokers' side follows `server/api/records/proxy.rs`, and each request completes at once.
+//! Clients that read through proxies or need the real leaders. The brokers' side follows `services/zones/service/proxy.rs`, and each request completes at once.
 
 use core::net::{IpAddr, Ipv4Addr};
 use std::collections::BTreeMap;

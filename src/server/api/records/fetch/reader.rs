@@ -165,7 +165,9 @@ fn nearest(
     let (rack, partition) = (rack.as_ref()?, partition.as_ref().ok()?);
     let image = ctx.node.metadata();
     let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware
-        || ctx.uses_bucket(partition.topic_id);
+        || ctx
+            .leader_hook()
+            .is_some_and(|(hook, _)| hook.is_rack_aware(partition.topic_id));
     // The partition applies an ISR change before Metadata responses show it.
     let isr = &image.partition(&partition.topic, partition.index)?.isr;
     partition.nearest_replica(offset, |node| {

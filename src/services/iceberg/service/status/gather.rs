@@ -15,10 +15,12 @@ use dohle_base::config::table_options::TableOptions;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
-use dohle_explain::tables::{State, TableStatus};
+use dohle_explain::tables::{State, TAG, TableStatus};
 use dohle_node::Node;
-use dohle_node::hooks::TableMonitor;
-use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
+use dohle_node::peer_requests::{
+    self, PeerHandler, PeerRequest, PeerResponse, QueryHandler, Sender,
+};
+use dohle_security::{Operation, ResourceType};
 
 /// Shorter than the timeouts of `dohle explain` and `dohle tables`.
 const COMMITTER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,13 +40,40 @@ impl PeerRequest for StatusRequest {
 
 pub(crate) struct StatusHandler(pub(crate) Arc<Statuses>);
 
-impl TableMonitor for StatusHandler {
-    fn statuses<'a>(
-        &'a self,
-        node: &'a Node,
-        is_selected: &dyn Fn(&TableStatus) -> bool,
-    ) -> BoxFuture<'a, Vec<TableStatus>> {
-        gather(&self.0, node, is_selected)
+/// A client's request for the tables of one topic, or of all topics if the name is empty.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TableQuery(String);
+
+impl PeerRequest for TableQuery {
+    const NAME: &'static str = "iceberg.tables";
+    const TAG: i32 = TAG;
+    type Response = Vec<TableStatus>;
+
+    fn decode(body: &[u8]) -> Option<Self> {
+        Some(Self(str::from_utf8(body).ok()?.to_owned()))
+    }
+}
+
+impl QueryHandler for StatusHandler {
+    type Request = TableQuery;
+
+    async fn respond(
+        &self,
+        node: &Node,
+        sender: &dyn Sender,
+        TableQuery(topic): TableQuery,
+    ) -> Option<Vec<TableStatus>> {
+        let gathering = gather(&self.0, node, &|status| {
+            (topic.is_empty() || status.topic == topic)
+                && sender.may(Operation::Describe, ResourceType::Topic, &status.topic)
+        });
+        let mut statuses = gathering.await;
+        for status in &mut statuses {
+            if !sender.may(Operation::Read, ResourceType::Topic, &status.topic) {
+                status.hide_records();
+            }
+        }
+        Some(statuses)
     }
 }
 

@@ -1,0 +1,341 @@
+//! Appends the batches of a produce request. Each one is authorized and checked first, and a failure affects only its own partition.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::checks::{Refusal, authorize_topic, check_batch, reject_request};
+use super::commit::{Uncommitted, Waiting};
+use super::{ACKS_ALL, Pending, RequestOptions};
+use crate::RequestContext;
+use crate::records::forwarded_produce::RequestIndex;
+use crate::records::refused_batches::{Sequenced, Target};
+use crate::records::transactional_produce::{self, DeferredBatch, new_transaction};
+use crate::records::{copied_producers, decompression};
+use dohle_base::error::ErrorCode;
+use dohle_base::metrics::events::Event;
+use dohle_base::types::{AppendOrigin, Offset, PartitionId, TimestampMs};
+use dohle_coordinator_driver::txn_partitions::Unverified;
+use dohle_host::long_work;
+use dohle_log::AppendSource;
+use dohle_node::hooks::records::{ForwardedBatch, ProducedBatch};
+use dohle_partition_driver::partition::{Partition, ProduceError};
+use dohle_protocol::messages::StrBytes;
+use dohle_protocol::produce::{
+    ProducePartition, ProducePartitionResponse, ProduceRequest, ProduceResponse,
+    ProduceTopicResponse, RecordError,
+};
+use dohle_protocol::record_summary::RecordSummary;
+
+pub(super) fn append_all(
+    ctx: &RequestContext,
+    request: ProduceRequest,
+    pending: &mut Pending,
+) -> ProduceResponse {
+    let refusal = pending
+        .unresolved
+        .map(Refusal::from)
+        .or_else(|| reject_request(ctx, &request));
+    let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
+    let options = (RequestOptions::of(&request), transactional_id);
+    let now = ctx.node.now();
+    let numbered = request.topics.into_iter().enumerate();
+    let topics = numbered
+        .map(|(at, topic)| {
+            let name = match &refusal {
+                Some(refusal) => Err(refusal.code),
+                None => authorize_topic(ctx, &topic),
+            };
+            let message = refusal.as_ref().and_then(|refusal| refusal.message.clone());
+            let (topic_name, topic_id) = (topic.name, topic.topic_id);
+            let partitions = topic
+                .partitions
+                .into_iter()
+                .enumerate()
+                .map(|(partition, produced)| {
+                    let (index, place) = (produced.index, (at, partition));
+                    let batch = produced.records.as_deref().and_then(Sequenced::of);
+                    let target = || Target {
+                        topic: topic_name.to_string(),
+                        topic_id,
+                        index,
+                    };
+                    let before = batch.and_then(|batch| ctx.refused.error_before(target, batch));
+                    let before = before.map(|code| ProducePartitionResponse::failed(index, code));
+                    let rejection = before.or(pending.verdicts.rejections.remove(&place));
+                    let summary = pending.verdicts.summaries.get(&place).copied();
+                    let appended = match (&name, rejection) {
+                        (Ok(_), Some(rejection)) => Err(rejection),
+                        (Ok(name), None) => {
+                            append(ctx, name, produced, summary.as_ref(), options, now).and_then(
+                                |appending| pending.defer(appending, place, index, summary),
+                            )
+                        }
+                        (Err(code), _) => Err(ProducePartitionResponse {
+                            error_message: message.clone().map(StrBytes::from_string),
+                            ..ProducePartitionResponse::failed(index, *code)
+                        }),
+                    };
+                    if let (Some(batch), Err(refused)) = (batch, &appended) {
+                        ctx.refused.refused(target, batch, refused.error);
+                    }
+                    answer_of(appended, at, partition, &mut pending.committing)
+                })
+                .collect();
+            ProduceTopicResponse {
+                // Copy the name, because a slice would keep the whole frame in memory during the flush.
+                name: StrBytes::from_string(topic_name.to_string()),
+                topic_id,
+                partitions,
+            }
+        })
+        .collect();
+    ProduceResponse {
+        topics,
+        ..Default::default()
+    }
+}
+
+impl Pending {
+    /// For a batch that is appended later, returns a placeholder without an error code.
+    fn defer(
+        &mut self,
+        appending: Appending,
+        place: RequestIndex,
+        index: PartitionId,
+        summary: Option<RecordSummary>,
+    ) -> Result<AppendedPartition, ProducePartitionResponse> {
+        match appending {
+            Appending::Appended(appended) => return Ok(appended),
+            Appending::Postponed(unverified, records) => self.postponed.push(DeferredBatch {
+                place,
+                index,
+                unverified,
+                records,
+                summary,
+            }),
+            Appending::Forwarded(batch) => self.forwarded.push((place, batch)),
+        }
+        Err(ProducePartitionResponse::failed(index, ErrorCode::None))
+    }
+}
+
+/// Returns the provisional response, and records the commit that it waits for.
+fn answer_of(
+    appended: Result<AppendedPartition, ProducePartitionResponse>,
+    topic: usize,
+    partition: usize,
+    committing: &mut Vec<Waiting>,
+) -> ProducePartitionResponse {
+    match appended {
+        Ok((response, None)) => response,
+        Ok((response, Some(commit))) => {
+            committing.push(Waiting {
+                topic,
+                partition,
+                commit,
+            });
+            response
+        }
+        Err(response) => response,
+    }
+}
+
+/// The immediate result for a partition's records.
+enum Appending {
+    Appended(AppendedPartition),
+    /// The records may start a transaction, which must first be verified with its coordinator.
+    Postponed(Unverified, Bytes),
+    Forwarded(ForwardedBatch),
+}
+
+type AppendedPartition = (ProducePartitionResponse, Option<Uncommitted>);
+
+fn append(
+    ctx: &RequestContext,
+    topic: &str,
+    produced: ProducePartition,
+    summary: Option<&RecordSummary>,
+    (RequestOptions { acks, timeout_ms }, transactional_id): (RequestOptions, &str),
+    now: TimestampMs,
+) -> Result<Appending, ProducePartitionResponse> {
+    let index = produced.index;
+    let failed = |code| ProducePartitionResponse::failed(index, code);
+    let records = produced.records.unwrap_or_default();
+    let partition = check_batch(ctx, topic, index, &records, acks).map_err(failed)?;
+    let hook = ctx.node.hooks.produce();
+    if let Some(hook) = hook
+        && let Some(client) = ctx.external_client()
+    {
+        let batch = ProducedBatch {
+            partition: &partition,
+            bytes: records.len(),
+            acks,
+            timeout_ms,
+        };
+        if let Some(receivers) = hook.intercept(&ctx.node, client, batch) {
+            return Ok(Appending::Forwarded(ForwardedBatch {
+                partition,
+                records,
+                receivers,
+            }));
+        }
+    }
+    let rejection = copied_producers::rejection(ctx, &partition, &records, transactional_id);
+    if let Some(rejection) = rejection.or_else(|| hook?.rejection(&partition, &records)) {
+        return Err(rejection);
+    }
+    if let Some(new) = new_transaction(&records, ctx.version)
+        && let Some(guard) = partition.begin_transaction(new, now).map_err(failed)?
+    {
+        let unverified = Unverified { partition, guard };
+        return Ok(Appending::Postponed(unverified, records));
+    }
+    let outcome = append_now(&partition, &records, source(ctx, summary), acks, now);
+    count_append(ctx, &partition, records.len(), outcome.as_ref().err());
+    outcome.map(Appending::Appended)
+}
+
+/// Verifies the postponed partitions with the transaction coordinator, and appends to those that pass.
+pub(super) async fn append_postponed(
+    ctx: &RequestContext,
+    transactional_id: &str,
+    acks: i16,
+    pending: &mut Pending,
+    response: &mut ProduceResponse,
+) {
+    let postponed = std::mem::take(&mut pending.postponed);
+    let _unsettled = ctx.unsettled.hold();
+    let verified = transactional_produce::verify(ctx, transactional_id, &postponed).await;
+    let _memory = decompression::lease(ctx, pending.decompression_bytes).await;
+    long_work::for_partitions(postponed.len(), || {
+        append_verified(
+            ctx,
+            acks,
+            postponed.into_iter().zip(verified),
+            response,
+            &mut pending.committing,
+        );
+    });
+}
+
+fn append_verified(
+    ctx: &RequestContext,
+    acks: i16,
+    batches: impl Iterator<Item = (DeferredBatch, Result<(), ProducePartitionResponse>)>,
+    response: &mut ProduceResponse,
+    committing: &mut Vec<Waiting>,
+) {
+    for (postponed, verified) in batches {
+        let (topic, index) = postponed.place;
+        let partition = postponed.unverified.partition;
+        let (records, summary) = (&*postponed.records, postponed.summary.as_ref());
+        let append = || {
+            append_now(
+                &partition,
+                records,
+                source(ctx, summary),
+                acks,
+                ctx.node.now(),
+            )
+        };
+        let outcome = verified.and_then(|()| append());
+        count_append(ctx, &partition, records.len(), outcome.as_ref().err());
+        let answer = answer_of(outcome, topic, index, committing);
+        let Some(topic) = response.topics.get_mut(topic) else {
+            continue;
+        };
+        if let Some(batch) = Sequenced::of(&postponed.records) {
+            let target = || Target {
+                topic: topic.name.to_string(),
+                topic_id: topic.topic_id,
+                index: answer.index,
+            };
+            ctx.refused.refused(target, batch, answer.error);
+        }
+        if let Some(place) = topic.partitions.get_mut(index) {
+            *place = answer;
+        }
+    }
+}
+
+fn source<'a>(ctx: &'a RequestContext, summary: Option<&'a RecordSummary>) -> AppendSource<'a> {
+    AppendSource {
+        origin: AppendOrigin::Client,
+        summary,
+        client: ctx.sender(),
+    }
+}
+
+pub(crate) fn count_append(
+    ctx: &RequestContext,
+    partition: &Partition,
+    bytes: usize,
+    failure: Option<&ProducePartitionResponse>,
+) {
+    ctx.node.metrics.events().emit(|| Event::Append {
+        topic: &partition.topic,
+        bytes,
+        error: failure.map_or(ErrorCode::None, |failure| failure.error),
+    });
+}
+
+fn append_now(
+    partition: &Arc<Partition>,
+    records: &[u8],
+    source: AppendSource<'_>,
+    acks: i16,
+    now: TimestampMs,
+) -> Result<AppendedPartition, ProducePartitionResponse> {
+    let index = partition.index;
+    match partition.append(records, source, acks == ACKS_ALL, now) {
+        Ok(appended) => Ok((
+            ProducePartitionResponse {
+                base_offset: appended.info.first_offset,
+                log_append_time_ms: appended.info.log_append_time.unwrap_or(TimestampMs::NONE),
+                log_start_offset: appended.info.log_start_offset,
+                ..ProducePartitionResponse::failed(index, ErrorCode::None)
+            },
+            appended.commit.map(|outcome| Uncommitted {
+                end: appended.info.last_offset.plus(1),
+                partition: Arc::clone(partition),
+                outcome,
+            }),
+        )),
+        Err(error) => {
+            partition.count_failed_produce();
+            Err(refused(index, partition, &error))
+        }
+    }
+}
+
+fn refused(
+    index: PartitionId,
+    partition: &Partition,
+    error: &ProduceError,
+) -> ProducePartitionResponse {
+    match error {
+        ProduceError::Unavailable(code) => ProducePartitionResponse::failed(index, *code),
+        ProduceError::DiskFull { .. } | ProduceError::Mirrored => ProducePartitionResponse {
+            error_message: Some(StrBytes::from_string(error.to_string())),
+            ..ProducePartitionResponse::failed(index, error.code())
+        },
+        ProduceError::Append(error) => ProducePartitionResponse {
+            error_message: error.client_message().map(StrBytes::from_string),
+            record_errors: error
+                .record_errors()
+                .iter()
+                .map(|record| RecordError {
+                    batch_index: record.batch_index,
+                    message: Some(StrBytes::from_string(record.message.clone())),
+                })
+                .collect(),
+            log_start_offset: if error.reports_log_start() {
+                partition.offsets().log_start
+            } else {
+                Offset(-1)
+            },
+            ..ProducePartitionResponse::failed(index, error.code())
+        },
+    }
+}
