@@ -226,6 +226,11 @@ impl Peer {
         if reached <= self.committed {
             return;
         }
+        let counts_stale_acks = mutated!(self, StaleAckSent);
+        assert!(
+            reached <= self.history.last() || counts_stale_acks,
+            "cannot commit {reached:#x}, which was never proposed"
+        );
         self.committed = reached;
         self.deliver();
         self.replicate();

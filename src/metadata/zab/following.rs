@@ -439,6 +439,10 @@ impl Peer {
         if epoch != following.epoch {
             return Err(Violation("NEWLEADER for a different epoch"));
         }
+        assert_eq!(
+            epoch, self.epochs.accepted,
+            "a learner must follow the last epoch that it accepted"
+        );
         following.stage = FollowingStage::NewLeader;
         let leader = following.leader;
         self.awaits_voters_until = None;

@@ -466,7 +466,12 @@ impl Peer {
         if mutated!(self, DeliverBeforeDurable) {
             up_to = self.committed;
         }
+        let before = self.history.delivered();
         self.history.deliver(up_to, &mut self.ready.apply);
+        assert!(
+            self.history.delivered() <= before.max(self.committed),
+            "an uncommitted proposal was delivered"
+        );
         let keep_from = match &self.role {
             Role::Leading(leading) => leading.needed_from(),
             _ => Zxid(u64::MAX),

@@ -423,6 +423,12 @@ impl Replicas {
             let stays = stays && !follower.is_damaged();
             changed |= stays != is_in;
             if stays {
+                assert!(
+                    is_in
+                        || follower.has_fetched
+                            && follower.acknowledged >= Some(log.high_watermark),
+                    "a replica must fetch all committed records before it joins the ISR"
+                );
                 wanted.push((follower.node, follower.broker_epoch));
             }
         }

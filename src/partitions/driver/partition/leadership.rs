@@ -106,6 +106,16 @@ impl Partition {
             ),
             None => high_watermark::advance(state.high_watermark, [own_progress], durable),
         });
+        // A quorum can commit records before the leader has flushed them.
+        let limit = match durable && by_quorum.is_none() {
+            true => own_progress.durable,
+            false => own_progress.log_end,
+        };
+        let current = state.high_watermark;
+        assert!(
+            reached == current || (current..=limit).contains(&reached),
+            "{self}: the high watermark cannot move from {current} to {reached}; its limit is {limit}"
+        );
         self.review_quorum(state, reached);
         if reached == state.high_watermark {
             state.notify_last_stable();

@@ -79,6 +79,10 @@ impl Window {
     fn remove(&mut self, id: u64) -> Option<Write> {
         let write = self.writes.remove(&id)?;
         self.unflushed_bytes -= write.bytes;
+        assert!(
+            !self.writes.is_empty() || self.unflushed_bytes == 0,
+            "an empty write window has unflushed bytes"
+        );
         Some(write)
     }
 

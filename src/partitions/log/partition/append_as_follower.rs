@@ -102,7 +102,9 @@ impl PartitionLog {
             let next = found
                 .last()
                 .map_or(self.log_end, |(last, _)| last.next_offset());
-            if header.base_offset < next || header.last_offset_delta < 0 {
+            // The checksum does not cover the base offset.
+            let overflows = header.next_offset() <= header.base_offset;
+            if header.base_offset < next || header.last_offset_delta < 0 || overflows {
                 return Err(AppendError::UnexpectedOffset {
                     partition: self.topic_partition.to_string(),
                     found: header.base_offset,

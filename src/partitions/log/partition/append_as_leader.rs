@@ -47,6 +47,10 @@ impl PartitionLog {
         }
         self.check_transaction(&batch.header, origin)?;
         let first_offset = self.log_end;
+        let count = i64::from(batch.header.last_offset_delta) + 1;
+        if first_offset.0.wrapping_add(count) < first_offset.0 {
+            return Err(BatchError::invalid("the batch's offsets overflow").into());
+        }
         let last_offset = first_offset.plus(i64::from(batch.header.last_offset_delta));
         self.assign_epoch_start(epoch, first_offset);
         self.write_batch(&batch, marker, epoch, now)?;
@@ -201,7 +205,14 @@ impl PartitionLog {
             size,
         });
         self.producers.update_without_eviction(batch);
+        assert!(
+            batch.base_offset >= self.log_end,
+            "{}: the batch at offset {} overlaps the log",
+            self.topic_partition,
+            batch.base_offset
+        );
         self.log_end = batch.last_offset.plus(1);
+        self.assert_offsets();
         self.on_changed();
         Ok(())
     }

@@ -368,6 +368,7 @@ impl PartitionLog {
             // If the log was truncated during the flush, the flush point is stale.
             self.durable_mark = Some(point).filter(|point| point.offset == reached);
         }
+        self.assert_offsets();
     }
 
     /// Whether `flush.messages` requires a flush, or a rolled segment must be flushed so that recovery can skip it.

@@ -242,6 +242,19 @@ impl PartitionLog {
         self.log_end
     }
 
+    /// Call this after changing any of these offsets.
+    pub(crate) fn assert_offsets(&self) {
+        assert!(
+            self.log_start.max(self.flushed).max(self.durable) <= self.log_end,
+            "{}: log start {}, recovery point {} or durable offset {} exceeds the log end {}",
+            self.topic_partition,
+            self.log_start,
+            self.flushed,
+            self.durable,
+            self.log_end
+        );
+    }
+
     /// All records below this offset are durable.
     pub fn durable_offset(&self) -> Offset {
         self.durable

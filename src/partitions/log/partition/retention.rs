@@ -37,6 +37,7 @@ impl PartitionLog {
                 let _ = self.write_tail();
             }
             self.log_start = offset.min(self.log_end);
+            self.assert_offsets();
             self.producers.decided_below(self.log_start);
             self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
             self.on_changed();

@@ -160,6 +160,7 @@ impl PartitionLog {
         self.expiry_checked_to = self.expiry_checked_to.min(end);
         self.flushed = self.flushed.min(end);
         self.durable = self.durable.min(end);
+        self.assert_offsets();
         self.durable_mark = None;
         self.flushes.on_truncated(end);
         self.snapshot_offset = None;

@@ -82,7 +82,7 @@ impl PartitionLog {
         })?;
         let segments = get_list(input, |input| LogSegment::from_summary(&dir, input))?;
         if open.recovery_point != log_end
-            || open.log_start > log_start
+            || !(open.log_start..=log_end).contains(&log_start)
             || segments.last()?.indexes().is_none()
         {
             return None;

@@ -332,6 +332,20 @@ fn leaders(base: i64, epoch: i32, records: usize) -> Vec<u8> {
 }
 
 #[test]
+fn batches_whose_offsets_overflow_are_rejected() {
+    let mut log = log(&memory(), config());
+    let (epoch, now) = (LeaderEpoch(1), TimestampMs(0));
+    let mut damaged = leaders(0, 1, 2);
+    damaged[..8].copy_from_slice(&(i64::MAX - 1).to_be_bytes());
+    assert!(log.append_as_follower(&damaged, epoch, now).is_err());
+    assert_eq!(log.log_end_offset(), Offset::ZERO);
+
+    log.log_end = Offset(i64::MAX - 1);
+    let appended = log.append_as_leader(&leaders(0, 1, 2), epoch, AppendOrigin::Client, now);
+    assert!(appended.is_err());
+}
+
+#[test]
 fn a_follower_takes_what_its_leader_has() {
     let storage = memory();
     let mut log = log(
