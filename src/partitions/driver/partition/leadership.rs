@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{Partition, State};
 use crate::isr_changes::IsrChanges;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::PartitionState;
 use dohle_partition_logic::high_watermark::{self, ReplicaProgress};
 use dohle_partition_logic::replicas::Replicas;
@@ -107,15 +107,7 @@ impl Partition {
             None => high_watermark::advance(state.high_watermark, [own_progress], durable),
         });
         // A quorum can commit records before the leader has flushed them.
-        let limit = match durable && by_quorum.is_none() {
-            true => own_progress.durable,
-            false => own_progress.log_end,
-        };
-        let current = state.high_watermark;
-        assert!(
-            reached == current || (current..=limit).contains(&reached),
-            "{self}: the high watermark cannot move from {current} to {reached}; its limit is {limit}"
-        );
+        self.assert_advance(state, reached, durable && by_quorum.is_none());
         self.review_quorum(state, reached);
         if reached == state.high_watermark {
             state.notify_last_stable();
@@ -150,6 +142,18 @@ impl Partition {
         }
         state.notify_last_stable();
         state.answer_commits(reached);
+    }
+
+    fn assert_advance(&self, state: &State, reached: Offset, needs_flush: bool) {
+        let limit = match needs_flush {
+            true => state.log.durable_offset(),
+            false => state.log.log_end_offset(),
+        };
+        let current = state.high_watermark;
+        assert!(
+            reached == current || (current..=limit).contains(&reached),
+            "{self}: the high watermark cannot move from {current} to {reached}; its limit is {limit}"
+        );
     }
 
     /// Queues a flush of unflushed data if one is required.
