@@ -82,27 +82,6 @@ pub trait Sender: Sync {
 
     /// Like `authorize`, but records nothing.
     fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool;
-
-    /// The response stays in this process, so its size needs no limit.
-    fn is_local(&self) -> bool {
-        false
-    }
-}
-
-struct ThisNode;
-
-impl Sender for ThisNode {
-    fn authorize(&self, _: Operation, _: ResourceType, _: &str) -> bool {
-        true
-    }
-
-    fn may(&self, _: Operation, _: ResourceType, _: &str) -> bool {
-        true
-    }
-
-    fn is_local(&self) -> bool {
-        true
-    }
 }
 
 /// Serves one type of query. Any client can be the sender, so the handler must authorize everything that it returns.
@@ -222,18 +201,6 @@ pub async fn serve_queries(
         }
     }
     responses
-}
-
-/// Queries a service of this node with all permissions. The caller must filter the response for its user.
-pub async fn query_local<T: DeserializeOwned>(
-    node: &Node,
-    tag: i32,
-    query: impl Serialize,
-) -> Option<T> {
-    let body = serde_json::to_vec(&query).ok()?;
-    let handler = node.hooks.peers.queries.get(&tag)?;
-    let json = handler.serve(node, &ThisNode, &body)?.await?;
-    serde_json::from_slice(&json).ok()
 }
 
 /// Like `send`, to a node in this process that has no listener.
@@ -384,7 +351,6 @@ mod tests {
         let node = crate::testing::node_with_hooks(Default::default(), hooks).await;
         let response = serve_queries(&node, &fields(9445, "7"), &true).await;
         assert_eq!(response, fields(9445, "\"7\""));
-        assert_eq!(query_local::<String>(&node, 9445, 7).await.unwrap(), "7");
         for (tag, body, is_allowed) in [(9445, "7", false), (9445, "x", true), (1, "7", true)] {
             let response = serve_queries(&node, &fields(tag, body), &is_allowed).await;
             assert!(response.is_empty(), "{tag} {body}");

@@ -57,9 +57,7 @@ impl QueryHandler for TierQueries {
                     entry.topic.is_empty() || is_allowed(ResourceType::Topic, &entry.topic)
                 });
                 problems.sort_by_key(|problem| problem.kind);
-                if !sender.is_local() {
-                    problems.truncate(MAX_PROBLEMS);
-                }
+                problems.truncate(MAX_PROBLEMS);
                 return to_raw_value(&problems).ok();
             }
         };

@@ -2,15 +2,19 @@
 
 mod client_zones;
 mod failure;
+pub mod findings;
 mod hook;
 mod leaders;
 mod leased;
+pub mod metrics;
 pub mod options;
+mod pages;
 mod peers;
 mod proxy;
 mod session;
 mod shared;
 mod store;
+pub mod topic_options;
 mod traffic;
 mod transfers;
 
