@@ -20,7 +20,6 @@ use dohle_client::{Client, ListedGroup};
 use dohle_controller::command::Command;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::tiers::Usage;
-use dohle_node::monitoring::tiers::is_tiered;
 use dohle_pages::components::{Tone, bytes, grouped, tile, warning};
 use dohle_pages::fields::{OFFSETS, VERSION, stale_preview};
 use dohle_pages::response::PageError;
@@ -167,7 +166,7 @@ async fn cluster_facts(
         .map(|count| count as f64);
     let image = form.image()?;
     let mut remote = None;
-    if is_tiered(&image, name) {
+    if image.is_tiered(name) {
         let usages = facts::tier_usages(client, Some(BTreeSet::from([name.to_owned()]))).await;
         remote = Some(
             usages

@@ -43,7 +43,7 @@ impl Explainer for TierFindings {
 
 impl Pages for TieredStorage {
     fn local_findings(&self, node: &Node, caller: &Caller) -> Vec<Finding> {
-        let Some(monitor) = node.hooks.tier_monitor() else {
+        let Some(monitor) = self.monitor(&node.config()) else {
             return Vec::new();
         };
         let query = Query {

@@ -15,6 +15,7 @@ mod memory;
 mod monitor;
 pub mod options;
 pub mod ownership;
+mod query;
 mod reader;
 pub mod restore;
 pub mod status;
@@ -79,6 +80,14 @@ fn build_runtime() -> io::Result<Runtime> {
 }
 
 impl TieredStorage {
+    fn monitor(&self, config: &BrokerConfig) -> Option<Monitor> {
+        (!is_import(config)).then(|| Monitor {
+            statuses: Arc::clone(&self.statuses),
+            backup: Arc::clone(&self.backup),
+            reader: Arc::clone(&self.reader),
+        })
+    }
+
     pub fn ownership(&self) -> BucketOwnership {
         self.ownership.clone()
     }
@@ -95,13 +104,7 @@ fn is_import(config: &BrokerConfig) -> bool {
 
 impl Service for TieredStorage {
     fn hooks(&self, config: &BrokerConfig, hooks: &mut Hooks) {
-        if !is_import(config) {
-            hooks.on_tier_query(Box::new(Monitor {
-                statuses: Arc::clone(&self.statuses),
-                backup: Arc::clone(&self.backup),
-                reader: Arc::clone(&self.reader),
-            }));
-        }
+        hooks.on_query(query::TierQueries(self.monitor(config)));
     }
 
     fn routes(&self, _: &HttpState) -> Routes {
