@@ -24,10 +24,8 @@ pub mod retention;
 pub mod retention_hold;
 pub mod slow_replicas;
 pub mod stalled_disk;
-pub mod tables;
 pub mod tiers;
 pub mod traffic;
-pub mod zones;
 
 use std::fmt;
 

@@ -6,7 +6,7 @@ use dohle_command::admin_http::{self, Session};
 use dohle_command::terminal::output::{OutputArgs, Rows, table};
 use dohle_command::terminal::{is_confirmed, plain, print_json, print_text, println_line};
 use dohle_command::{NodeArgs, NodeCommand};
-use dohle_explain::tables::{TableStatus, explain};
+use dohle_iceberg_logic::status::{TableStatus, explain};
 use serde_json::json;
 
 /// List, describe, take over and drop the Iceberg tables of topics

@@ -36,6 +36,7 @@ pub mod rows;
 mod settings;
 mod snapshot;
 mod source_table;
+pub mod status;
 mod sweep;
 mod table;
 #[cfg(test)]

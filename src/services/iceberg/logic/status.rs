@@ -208,7 +208,8 @@ impl TableStatus {
     }
 
     pub fn lag_time(&self) -> Option<String> {
-        (self.reported_ms > 0 && self.state != State::Kept).then(|| crate::span(self.lag_ms))
+        (self.reported_ms > 0 && self.state != State::Kept)
+            .then(|| dohle_explain::span(self.lag_ms))
     }
 
     /// For a caller who may describe the topic, but not read it.
@@ -237,7 +238,7 @@ impl TableStatus {
     /// The known details as labels and values, for the console and the command line.
     pub fn details(&self) -> Vec<(&'static str, String)> {
         let count = |count: u64| self.known(count).map(|count| count.to_string());
-        let ago = |at_ms: i64| format!("{} ago", crate::span(self.age_ms(at_ms)));
+        let ago = |at_ms: i64| format!("{} ago", dohle_explain::span(self.age_ms(at_ms)));
         let details = [
             ("table", Some(format!("{}.{}", self.namespace, self.table))),
             ("topic", Some(self.topic.clone())),
@@ -257,7 +258,10 @@ impl TableStatus {
             ),
             ("rows", count(self.rows)),
             ("files", count(self.files)),
-            ("size", self.known(self.size_bytes).map(crate::bytes)),
+            (
+                "size",
+                self.known(self.size_bytes).map(dohle_explain::bytes),
+            ),
             (
                 "lag in offsets",
                 self.known_lag().map(|lag| lag.to_string()),
@@ -297,7 +301,7 @@ pub fn disk_usage(statuses: &[TableStatus], broker: i32, directory: &str) -> Opt
     (size > 0).then(|| {
         format!(
             "Iceberg tables use at least {} in {directory} on broker {broker}",
-            crate::bytes(size)
+            dohle_explain::bytes(size)
         )
     })
 }

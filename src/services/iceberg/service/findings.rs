@@ -10,7 +10,7 @@ use dohle_client::facts::soon;
 use dohle_client::{Client, To};
 use dohle_explain::Finding;
 use dohle_explain::disk::DirFacts;
-use dohle_explain::tables::{TAG, TableStatus, delayed_retention, disk_usage, explain};
+use dohle_iceberg_logic::status::{TAG, TableStatus, delayed_retention, disk_usage, explain};
 use dohle_protocol::messages::DescribeClusterRequest;
 use dohle_security::{Operation, ResourceType};
 

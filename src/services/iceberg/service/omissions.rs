@@ -16,7 +16,7 @@ use dohle_base::types::{NodeId, PartitionId};
 use dohle_base::warn;
 use dohle_controller::table_offsets::TableOffsets;
 use dohle_controller::{MetadataDelta, MetadataImage};
-use dohle_explain::tables::{Gap, GapCause, TableStatus};
+use dohle_iceberg_logic::status::{Gap, GapCause, TableStatus};
 use dohle_iceberg_logic::{Progress, Result};
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;

@@ -10,7 +10,7 @@ use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::{Tables, admin};
-use dohle_explain::tables::{self, TableStatus, explain};
+use dohle_iceberg_logic::status::{self, TableStatus, explain};
 use dohle_pages::components::{Tone, badge, bytes, empty, or_dash, segment};
 use dohle_pages::formats::one_line;
 use dohle_pages::response::PageError;
@@ -96,12 +96,12 @@ async fn of_topic(
     }
 }
 
-fn state_badge(state: tables::State) -> Markup {
+fn state_badge(state: status::State) -> Markup {
     let tone = match state {
-        tables::State::Starting | tables::State::Kept | tables::State::Dropping => Tone::Plain,
-        tables::State::Running => Tone::Good,
-        tables::State::Lagging => Tone::Warn,
-        tables::State::Failing | tables::State::Unreachable => Tone::Bad,
+        status::State::Starting | status::State::Kept | status::State::Dropping => Tone::Plain,
+        status::State::Running => Tone::Good,
+        status::State::Lagging => Tone::Warn,
+        status::State::Failing | status::State::Unreachable => Tone::Bad,
     };
     badge(tone, state.name())
 }
@@ -157,7 +157,7 @@ mod tests {
     #[test]
     fn unknown_counts_are_dashes_and_text_is_escaped() {
         let statuses = [TableStatus {
-            state: tables::State::Unreachable,
+            state: status::State::Unreachable,
             error: Some("<script>".to_owned()),
             query: Some("<script>".to_owned()),
             ..TableStatus::default()

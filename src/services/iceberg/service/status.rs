@@ -15,8 +15,8 @@ use crate::topic_options::TableOptions;
 use dohle_base::metrics::Samples;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
-use dohle_explain::tables::TableStatus;
 use dohle_host::clock::wall_clock;
+use dohle_iceberg_logic::status::TableStatus;
 use dohle_node::Node;
 
 /// By topic name.

@@ -18,10 +18,10 @@ use crate::topic::TopicTable;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::TopicId;
 use dohle_base::{info, warn};
-use dohle_explain::tables::{Gap, GapCause, TableStatus};
 use dohle_host::clock::wall_clock;
 use dohle_host::log_limit::LogLimit;
 use dohle_iceberg_logic::rows::Mode;
+use dohle_iceberg_logic::status::{Gap, GapCause, TableStatus};
 use dohle_iceberg_logic::{Committer, ErrorKind, Report, Settings};
 
 /// Lets the other brokers apply the metadata change that started or woke the task.

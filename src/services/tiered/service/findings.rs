@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 use futures_util::future::{BoxFuture, join};
 
 use crate::TieredStorage;
+use crate::problem::Problem;
 use dohle_client::facts::services::{Explainer, Inquiry, Target};
 use dohle_client::facts::tiers::{Topics, query_all, query_broker, query_brokers};
 use dohle_client::{Client, To};
 use dohle_explain::Finding;
 use dohle_explain::partition::PartitionFacts;
-use dohle_explain::tiers::{Problem, Query, Subject};
+use dohle_explain::tiers::{Query, Subject};
 use dohle_net::http_caller::Caller;
 use dohle_node::Node;
 use dohle_pages::Pages;

@@ -15,6 +15,7 @@ mod memory;
 mod monitor;
 pub mod options;
 pub mod ownership;
+pub mod problem;
 mod query;
 mod reader;
 pub mod restore;

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::backup::{BackupStatus, without_backup};
+use crate::problem::{Problem, ProblemKind};
 use crate::query::tiered_topics;
 use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
 use dohle_base::types::{Offset, PartitionId, TopicId};
-use dohle_explain::tiers::{Problem, ProblemKind, Query, Usage, Usages};
+use dohle_explain::tiers::{Query, Usage, Usages};
 use dohle_node::Node;
 use dohle_tiered_logic::ownership::Reason;
 use dohle_tiered_logic::{ErrorKind, TierError, TierKey};

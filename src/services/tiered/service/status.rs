@@ -7,10 +7,11 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use crate::problem::DiskTrend;
 use dohle_base::disk::LogDir;
 use dohle_base::metrics::Samples;
 use dohle_base::types::{Offset, TimestampMs, TopicPartition};
-use dohle_explain::tiers::{DiskTrend, Query};
+use dohle_explain::tiers::Query;
 use dohle_host::log_limit::Repeated;
 use dohle_partition_driver::partition::Partition;
 use dohle_tiered_logic::backlog::{self, Backlog};

@@ -7,6 +7,7 @@ pub mod object;
 pub mod pointer;
 pub mod proxy;
 pub mod reading;
+pub mod report;
 pub mod routing;
 pub mod sweep;
 pub mod uploader;

@@ -1,5 +1,5 @@
 //! The cost of traffic between zones. Each broker with a rack returns a [`Report`] in a tagged field of DescribeCluster, and this module extrapolates the
-//! reported rates to a month. `zones/advice.rs` ranks the changes that would lower the cost.
+//! reported rates to a month. `report/advice.rs` ranks the changes that would lower the cost.
 
 mod advice;
 #[cfg(test)]
@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Finding, bytes, span};
 pub use advice::problems;
+use dohle_explain::{Finding, bytes, span};
 
 /// The number of the tagged field, in both requests and responses.
 pub const TAG: i32 = 9481;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::peers::DownloadError;
 use dohle_base::types::NodeId;
-use dohle_explain::zones::{NO_RACK, NO_STORE};
 use dohle_node::peer_requests::PeerError;
+use dohle_zones_logic::report::{NO_RACK, NO_STORE};
 
 /// Why a broker did not get an object. The most serious cause is last.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]

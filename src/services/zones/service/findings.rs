@@ -10,8 +10,8 @@ use dohle_client::facts::soon;
 use dohle_client::{Client, ClientError, To};
 use dohle_explain::Finding;
 use dohle_explain::broker::State;
-use dohle_explain::zones::{Report, Summary, TAG, problems, summarize};
 use dohle_protocol::messages::DescribeClusterRequest;
+use dohle_zones_logic::report::{Report, Summary, TAG, problems, summarize};
 
 /// Whether a topic may be named. The brokers apply the client's ACLs, but the console's viewer may have fewer permissions.
 type Visibility<'a> = &'a (dyn Fn(&str) -> bool + Sync);

@@ -8,10 +8,10 @@ use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::Zones;
-use dohle_explain::zones::{Summary, dollars};
 use dohle_pages::components::{Tone, bytes, tile};
 use dohle_pages::response::{PageError, json_response};
 use dohle_pages::{BROKERS, Entry, Pages, Viewer, findings};
+use dohle_zones_logic::report::{Summary, dollars};
 
 impl Pages for Zones {
     fn page_routes(&self) -> Router {

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use crate::leased::leased;
 use crate::shared::Shared;
 use crate::traffic::StoreRequest;
-use dohle_explain::zones::{Report, TAG};
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
@@ -20,6 +19,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_zones_logic::object;
 use dohle_zones_logic::pointer::ObjectId;
+use dohle_zones_logic::report::{Report, TAG};
 
 /// Asks a broker to download and cache its section of an object.
 #[derive(Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Counts record bytes by zone and purpose, and the work of the bucket transport, for the metrics and for `common/explain/zones.rs`.
+//! Counts record bytes by zone and purpose, and the work of the bucket transport, for the metrics and for `services/zones/logic/report.rs`.
 //!
 //! Only the racks of registered brokers become labels. Bytes between two brokers are counted by the sender.
 
@@ -24,12 +24,12 @@ use dohle_base::metrics::Samples;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
-use dohle_explain::zones::{Cause, Report};
 use dohle_host::log_limit::Repeated;
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::hooks::records::Client;
 use dohle_partition_driver::partition::Partition;
+use dohle_zones_logic::report::{Cause, Report};
 use dohle_zones_logic::uploader::Fallback;
 use meter::{Event, FALLBACKS, Meter};
 

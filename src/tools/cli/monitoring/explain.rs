@@ -10,8 +10,8 @@ use dohle_command::terminal::{plain, print_error, print_text, println_line, stde
 use dohle_explain::diagnostics::ClientActivity;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
-    zones,
 };
+use dohle_zones_logic::report as zones;
 use serde_json::json;
 
 /// The maximum number of unhealthy topics to inspect.

@@ -1,7 +1,7 @@
 //! The findings about tables. Tables with the same kind of problem share a finding, because an outage of the store affects them all.
 
 use super::{GapCause, State, TableStatus};
-use crate::{Finding, span};
+use dohle_explain::{Finding, span};
 
 /// A leader change or a lost response causes shorter failures.
 const TOLERATED_FAILURE_MS: i64 = 10_000;

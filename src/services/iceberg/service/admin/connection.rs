@@ -2,7 +2,7 @@
 
 use crate::options::TablesOptions;
 use dohle_base::config::BrokerConfig;
-use dohle_explain::tables::duckdb::{Connection, Login};
+use dohle_iceberg_logic::status::duckdb::{Connection, Login};
 use dohle_net::http_access::Visitor;
 
 /// `host` is the `Host` header of the visitor's request.

@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::Tables;
-use dohle_explain::tables::{State, TableStatus};
 use dohle_iceberg_format::TableMetadata;
 use dohle_iceberg_logic::Progress;
+use dohle_iceberg_logic::status::{State, TableStatus};
 
 /// For all tables together. The remaining sizes stay unknown.
 const TIMEOUT: Duration = Duration::from_secs(1);

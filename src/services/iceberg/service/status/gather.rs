@@ -15,7 +15,7 @@ use dohle_base::config::table_options::has_table;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
-use dohle_explain::tables::{State, TAG, TableStatus};
+use dohle_iceberg_logic::status::{State, TAG, TableStatus};
 use dohle_node::Node;
 use dohle_node::peer_requests::{
     self, PeerHandler, PeerRequest, PeerResponse, QueryHandler, Sender,

@@ -7,10 +7,11 @@ use parking_lot::Mutex;
 
 use super::covered_topics;
 use crate::monitor::problem;
+use crate::problem::{Problem, ProblemKind};
 use crate::restore::age;
 use dohle_base::metrics::Samples;
 use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId};
-use dohle_explain::tiers::{Problem, ProblemKind, Query};
+use dohle_explain::tiers::Query;
 use dohle_host::log_limit::Repeated;
 use dohle_node::Node;
 use dohle_tiered_logic::backup::health::{Condition, Health};

@@ -1,6 +1,7 @@
 //! Turns the problems that the brokers report into findings.
 
-use dohle_explain::tiers::{DiskTrend, Problem, ProblemKind, Query};
+use crate::problem::{DiskTrend, Problem, ProblemKind};
+use dohle_explain::tiers::Query;
 use dohle_explain::{Finding, bytes, listed, span};
 
 /// The maximum number of partitions that a finding lists by name. The rest are only counted.

@@ -6,7 +6,7 @@ use super::{
     Cause, GET_DOLLARS, LastError, MONTH_SECONDS, NO_RACK, NO_STORE, PUT_DOLLARS, Report, Source,
     dollars, per_second, sum,
 };
-use crate::{Finding, listed, span};
+use dohle_explain::{Finding, listed, span};
 
 const MIN_SAVING: f64 = 0.01;
 /// From this cost on, an ignored `client.rack` is a problem of the cluster.

@@ -5,8 +5,8 @@ use dohle_base::internal_topics;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
-use dohle_explain::zones::{Cause, UNKNOWN};
 use dohle_zones_logic::PartitionKey;
+use dohle_zones_logic::report::{Cause, UNKNOWN};
 
 /// The other end of a transfer. A client has the zone that it claims.
 #[derive(Debug, Clone, Copy)]

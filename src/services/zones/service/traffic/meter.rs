@@ -7,7 +7,7 @@ use super::classify::Transfer;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TopicId;
 use dohle_controller::MetadataImage;
-use dohle_explain::zones::{Cause, FlowRate, LastError, Report, Source, UNKNOWN};
+use dohle_zones_logic::report::{Cause, FlowRate, LastError, Report, Source, UNKNOWN};
 use dohle_zones_logic::uploader::Fallback;
 
 pub(super) const PERIOD_MS: u64 = 300_000;

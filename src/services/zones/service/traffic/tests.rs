@@ -10,8 +10,8 @@ use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_controller::testing::{cluster_of, commit, partition_of};
-use dohle_explain::zones::Cause::*;
 use dohle_zones_logic::PartitionKey;
+use dohle_zones_logic::report::Cause::*;
 use dohle_zones_logic::uploader::Fallback;
 
 /// Broker 1 in zone `a` leads, and the replica in zone `c` is out of sync.
