@@ -5,19 +5,20 @@ use std::time::{Duration, Instant};
 
 use dohle_broker::Broker;
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
-use dohle_controller::command::{Command, CreatableTopic, CreateTopics};
+use dohle_controller::command::{Command, CreatableTopic};
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_host::monotonic_clock;
 use dohle_node::clients::client_quotas::Used;
-use dohle_security::acl::{Acl, PatternType, Permission};
 use dohle_security::http_login::basic;
 use dohle_security::quota::{Limit, QuotaKey};
 use dohle_security::{Operation, Principal, ResourceType};
+use dohle_testkit::http;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::TestNode;
 use crate::console_actions::open;
+use crate::http_names::allow_bob;
 
 pub(crate) const LOGINS: [&str; 3] = [
     "listeners=SASL_PLAINTEXT://127.0.0.1:0",
@@ -44,32 +45,18 @@ async fn start(options: &[&str]) -> TestNode {
     let options = common.iter().chain(options);
     let options: Vec<_> = options.map(|pair| pair.split_once('=').unwrap()).collect();
     let broker = TestNode::start(&options);
-    let topics = Command::CreateTopics(CreateTopics {
-        topics: vec![CreatableTopic::with_defaults("t")],
-        validate_only: false,
-    });
-    broker.node.submit(topics).await.unwrap();
+    crate::create_topics(&broker, vec![CreatableTopic::with_defaults("t")]).await;
     broker
 }
 
 /// Returns the status code and the complete response.
 pub(crate) async fn ask(broker: &Broker, request: &str, head: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(broker.http.unwrap()).await.unwrap();
-    let host = match head.contains("Host:") {
-        true => "",
-        false => "Host: localhost\r\n",
-    };
-    let len = body.len();
-    let request = format!(
-        "{request} HTTP/1.1\r\n{host}{head}Connection: close\r\nContent-Length: {len}\r\n\r\n{body}"
-    );
+    let request = http::encode(request, head, body);
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).await.unwrap();
-    (
-        response.split(' ').nth(1).unwrap().parse().unwrap(),
-        response,
-    )
+    (http::status(&response).unwrap(), response)
 }
 
 /// The write form redirects, so that reloading the page does not write again.
@@ -90,16 +77,7 @@ async fn allow(broker: &Broker, operation: Operation, resource: ResourceType) {
         ResourceType::Cluster => "kafka-cluster",
         _ => "t",
     };
-    let acls = SecurityCommand::CreateAcls(vec![Acl {
-        resource,
-        pattern: PatternType::Literal,
-        name: name.to_owned(),
-        principal: "User:bob".to_owned(),
-        host: "*".to_owned(),
-        operation,
-        permission: Permission::Allow,
-    }]);
-    broker.node.submit(Command::Security(acls)).await.unwrap();
+    allow_bob(broker, operation, resource, name).await;
 }
 
 async fn limit(broker: &Broker, key: &str, limit: f64) {
