@@ -15,8 +15,6 @@ const CORE_USES_OF_SERVICES: &[(&str, &str)] = &[
     ("server/node", "dohle-audit-events"),
     // A partition decides under its own lock what it may delete locally, and where a follower restarts.
     ("partitions/driver", "dohle-tiered-logic"),
-    // Fetch and Produce carry the bucket transport's pointers.
-    ("server/api", "dohle-zones-logic"),
 ];
 
 /// The value of `key` in a crate's manifest, such as `["package", "name"]`.
