@@ -3,6 +3,8 @@
 //!
 //! The checks read the sources as text. Every exception to a rule is listed here, by name and with a reason.
 
+mod dependencies;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,6 +27,7 @@ const PURE_CRATES: &[&str] = &[
     "coordinators/txn",
     "services/registry/formats",
     "services/registry/logic",
+    "services/links/logic",
     "services/tiered/logic",
     "services/zones/logic",
     "services/iceberg/format",
@@ -211,12 +214,12 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
-/// `tools/cli/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
+/// `tools/command/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
     const WRITERS: [&str; 4] = [
         "services/audit/service/stream.rs",
-        "tools/cli/terminal.rs",
+        "tools/command/terminal.rs",
         "common/base/logging.rs",
         "tidy.rs",
     ];
@@ -241,7 +244,7 @@ fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
         }
     }
     report(
-        "print with the functions of `tools/cli/terminal.rs`",
+        "print with the functions of `tools/command/terminal.rs`",
         broken,
     );
 }
@@ -588,6 +591,8 @@ fn an_unused_option_is_documented_as_unused() {
     });
     let broken = brokers
         .chain(topics.iter().copied())
+        // The broker reads it by name, because it cannot depend on the registry.
+        .filter(|(spec, _)| spec.name != "schema.registry.listen")
         // Its whole effect is that validation permits a change.
         .filter(|(spec, _)| spec.name != "remote.log.delete.on.disable")
         .filter(|(spec, is_read)| *is_read == spec.doc.to_lowercase().contains("without effect"))

@@ -20,7 +20,7 @@ def help_pages(binary: Path | str, words: tuple[str, ...] = ()) -> Iterator[tupl
 
 def commands(binary: Path) -> set[str]:
     hidden = re.findall(r"#\[command\(hide = true\)\]\s+(\w+)", (SOURCES / "tools/cli/lib.rs").read_text())
-    tools = re.findall(r'^    "(kafka-[a-z-]+)" \w+,', (SOURCES / "tools/cli/kafka.rs").read_text(), re.MULTILINE)
+    tools = re.findall(r'^    "(kafka-[a-z-]+)" \w+,', (SOURCES / "tools/kafka_tools/lib.rs").read_text(), re.MULTILINE)
     listed = [command for command, _ in help_pages(binary)]
     assert hidden and tools and len(listed) > 80, "the commands are declared in a new way; update inventory.py"
     return {*listed, *tools, *("dohle " + re.sub(r"\B([A-Z])", r"-\1", name).lower() for name in hidden)}
@@ -32,6 +32,7 @@ def routes() -> set[str]:
     for file in SOURCES.rglob("*.rs"):
         if not {"tests", "tests.rs"} & set(file.relative_to(SOURCES).parts):
             code = file.read_text().partition("\nmod tests {")[0]
+            found |= {f"POST /console/actions/{slug}" for slug in re.findall(r'^    slug: "([a-z-]+)",', code, re.MULTILINE)}
             for path, handlers in re.findall(r'\.route\(\s*"(/[^"]*)",(.*?)(?=\.route\(|;|\n})', code, re.DOTALL):
                 found |= {f"{method.upper()} {path}" for method in re.findall(r"\b(get|put|post|patch|delete)\(", handlers) or ["any"]}
     actions = re.findall(r'^    \w+ "([a-z-]+)" "', (SOURCES / "services/console/actions/action.rs").read_text(), re.MULTILINE)

@@ -9,12 +9,9 @@ use maud::{Markup, html};
 
 use super::action::Action;
 use super::apply::{Change, Effect};
-use super::fields::{OFFSETS, VERSION, stale_preview};
-use super::forms::{Form, warning};
+use super::forms::Form;
 use super::{topic_options, topics};
 use crate::admission::viewer::Viewer;
-use crate::render::layout::{Tone, bytes, grouped, tile};
-use crate::render::response::PageError;
 use crate::topics::log_offsets::{self, Leaders, leaders_of};
 use crate::topics::topic_pages::no_leader;
 use dohle_base::types::TopicPartition;
@@ -23,7 +20,9 @@ use dohle_client::{Client, ListedGroup};
 use dohle_controller::command::Command;
 use dohle_controller::records::ConfigResourceType;
 use dohle_explain::tiers::Usage;
-use dohle_node::monitoring::tiers::is_tiered;
+use dohle_pages::components::{Tone, bytes, grouped, tile, warning};
+use dohle_pages::fields::{OFFSETS, VERSION, stale_preview};
+use dohle_pages::response::PageError;
 
 /// The number of groups whose offsets a preview reads, and how many it reads concurrently.
 const MAX_GROUPS: usize = 512;
@@ -167,7 +166,7 @@ async fn cluster_facts(
         .map(|count| count as f64);
     let image = form.image()?;
     let mut remote = None;
-    if is_tiered(&image, name) {
+    if image.is_tiered(name) {
         let usages = facts::tier_usages(client, Some(BTreeSet::from([name.to_owned()]))).await;
         remote = Some(
             usages
@@ -236,15 +235,13 @@ pub(super) async fn require_delete_policy(form: Form<'_>, verb: &str) -> Result<
     }
 }
 
-async fn table_warnings(form: Form<'_>) -> Result<Markup, PageError> {
+async fn service_warnings(form: Form<'_>) -> Result<Markup, PageError> {
     if form.action != Action::DeleteTopic {
         return Ok(html! {});
     }
     let client = form.client()?;
-    let tables = facts::tables(&client, Some(form.name())).await;
-    Ok(
-        html! { @for table in &tables { @if let Some(text) = table.deletion_warning() { (warning(&text)) } } },
-    )
+    let warnings = facts::services::deletion_warnings(&client, Some(form.name())).await;
+    Ok(html! { @for (_, text) in &warnings { (warning(text)) } })
 }
 
 pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
@@ -272,7 +269,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         0 => grouped(ranges.values().map(|(start, end)| end - start).sum::<i64>()),
         _ => "unknown".to_owned(),
     };
-    let tables = table_warnings(form).await?;
+    let of_services = service_warnings(form).await?;
     let consequence = match is_deletion {
         true => {
             "The topic, its records and the offsets that groups have committed for it are deleted permanently. A client may create the topic again if auto.create.topics.enable is set."
@@ -291,7 +288,7 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         (groups)
         (cluster.producers)
         (warning(consequence))
-        (tables)
+        (of_services)
         @if topic.is_mirrored() { (warning("This is a mirror topic of a cluster link. The source cluster's topic is not deleted.")) }
         @if name == dohle_registry::TOPIC { (warning("This topic stores the schemas of the schema registry. Records that were written with these schemas can no longer be decoded.")) }
         (form.typed_name())

@@ -19,8 +19,8 @@ use serde::Deserialize;
 use crate::Tables;
 use crate::options::TablesOptions;
 use crate::status::gather::{StatusHandler, gather};
-use dohle_explain::tables::{TableStatus, duckdb};
 use dohle_iceberg_logic::DEAD_LETTER_SUFFIX;
+use dohle_iceberg_logic::status::{TableStatus, duckdb};
 use dohle_net::http::HttpState;
 use dohle_net::http_access::{Access, Visitor};
 use dohle_net::http_caller::Caller;
@@ -35,7 +35,7 @@ pub use kept::add_kept_sizes;
 type Rejection = (StatusCode, String);
 
 pub fn register(tables: &Tables, hooks: &mut Hooks) {
-    hooks.on_table_query(Box::new(StatusHandler(Arc::clone(tables.statuses()))));
+    hooks.on_query(StatusHandler(Arc::clone(tables.statuses())));
     hooks.on_peer_request(Arc::new(StatusHandler(Arc::clone(tables.statuses()))));
 }
 

@@ -21,7 +21,9 @@ mod imported;
 mod key_comparison;
 mod lifecycle;
 mod memory;
+pub mod metrics;
 mod offset_lookup;
+mod pages;
 mod promotion;
 mod reverse_checkpoints;
 mod reverse_groups;
@@ -53,17 +55,17 @@ use self::copying::Copying;
 use self::groups::Groups;
 pub use self::http::authorize as authorize_promotion;
 pub use self::visibility::filter as filter_status;
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, Note, Notes, Promote};
+use dohle_links_logic::link_lifecycle::is_same_link;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::links::Links;
-use dohle_partition_logic::link_lifecycle::is_same_link;
 use dohle_service::{Context, Service, Stop};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -156,11 +158,11 @@ impl Service for ClusterLinks {
             let is_failing =
                 state.error_of(&link.name).is_some() || topics.any(|topic| topic.has_stopped());
             let failing = f64::from(u8::from(is_failing));
-            samples.push(table::LINK_FAILING, &[&link.name], failing);
+            samples.push(metrics::LINK_FAILING, &[&link.name], failing);
             for (partition, lag) in state.lags_of(&link.name) {
                 let index = partition.partition.to_string();
                 let labels: [&str; 3] = [&link.name, &partition.topic, &index];
-                samples.push(table::LINK_LAG, &labels, lag as f64);
+                samples.push(metrics::LINK_LAG, &labels, lag as f64);
             }
         }
     }

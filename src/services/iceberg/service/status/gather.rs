@@ -11,14 +11,16 @@ use super::{Statuses, options_of};
 use crate::committer_of;
 use crate::options::TablesOptions;
 use crate::records::{self, TableRecord};
-use dohle_base::config::table_options::TableOptions;
+use dohle_base::config::table_options::has_table;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
-use dohle_explain::tables::{State, TableStatus};
+use dohle_iceberg_logic::status::{State, TAG, TableStatus};
 use dohle_node::Node;
-use dohle_node::hooks::TableMonitor;
-use dohle_node::peer_requests::{self, PeerHandler, PeerRequest, PeerResponse};
+use dohle_node::peer_requests::{
+    self, PeerHandler, PeerRequest, PeerResponse, QueryHandler, Sender,
+};
+use dohle_security::{Operation, ResourceType};
 
 /// Shorter than the timeouts of `dohle explain` and `dohle tables`.
 const COMMITTER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,13 +40,40 @@ impl PeerRequest for StatusRequest {
 
 pub(crate) struct StatusHandler(pub(crate) Arc<Statuses>);
 
-impl TableMonitor for StatusHandler {
-    fn statuses<'a>(
-        &'a self,
-        node: &'a Node,
-        is_selected: &dyn Fn(&TableStatus) -> bool,
-    ) -> BoxFuture<'a, Vec<TableStatus>> {
-        gather(&self.0, node, is_selected)
+/// A client's request for the tables of one topic, or of all topics if the name is empty.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct TableQuery(String);
+
+impl PeerRequest for TableQuery {
+    const NAME: &'static str = "iceberg.tables";
+    const TAG: i32 = TAG;
+    type Response = Vec<TableStatus>;
+
+    fn decode(body: &[u8]) -> Option<Self> {
+        Some(Self(str::from_utf8(body).ok()?.to_owned()))
+    }
+}
+
+impl QueryHandler for StatusHandler {
+    type Request = TableQuery;
+
+    async fn respond(
+        &self,
+        node: &Node,
+        sender: &dyn Sender,
+        TableQuery(topic): TableQuery,
+    ) -> Option<Vec<TableStatus>> {
+        let gathering = gather(&self.0, node, &|status| {
+            (topic.is_empty() || status.topic == topic)
+                && sender.may(Operation::Describe, ResourceType::Topic, &status.topic)
+        });
+        let mut statuses = gathering.await;
+        for status in &mut statuses {
+            if !sender.may(Operation::Read, ResourceType::Topic, &status.topic) {
+                status.hide_records();
+            }
+        }
+        Some(statuses)
     }
 }
 
@@ -112,12 +141,12 @@ pub(crate) fn gather<'a>(
 
 pub(crate) fn enabled(image: &MetadataImage) -> Vec<TableStatus> {
     let kind = ConfigResourceType::Topic;
-    if !image.configs_of_kind(kind).any(TableOptions::is_enabled) {
+    if !image.configs_of_kind(kind).any(has_table) {
         return Vec::new();
     }
     let topics = image
         .topics()
-        .filter(|topic| TableOptions::is_enabled(image.configs(kind, &topic.name)));
+        .filter(|topic| has_table(image.configs(kind, &topic.name)));
     let statuses = topics.map(|topic| TableStatus {
         topic: topic.name.to_string(),
         table: options_of(image, &topic.name).table_name(&topic.name),

@@ -1,0 +1,280 @@
+//! Requests to a node's admin endpoints: credentials, TLS trust and error messages.
+
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpStream};
+use std::sync::{Once, OnceLock};
+use std::time::Duration;
+
+use dohle_base::config::{BrokerConfig, ClientAuth, PAGES};
+use dohle_http_client::HttpResponse;
+use dohle_http_client::open_connection::{self, Stream};
+use dohle_net::http_access::path_of_owners_token;
+use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, HIDDEN_NAME};
+use dohle_net::https;
+use dohle_security::http_login;
+use serde::de::DeserializeOwned;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+static LONGER_TIMEOUT: OnceLock<Duration> = OnceLock::new();
+
+/// Extends the timeout of the command's remaining requests, for a change that waits for an object store and must not be repeated.
+pub fn allow_slow_responses() {
+    LONGER_TIMEOUT.get_or_init(|| Duration::from_secs(600));
+}
+
+fn timeout() -> Duration {
+    LONGER_TIMEOUT.get().copied().unwrap_or(TIMEOUT)
+}
+
+/// Fetches a page over plain HTTP. Errors name the option that sets the address.
+pub fn get(address: &str, path: &str) -> Result<HttpResponse, String> {
+    exchange(address, &format!("GET {path}"), None, Ok)
+}
+
+/// Fetches a page from the node that `config` describes.
+pub fn page(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
+    let request = format!("GET {path}");
+    let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
+    if !config.http_tls || client_auth == ClientAuth::None {
+        return call_node(config, &request, None, https::dial_to_read);
+    }
+    // The node may reject the client certificate in the key store. The owner of the node's data needs no certificate, so retry without one.
+    let shown = owners_token(config)?.map(|token| format!("Bearer {token}"));
+    let response = call_node(config, &request, shown.as_deref(), https::dial_to_read);
+    response.or_else(|error| {
+        let again = call_node(config, &request, shown.as_deref(), https::dial_without_key);
+        again.map_err(|_| error)
+    })
+}
+
+/// The `Authorization` header for `--user`. A command reads the password once, however many requests it sends.
+static LOGIN: OnceLock<String> = OnceLock::new();
+
+/// If `user` is given, reads that user's password and stores it for later calls to `change` and `page_with_names`.
+pub fn log_in(config: &BrokerConfig, user: Option<&str>) -> Result<(), String> {
+    if let Some(user) = user.filter(|_| LOGIN.get().is_none()) {
+        let header = http_login::basic(user, &password(config, user)?);
+        LOGIN.get_or_init(|| header);
+    }
+    Ok(())
+}
+
+/// Like `page`, but authenticates as `change` does. Without credentials, the node may hide the names of topics and groups.
+pub fn page_with_names(config: &BrokerConfig, path: &str) -> Result<HttpResponse, String> {
+    let has_secret = LOGIN.get().is_some() || config.http_token.is_some();
+    let client_auth = config.for_listener(PAGES, None).ssl_client_auth;
+    let request = format!("GET {path}");
+    let mut response = match !has_secret && config.http_tls && client_auth != ClientAuth::None {
+        // Use `page` if the node asks for a client certificate, because `page` still works if the node rejects the one in the key store.
+        true => page(config, path)?,
+        false => Session::open(config, None)?.send(&request)?,
+    };
+    if response.status == 401 && !has_secret {
+        // Retry without credentials. The token came from the log directory, not from the user, and may be stale or belong to another node.
+        response = call_node(config, &request, None, https::dial_to_read)?;
+    }
+    match response.status {
+        status @ (401 | 403) => Err(format!(
+            "{}: {} (HTTP status {status})",
+            config.http_listen,
+            response.body.trim()
+        )),
+        _ => Ok(response),
+    }
+}
+
+/// If `output` contains placeholders for hidden names, prints a hint that explains them. A command prints the hint at most once.
+pub fn hint_at_hidden_names(output: &str) {
+    static HINT: Once = Once::new();
+    if output.contains(HIDDEN_NAME) {
+        HINT.call_once(|| {
+            crate::terminal::eprint_text("Some names are hidden; log in with --user NAME.\n");
+        });
+    }
+}
+
+type Dial = fn(&BrokerConfig, TcpStream) -> std::io::Result<https::Dialled>;
+
+fn call_node(
+    config: &BrokerConfig,
+    request: &str,
+    authorization: Option<&str>,
+    dial: Dial,
+) -> Result<HttpResponse, String> {
+    let address = &config.http_listen;
+    match config.http_tls {
+        false => exchange(address, request, authorization, Ok),
+        true => exchange(address, request, authorization, |stream| {
+            dial(config, stream)
+        }),
+    }
+}
+
+/// Reads the owner's token, which a local node stores in a file that only the owner of its data can read. The token is safe to send: it becomes
+/// invalid when the node exits, and until then no other process can bind the node's port.
+fn owners_token(config: &BrokerConfig) -> Result<Option<String>, String> {
+    let is_local = is_local_address(&config.http_listen)?;
+    let dir = config.log_dirs.first().filter(|_| is_local);
+    Ok(dir.and_then(|dir| std::fs::read_to_string(path_of_owners_token(dir)).ok()))
+}
+
+/// Sends a request that changes state. Authenticates as `user` with a password, or with the configured token, or with the owner's token.
+pub fn change(
+    config: &BrokerConfig,
+    request: &str,
+    user: Option<&str>,
+) -> Result<HttpResponse, String> {
+    Session::open(config, user)?.send(request)
+}
+
+/// Sends several requests, each authenticated as in `change`. The password is read only once.
+pub struct Session<'a> {
+    config: &'a BrokerConfig,
+    authorization: Option<String>,
+    dial: Dial,
+}
+
+impl<'a> Session<'a> {
+    pub fn open(config: &'a BrokerConfig, user: Option<&str>) -> Result<Self, String> {
+        log_in(config, user)?;
+        let login = LOGIN.get();
+        let authorization = match (login, &config.http_token) {
+            (Some(login), _) => Some(login.clone()),
+            (None, Some(token)) => Some(format!("Bearer {}", token.text())),
+            (None, None) => owners_token(config)?.map(|token| format!("Bearer {token}")),
+        };
+        let dial: Dial = match login.is_some() || config.http_token.is_some() {
+            true => https::dial,
+            false => https::dial_to_read,
+        };
+        Ok(Self {
+            config,
+            authorization,
+            dial,
+        })
+    }
+
+    fn send(&self, request: &str) -> Result<HttpResponse, String> {
+        call_node(
+            self.config,
+            request,
+            self.authorization.as_deref(),
+            self.dial,
+        )
+    }
+
+    pub fn json<T: DeserializeOwned>(&self, request: &str) -> Result<T, String> {
+        let body = successful(self.config, self.send(request)?)?;
+        let address = &self.config.http_listen;
+        serde_json::from_str(&body)
+            .map_err(|error| format!("{address}: unexpected response: {error}"))
+    }
+}
+
+/// Like `change`, but fails unless the change was made.
+pub fn changed(config: &BrokerConfig, request: &str, user: Option<&str>) -> Result<(), String> {
+    successful(config, change(config, request, user)?).map(drop)
+}
+
+pub fn successful(config: &BrokerConfig, response: HttpResponse) -> Result<String, String> {
+    match response {
+        response if response.status == 200 => Ok(response.body),
+        response if response.status == 401 => Err(format!(
+            "{}: {}\nRun the command as the owner of the node's log directory with the node's configuration (--config FILE), or log in with --user NAME",
+            config.http_listen,
+            response.body.trim()
+        )),
+        response if response.body.trim().is_empty() => Err(format!(
+            "{}: HTTP status {}: the node may still be starting, or may be running an earlier release",
+            config.http_listen, response.status
+        )),
+        response => Err(response.body.trim().to_owned()),
+    }
+}
+
+/// Whether the HTTP address is on this machine, so that requests cannot be intercepted on the network.
+fn is_local_address(address: &str) -> Result<bool, String> {
+    let stream = connect(address)?;
+    let ends = stream
+        .local_addr()
+        .and_then(|local_ip| Ok((local_ip, stream.peer_addr()?)));
+    let (local_ip, remote_ip) = ends.map_err(|error| failed(address, &error))?;
+    Ok(is_own(remote_ip.ip(), local_ip.ip()))
+}
+
+/// A connection to a local address uses that address as its source.
+fn is_own(remote_ip: IpAddr, local_ip: IpAddr) -> bool {
+    remote_ip.is_loopback() || remote_ip == local_ip
+}
+
+/// Reads the password of `user`, to send to the node.
+fn password(config: &BrokerConfig, user: &str) -> Result<String, String> {
+    if !config.http_tls && !is_local_address(&config.http_listen)? {
+        return Err(format!(
+            "http.listen: {}: refusing to send a password to another machine without TLS; set http.tls=true",
+            config.http_listen
+        ));
+    }
+    crate::terminal::password::read(user)
+}
+
+fn failed(address: &str, error: &std::io::Error) -> String {
+    match error.kind() {
+        ErrorKind::WouldBlock | ErrorKind::TimedOut => {
+            format!(
+                "http.listen: {address}: no response within {} s",
+                timeout().as_secs()
+            )
+        }
+        ErrorKind::ConnectionRefused => format!(
+            "http.listen: {address}: connection refused. Start the broker, or specify its address with --set http.listen=HOST:PORT \
+             or its configuration file with --config FILE. For nodes started by `dohle cluster`, use `dohle cluster status`"
+        ),
+        _ => format!("http.listen: {address}: {error}"),
+    }
+}
+
+fn connect(address: &str) -> Result<TcpStream, String> {
+    // A listener without a host accepts connections on all addresses, including localhost.
+    let connected = match address.strip_prefix(':') {
+        Some(port) => TcpStream::connect(format!("localhost:{port}")),
+        None => TcpStream::connect(address),
+    };
+    connected.map_err(|error| failed(address, &error))
+}
+
+/// `request` is a method and a path, such as `GET /links`. `open` performs the TLS handshake, if there is one.
+fn exchange<S: Stream>(
+    address: &str,
+    request: &str,
+    authorization: Option<&str>,
+    open: impl FnOnce(TcpStream) -> std::io::Result<S>,
+) -> Result<HttpResponse, String> {
+    let failed = |error: std::io::Error| failed(address, &error);
+    let stream = connect(address)?;
+    stream.set_read_timeout(Some(timeout())).map_err(failed)?;
+    let stream = Box::new(open(stream).map_err(failed)?);
+    // This is a header rather than a query parameter, because release 0.1 rejects a promotion request that has an unknown query parameter.
+    let mut headers = vec![(AUTHENTICATED_READS_HEADER, "true")];
+    headers.extend(authorization.map(|value| ("authorization", value)));
+    open_connection::send(stream, address, request, &headers).map_err(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_is_known_by_all_of_its_addresses() {
+        let table = [
+            ("127.0.0.1", "127.0.0.1", true),
+            ("::1", "::1", true),
+            ("192.0.2.9", "192.0.2.9", true),
+            ("192.0.2.1", "192.0.2.9", false),
+        ];
+        for (theirs, ours, expected) in table {
+            let found = is_own(theirs.parse().unwrap(), ours.parse().unwrap());
+            assert_eq!(found, expected, "{theirs}");
+        }
+    }
+}
