@@ -120,6 +120,7 @@ impl Partition {
         leading.complete_drains(high_watermark);
         if state.quorum.has_set && state.config.durable_acks {
             let (durable, now) = (state.log.durable_offset(), monotonic_clock());
+            leading.replicas.before_commit(state.high_watermark, now);
             leading
                 .replicas
                 .on_own_progress(durable, high_watermark, now);

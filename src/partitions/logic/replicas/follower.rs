@@ -38,6 +38,8 @@ pub(super) struct Follower {
     milestone: Option<LogEndAt>,
     /// The time of the last acknowledged milestone. Unlike `caught_up`, it never makes the high watermark wait for a replica outside the ISR.
     passed_milestone: Option<Tick>,
+    /// With a quorum set: the last time at which it had every committed record.
+    pub(super) had_committed_at: Tick,
     /// It was removed from the ISR early in this term, so it must be much closer than the lag time to rejoin.
     pub(super) was_removed_early: bool,
 }
@@ -58,6 +60,7 @@ impl Follower {
             last_fetch: None,
             milestone: None,
             passed_milestone: None,
+            had_committed_at: Tick(0),
             was_removed_early: false,
         }
     }

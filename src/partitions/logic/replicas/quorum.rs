@@ -170,6 +170,15 @@ impl Replicas {
         }
     }
 
+    /// Call this with the old high watermark before it advances. A follower's lag starts then, and not when its waiting fetch arrived.
+    pub fn before_commit(&mut self, high_watermark: Offset, now: Tick) {
+        for follower in &mut self.followers {
+            if follower.acknowledged >= Some(high_watermark) {
+                follower.had_committed_at = now;
+            }
+        }
+    }
+
     /// Call this whenever the high watermark or the leader's durable offset has changed.
     pub fn on_own_progress(&mut self, durable: Offset, high_watermark: Offset, now: Tick) {
         let earlier = self.quorum.unflushed.filter(|(_, end)| durable < *end);
@@ -267,11 +276,13 @@ impl Replicas {
         })
     }
 
-    /// The time since a replica last had every record on disk, or 0 if it has all committed records.
+    /// The time since a replica last had every committed record on disk.
     pub fn member_lag_ms(&self, node: NodeId, high_watermark: Offset, now: Tick) -> u64 {
         let since = match self.find_follower(node) {
-            Some(follower) => (follower.acknowledged < Some(high_watermark))
-                .then(|| follower.complete_as_of().unwrap_or(self.since)),
+            Some(follower) => (follower.acknowledged < Some(high_watermark)).then(|| {
+                let complete = follower.complete_as_of().unwrap_or(self.since);
+                complete.max(follower.had_committed_at)
+            }),
             None if node == self.leader => self.quorum.unflushed.map(|(at, _)| at),
             None => None,
         };

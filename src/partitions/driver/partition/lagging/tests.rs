@@ -96,3 +96,20 @@ fn a_leader_without_its_lease_and_followers_releases_producers_and_coordinators(
         }
     }
 }
+
+#[test]
+fn the_wait_of_an_idle_fetch_is_not_lag() {
+    let partition = leader("t", true);
+    partition.flush();
+    fetch(&partition, 2, 1);
+    fetch(&partition, 3, 1);
+    SIMULATED.set(Some(Tick(2_000)));
+    plain(&partition, 1);
+    partition.flush();
+    fetch(&partition, 2, 2);
+    SIMULATED.set(Some(Tick(2_005)));
+    let third = partition.quorum_status().unwrap().members[2];
+    assert_eq!((third.records, third.ms), (1, 5));
+    partition.review();
+    assert_eq!(partition.propose_change(|_| true), None);
+}
