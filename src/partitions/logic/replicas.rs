@@ -287,8 +287,9 @@ impl Replicas {
                 Some(now)
             }
         });
-        let has_request =
-            self.pending_isr.is_some() || self.quorum.needs_request() || self.can_prove(log);
+        let has_request = self.pending_isr.is_some()
+            || self.quorum.needs_request() && !self.awaits_fetch(log)
+            || self.can_prove(log);
         let due = deadlines.chain(has_request.then_some(now)).min()?;
         let due = due.max(now.plus_ms(MIN_REVIEW_DELAY_MS));
         Some(

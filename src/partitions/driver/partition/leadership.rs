@@ -77,6 +77,12 @@ impl Partition {
     }
 
     pub(super) fn advance_high_watermark(self: &Arc<Self>, state: &mut State) {
+        self.update_high_watermark(state);
+        self.queue_quorum_change(state);
+    }
+
+    /// For a caller that proposes the resulting change itself.
+    pub(super) fn update_high_watermark(self: &Arc<Self>, state: &mut State) {
         // The offsets of a log in a failed directory cannot be trusted.
         if state.usable().is_err() {
             return;
@@ -106,7 +112,7 @@ impl Partition {
             ),
             None => high_watermark::advance(state.high_watermark, [own_progress], durable),
         });
-        self.review_quorum(state, reached);
+        Self::track_members(state, reached);
         if reached == state.high_watermark {
             state.notify_last_stable();
             return;

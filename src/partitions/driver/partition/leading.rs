@@ -428,7 +428,7 @@ impl Partition {
         }
     }
 
-    /// Advances the high watermark past the followers that no longer count, and sets the next timer. Call `propose_isr` afterwards.
+    /// Advances the high watermark past the followers that no longer count, and sets the next timer. Call `propose_change` afterwards.
     pub fn review(self: &Arc<Self>) {
         let mut state = self.state.lock();
         if let Some(leading) = &mut state.replicated {
@@ -436,7 +436,7 @@ impl Partition {
                 .changes
                 .move_timer(self, leading.review_at.take(), None);
             state.expire_followers();
-            self.advance_high_watermark(&mut state);
+            self.update_high_watermark(&mut state);
         }
     }
 

@@ -112,8 +112,8 @@ impl Partition {
         }
     }
 
-    /// Completes drains, and queues the partition if its quorum set should change. `high_watermark` is about to be stored.
-    pub(super) fn review_quorum(self: &Arc<Self>, state: &mut State, high_watermark: Offset) {
+    /// Completes drains, and updates the members' lag. `high_watermark` is about to be stored.
+    pub(super) fn track_members(state: &mut State, high_watermark: Offset) {
         let Some(leading) = &mut state.replicated else {
             return;
         };
@@ -125,6 +125,10 @@ impl Partition {
                 .replicas
                 .on_own_progress(durable, high_watermark, now);
         }
+    }
+
+    /// Queues the partition if its quorum set should change.
+    pub(super) fn queue_quorum_change(self: &Arc<Self>, state: &State) {
         if let (Some(_), Some(changes)) = (state.wanted_quorum(self), &state.changes) {
             changes.add(self);
         }

@@ -213,7 +213,7 @@ impl Replicas {
 
     /// The request to send now. Without a quorum set, `wanted_isr` applies if there is none.
     pub fn wanted_quorum(&self, inputs: &QuorumInputs<'_>) -> Option<QuorumRequest> {
-        if self.is_awaited {
+        if self.is_awaited || self.awaits_fetch(inputs.log) {
             return None;
         }
         if let Some(successor) = self.successor(inputs) {
@@ -394,15 +394,26 @@ impl Replicas {
         })
     }
 
+    /// Whether this leader can neither confirm itself nor hand over before a member's next fetch or flush report. It then needs no timer.
+    pub(super) fn awaits_fetch(&self, log: LeaderLog) -> bool {
+        self.quorum.is_unconfirmed
+            && self.quorum.longer.is_empty()
+            && self.witnesses(log).next().is_none()
+    }
+
     fn can_confirm(&self, inputs: &QuorumInputs<'_>) -> bool {
         let (log, now) = (inputs.log, inputs.now);
         // An old copy of a disk looks like a lagging member. Only a third log can reveal it.
         let is_proven = !inputs.is_unproven && self.witnesses(log).any(is_proven);
-        let is_awaited = |member: &Follower| match (inputs.is_away)(member.node) {
-            _ if has_matched(member) || self.is_longer(member) && is_proven => false,
-            true => !is_proven && !self.has_waited(0, now),
-            // It may be the previous leader, which reports end offsets until its lease expires.
-            false => !self.has_waited(inputs.lease_ms, now),
+        let is_awaited = |member: &Follower| {
+            if has_matched(member) || self.is_longer(member) && is_proven {
+                return false;
+            }
+            match (inputs.is_away)(member.node) {
+                true => !is_proven && !self.has_waited(0, now),
+                // It may be the previous leader, which reports end offsets until its lease expires.
+                false => !self.has_waited(inputs.lease_ms, now),
+            }
         };
         self.flushed_by(self.leader, inputs) >= log.log_end
             && self.witnesses(log).next().is_some()
@@ -422,7 +433,9 @@ impl Replicas {
             let best = faster().max_by_key(|member| member.acknowledged)?;
             return (faster().count() >= MIN_COPIES).then_some(best.node);
         }
-        let longer = usable().find(|member| self.is_longer(member))?;
+        let longer = self
+            .other_members()
+            .find(|member| self.is_longer(member) && is_usable(member))?;
         // Coordinators append during a planned handover, so yielding to every longer log would undo the handover. A third member can prove that the
         // additional records are uncommitted.
         let may_confirm = |member: &Follower| {

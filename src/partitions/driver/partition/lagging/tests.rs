@@ -5,8 +5,8 @@ use std::sync::Arc;
 use super::*;
 use crate::tests::read_committed::{ME, partition_of, plain};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{NodeId, PartitionId, TimestampMs};
-use dohle_controller::quorum::QuorumSet;
+use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs};
+use dohle_controller::quorum::{QuorumChange, QuorumSet};
 use dohle_controller::records::services::ServiceRecord;
 use dohle_controller::testing;
 use dohle_host::clock::testing::SIMULATED;
@@ -112,4 +112,29 @@ fn the_wait_of_an_idle_fetch_is_not_lag() {
     assert_eq!((third.records, third.ms), (1, 5));
     partition.review();
     assert_eq!(partition.propose_change(|_| true), None);
+}
+
+#[test]
+fn an_unconfirmed_leader_is_reviewed_once_after_the_members_have_fetched() {
+    SIMULATED.set(Some(Tick(0)));
+    let mut image = testing::cluster_of(&[(1, None), (2, None), (3, None)]);
+    testing::partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
+    let key = (image.topic_id("t").unwrap(), PartitionId(0));
+    let set = QuorumSet {
+        members: [1, 2, 3].into(),
+        term: LeaderEpoch::UNKNOWN,
+    };
+    testing::commit(&mut image, &[QuorumSet::to_record(&key, Some(&set))]);
+    let partition = partition_of("t", &[("min.insync.replicas", "2")]);
+    let changes = Arc::new(IsrChanges::default());
+    partition.on_metadata(image.partition("t", key.1).unwrap(), ME, &changes);
+    partition.request_quorum_acks(true);
+    assert!(changes.take_due(Tick(900)).is_empty());
+    fetch(&partition, 2, 0);
+    fetch(&partition, 3, 0);
+    assert_eq!(changes.take_due(Tick(0)).len(), 1);
+    partition.review();
+    let (_, change) = partition.propose_change(|_| true).unwrap();
+    assert_eq!(change, Some(QuorumChange::Replace));
+    assert!(changes.take_due(Tick(0)).is_empty());
 }
