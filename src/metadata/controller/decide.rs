@@ -5,6 +5,7 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use crate::brokers::directories;
+use crate::cluster::releases::ReleaseObstacle;
 use crate::cluster::{features, producer_ids};
 use crate::command::{AlterPartition, ApiError, Command, PaidReply, Reply};
 use crate::image::MetadataImage;
@@ -119,12 +120,21 @@ pub trait ConfigSchema {
     fn broker_weights(&self) -> Option<&BrokerWeights> {
         None
     }
+
+    /// A dedicated controller that prevents quorum sets. The image has only the releases of brokers.
+    fn release_obstacle(&self) -> Option<ReleaseObstacle> {
+        None
+    }
 }
 
-/// Adds broker weights to a schema. They cannot be a field of `Environment`, whose fields are released.
-pub struct WithWeights<'a>(pub &'a dyn ConfigSchema, pub &'a BrokerWeights);
+/// Adds the active controller's observations to a schema. They cannot be fields of `Environment`, whose fields are released.
+pub struct WithObservations<'a>(
+    pub &'a dyn ConfigSchema,
+    pub &'a BrokerWeights,
+    pub Option<ReleaseObstacle>,
+);
 
-impl ConfigSchema for WithWeights<'_> {
+impl ConfigSchema for WithObservations<'_> {
     fn validate(
         &self,
         resource: &ConfigResource,
@@ -155,6 +165,10 @@ impl ConfigSchema for WithWeights<'_> {
 
     fn broker_weights(&self) -> Option<&BrokerWeights> {
         Some(self.1)
+    }
+
+    fn release_obstacle(&self) -> Option<ReleaseObstacle> {
+        self.2
     }
 }
 

@@ -26,7 +26,9 @@ pub mod tiers;
 pub mod topics;
 
 pub use command::{Command, Reply};
-pub use decide::{ConfigSchema, Decision, Environment, Mutations, Settings, WithWeights, decide};
+pub use decide::{
+    ConfigSchema, Decision, Environment, Mutations, Settings, WithObservations, decide,
+};
 pub use image::MetadataImage;
 pub use image::delta::{ConfigResource, MetadataDelta, TopicDelta};
 pub use image::replay::ReplayError;

@@ -18,6 +18,7 @@ mod leader_requests;
 mod log_writer;
 mod outage;
 mod peer_connections;
+mod peer_formats;
 mod preview;
 mod published_state;
 mod requests;
@@ -579,6 +580,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         links: None,
         outbound: BTreeMap::new(),
         hellos: BTreeMap::new(),
+        formats: peer_formats::PeerFormats::default(),
         are_links_checked: false,
         violations: dohle_host::log_limit::LogLimit::seldom(),
         started: Instant::now(),

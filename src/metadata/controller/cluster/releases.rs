@@ -37,6 +37,21 @@ pub const QUORUM_ACKS: u32 = 11;
 /// The newest format that this release can read.
 pub const NEWEST: u32 = QUORUM_ACKS;
 
+/// A node that prevents quorum sets, because it would exit on reading one, or might.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ReleaseObstacle {
+    #[error("node {0} runs an older release")]
+    Older(NodeId),
+    #[error("node {0} is unreachable and may run an older release")]
+    Unknown(NodeId),
+}
+
+impl ReleaseObstacle {
+    pub fn is_certain(&self) -> bool {
+        matches!(self, Self::Older(_))
+    }
+}
+
 impl Command {
     /// The format that a node must support to read this command and act on its records.
     fn kind(&self) -> u32 {

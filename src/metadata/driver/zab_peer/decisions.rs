@@ -22,10 +22,10 @@ use dohle_controller::handover::{LeadershipTerm, check_drained};
 use dohle_controller::lease;
 use dohle_controller::quorum::{AlterQuorum, QuorumChange};
 use dohle_controller::records::{Record, RequestRecord};
-use dohle_controller::releases::QUORUM_ACKS;
+use dohle_controller::releases::ReleaseObstacle;
 use dohle_controller::snapshot::encode_records;
 use dohle_controller::{
-    Environment, MetadataDelta, Mutations, WithWeights, decide, features, founding_mark,
+    Environment, MetadataDelta, Mutations, WithObservations, decide, features, founding_mark,
     producer_ids,
 };
 use dohle_zab::{Change, ReconfigError, Request, Voter, Voters};
@@ -192,16 +192,10 @@ impl Driver {
         Ok(())
     }
 
-    /// Rejects new quorum sets while they would stop a connected node. The image has the releases of brokers, but not of dedicated controllers.
-    fn reject_quorum_sets(&self, command: &Command) -> Option<Reply> {
-        let old = self.hellos.keys().find(|node| {
-            self.peer.format_of(**node) < Some(QUORUM_ACKS)
-                && self.speculative.broker(**node).is_none()
-        })?;
-        let changes = AlterQuorum::of(command)?.changes;
-        changes.contains(&Some(QuorumChange::Replace)).then(|| {
-            let reason = format!("node {old} runs an older release; upgrade it");
-            Reply::AlterPartition(Err(ApiError::new(ErrorCode::UnsupportedVersion, reason)))
+    pub(super) fn release_obstacle(&mut self) -> Option<ReleaseObstacle> {
+        let (me, voters, hellos) = (self.options.node, self.peer.voters(), &self.hellos);
+        self.formats.check(&self.committed, me, voters, |node| {
+            hellos.contains_key(&node)
         })
     }
 
@@ -212,7 +206,8 @@ impl Driver {
         drained: Option<&BTreeSet<LeadershipTerm>>,
         requester: Option<(NodeId, Uuid, u64)>,
     ) -> Result<Option<LeaderResponse>, ZabPeerError> {
-        if let Some(reply) = self.reject_quorum_sets(command) {
+        let obstacle = self.release_obstacle();
+        if let Some(reply) = obstacle.and_then(|obstacle| reject_quorum_sets(command, obstacle)) {
             return Ok(Some(LeaderResponse::Reply(reply)));
         }
         if self.must_skip_producer_ids && matches!(command, Command::AllocateProducerIds(_)) {
@@ -228,7 +223,11 @@ impl Driver {
             command,
             &mut Environment {
                 new_id: &mut random_uuid,
-                schema: &WithWeights(&*self.options.schema, &self.status.broker_weights.load()),
+                schema: &WithObservations(
+                    &*self.options.schema,
+                    &self.status.broker_weights.load(),
+                    obstacle,
+                ),
                 settings: &self.options.settings,
                 mutations: Mutations::new(&mut self.buckets, now),
             },
@@ -305,6 +304,15 @@ impl Driver {
         self.propose(&command, None, None)?;
         Ok(true)
     }
+}
+
+/// The reply to a command that would store a quorum set.
+fn reject_quorum_sets(command: &Command, obstacle: ReleaseObstacle) -> Option<Reply> {
+    let changes = AlterQuorum::of(command)?.changes;
+    changes.contains(&Some(QuorumChange::Replace)).then(|| {
+        let reason = format!("{obstacle}; upgrade it");
+        Reply::AlterPartition(Err(ApiError::new(ErrorCode::UnsupportedVersion, reason)))
+    })
 }
 
 /// A voter is identified by both node id and directory id. The message is the same as in Kafka's controller.

@@ -21,6 +21,7 @@ use super::disconnected::LostServers;
 use super::leader_requests::{LeaderResponse, Relayed};
 use super::log_writer::{LogWriter, Written};
 use super::outage::Outage;
+use super::peer_formats::PeerFormats;
 use super::requests::Requests;
 use super::snapshots::Snapshots;
 use super::{
@@ -79,6 +80,7 @@ pub(super) struct Driver {
     pub(super) held: Arc<HeldLease>,
     /// The identities of the connected processes. A command is valid only for the process that sent it.
     pub(super) hellos: BTreeMap<NodeId, Hello>,
+    pub(super) formats: PeerFormats,
     /// Whether the connections have been checked since this node learned its cluster id.
     pub(super) are_links_checked: bool,
     pub(super) leader: Option<NodeId>,
@@ -644,6 +646,8 @@ impl Driver {
         if tick >= self.status_due {
             self.status_due = tick.plus_ms(STATUS_INTERVAL_MS);
             self.status.show(self.peer.status());
+            let obstacle = self.release_obstacle();
+            *self.status.release_obstacle.lock() = obstacle;
             self.show_preview();
             self.show_waiting();
         }

@@ -84,6 +84,7 @@ impl Driver {
             } => {
                 self.sessions.on_message(from, now);
                 self.peer.step(Input::Message { from, message }, now);
+                self.formats.on_message(from, self.peer.format_of(from));
                 drop(room);
             }
             // The connection's task has already logged this.

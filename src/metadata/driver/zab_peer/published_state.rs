@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 
 use dohle_base::types::NodeId;
 use dohle_controller::placement::BrokerWeights;
+use dohle_controller::releases::ReleaseObstacle;
 use dohle_zab::Status;
 
 #[derive(Debug, Default)]
@@ -16,6 +17,7 @@ pub(super) struct Watched {
     voters: Mutex<BTreeSet<NodeId>>,
     /// The balancer writes these weights, and the metadata thread reads them.
     pub(super) broker_weights: ArcSwap<BrokerWeights>,
+    pub(super) release_obstacle: Mutex<Option<ReleaseObstacle>>,
 }
 
 impl Watched {

@@ -14,6 +14,7 @@ use dohle_controller::command::ApiError;
 use dohle_controller::configs::quorum;
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
+use dohle_controller::releases::ReleaseObstacle;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
@@ -150,7 +151,9 @@ pub(crate) fn check_broker(
     overrides: &ConfigOverrides,
 ) -> Result<(), ApiError> {
     let resource = ConfigResource::new(ConfigResourceType::Broker, name);
-    quorum::check_releases(&ctx.node.metadata(), &resource, overrides)?;
+    let obstacle = ctx.node.metadata.release_obstacle();
+    let obstacle = obstacle.filter(ReleaseObstacle::is_certain);
+    quorum::check_releases(&ctx.node.metadata(), &resource, overrides, obstacle)?;
     let is_other = name.parse().is_ok_and(|id: i32| id != ctx.node.id.0);
     if is_other && controller_port::is_reached_by(ctx) {
         let image = ctx.node.metadata();

@@ -10,6 +10,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_controller::configs::quorum::contradiction;
 use dohle_controller::records::ConfigResourceType::Topic;
+use dohle_controller::releases::ReleaseObstacle;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::slow_replicas::{DiskSpeed, Report};
 use dohle_partition_driver::partition::Partition;
@@ -72,21 +73,33 @@ pub fn report(node: &Node, topic: &str) -> Report {
         });
     let delays_writes =
         config.log_durable_acks && image.broker(node.id).is_some_and(|broker| !broker.observes);
+    let release = release_obstacle(node);
     let mut report = lags(&partitions);
     // A fenced member stays in its quorum sets, but is reported as down.
     report.lags.retain(|id, _| image.is_active(NodeId(*id)));
     Report {
         disks: disks.filter(|_| delays_writes).collect(),
         obstacles: topics
-            .filter_map(|topic| topic_obstacle(&image, &config, topic))
+            .filter_map(|topic| topic_obstacle(&image, &config, topic, release))
             .collect(),
         ..report
     }
 }
 
-fn obstacle(image: &MetadataImage, broker: &BrokerConfig, own: &ConfigOverrides) -> Option<String> {
-    match image.too_old_for_quorum_acks() {
-        Some(node) => Some(format!("node {node} runs an older release")),
+fn release_obstacle(node: &Node) -> Option<ReleaseObstacle> {
+    let broker = node.metadata().too_old_for_quorum_acks();
+    broker
+        .map(ReleaseObstacle::Older)
+        .or_else(|| node.metadata.release_obstacle())
+}
+
+fn obstacle(
+    release: Option<ReleaseObstacle>,
+    broker: &BrokerConfig,
+    own: &ConfigOverrides,
+) -> Option<String> {
+    match release {
+        Some(release) => Some(release.to_string()),
         None => contradiction(broker, own).map(str::to_owned),
     }
 }
@@ -96,6 +109,7 @@ fn topic_obstacle(
     image: &MetadataImage,
     broker: &BrokerConfig,
     topic: &TopicImage,
+    release: Option<ReleaseObstacle>,
 ) -> Option<String> {
     let own = image.configs(Topic, &topic.name);
     if !is_requested(broker, own) {
@@ -112,14 +126,15 @@ fn topic_obstacle(
         || config.unclean_leader_election_enable
             && own.contains_key("unclean.leader.election.enable")
         || minimum < 2 && own.contains_key("min.insync.replicas");
-    obstacle(image, broker, own).filter(|_| is_explicit || !opts_out)
+    obstacle(release, broker, own).filter(|_| is_explicit || !opts_out)
 }
 
 /// A node starts nevertheless, because the obstacle may be temporary, or topics may override it.
 pub fn warn_if_default_is_unused(node: &Node) {
     let config = node.config();
+    let release = release_obstacle(node).filter(ReleaseObstacle::is_certain);
     if config.log_quorum_acks
-        && let Some(reason) = obstacle(&node.metadata(), &config, &ConfigOverrides::new())
+        && let Some(reason) = obstacle(release, &config, &ConfigOverrides::new())
     {
         dohle_base::warn!(%reason, "log.quorum.acks has no effect on topics with default options");
     }
