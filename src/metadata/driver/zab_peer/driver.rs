@@ -35,6 +35,7 @@ use dohle_base::metrics::events::Event as MetricEvent;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
 use dohle_controller::command::Reply;
+use dohle_controller::configs::quorum::is_enabled_anywhere;
 use dohle_controller::lease::Lease;
 use dohle_controller::records::{Record, RequestRecord};
 use dohle_controller::sessions::Sessions;
@@ -332,7 +333,10 @@ impl Driver {
         self.unsent_responses
             .extend(expired.map(|waiter| Response::Synced(waiter, Err(SubmitError::TimedOut))));
         self.relay.send_all(&mut self.unsent_responses);
-        if self.snapshots.is_due() && self.diverged_from.is_none() {
+        let (image, schema) = (&self.committed, &self.options.schema);
+        let has_quorum_acks =
+            || is_enabled_anywhere(image, &schema.broker_config().unwrap_or_default());
+        if self.snapshots.is_due(has_quorum_acks) && self.diverged_from.is_none() {
             let image = self.published.load_full();
             let voters = self.peer.voters_at(image.applied()).clone();
             let writer = self.log.before_snapshot();
@@ -572,6 +576,7 @@ impl Driver {
     }
 
     fn publish(&mut self, delta: &MetadataDelta) {
+        self.snapshots.on_delta(delta);
         // Earlier elections are history that a restart replays.
         if self.has_ever_joined && !delta.unclean.is_empty() {
             self.report_unclean(&delta.unclean);

@@ -9,7 +9,8 @@ use std::sync::mpsc::Receiver;
 use tokio::sync::mpsc;
 
 use super::Message;
-use dohle_controller::MetadataImage;
+use dohle_controller::records::ConfigResourceType::{Broker, Topic};
+use dohle_controller::{MetadataDelta, MetadataImage, TopicDelta};
 use dohle_zab::{Snapshot, Voters};
 use dohle_zab_log::SnapshotWriter;
 
@@ -26,6 +27,8 @@ pub(super) struct Snapshots {
     has_current_sets: bool,
     /// The snapshot that is being written replaces all such records.
     removes_sets: bool,
+    /// No snapshot for a rollback is due before the configs change.
+    is_postponed: bool,
     to_itself: mpsc::WeakSender<Message>,
 }
 
@@ -39,6 +42,7 @@ impl Snapshots {
             has_stored_sets: false,
             has_current_sets: false,
             removes_sets: false,
+            is_postponed: false,
             to_itself,
         }
     }
@@ -53,8 +57,22 @@ impl Snapshots {
         self.has_stored_sets && !self.has_current_sets
     }
 
-    pub(super) fn is_due(&self) -> bool {
-        !self.taking && (self.log_bytes >= self.after_bytes || self.enables_rollback())
+    pub(super) fn on_delta(&mut self, delta: &MetadataDelta) {
+        let (mut configs, mut topics) = (delta.configs.iter(), delta.topics.values());
+        self.is_postponed = self.is_postponed
+            && !configs.any(|resource| matches!(resource.kind, Broker | Topic))
+            && !topics.any(|change| matches!(change, TopicDelta::Deleted(_)));
+    }
+
+    /// While `quorum.acks` is enabled, every restart of a broker can clear all sets, but nobody is preparing a rollback.
+    pub(super) fn is_due(&mut self, has_quorum_acks: impl FnOnce() -> bool) -> bool {
+        if self.taking {
+            return false;
+        }
+        if self.enables_rollback() && !self.is_postponed {
+            self.is_postponed = has_quorum_acks();
+        }
+        self.log_bytes >= self.after_bytes || self.enables_rollback() && !self.is_postponed
     }
 
     /// Returns whether a snapshot was started. The log thread supplies `writer`.
@@ -98,6 +116,9 @@ impl Snapshots {
             // The log still has everything. Retry when it has grown by another `at_least` bytes.
             Err(error) => {
                 self.taking = false;
+                if std::mem::take(&mut self.removes_sets) {
+                    (self.has_stored_sets, self.is_postponed) = (true, true);
+                }
                 dohle_base::warn!("failed to write a metadata snapshot: {error}");
                 self.after_bytes = self.after_bytes.max(self.log_bytes) + self.at_least;
                 false
@@ -152,6 +173,7 @@ mod tests {
 
     use super::*;
     use dohle_base::disk::storage::RealStorage;
+    use dohle_controller::ConfigResource;
     use dohle_zab_log::ZabLog;
 
     #[test]
@@ -163,7 +185,7 @@ mod tests {
         log.send(open(temp.path()).log.snapshot_writer()).unwrap();
         let mut snapshots = Snapshots::new(1000, queue.downgrade());
         snapshots.log_bytes = 1001;
-        assert!(snapshots.is_due());
+        assert!(snapshots.is_due(|| false));
         assert!(snapshots.begin(Arc::default(), Voters::of([]), writer));
         let Some(Message::SnapshotWritten(_, written)) = messages.blocking_recv() else {
             panic!("no snapshot was written");
@@ -171,11 +193,11 @@ mod tests {
         assert!(snapshots.on_written(&written));
         // A stale log size, reported by a flush that happened before the log was shortened.
         snapshots.log_bytes = 1002;
-        assert!(!snapshots.is_due());
+        assert!(!snapshots.is_due(|| false));
         snapshots.on_log_shortened(300);
-        assert!(!snapshots.is_due());
+        assert!(!snapshots.is_due(|| false));
         snapshots.log_bytes = 1000;
-        assert!(snapshots.is_due());
+        assert!(snapshots.is_due(|| false));
     }
 
     #[test]
@@ -187,5 +209,24 @@ mod tests {
         });
         assert_eq!(lowered.join().unwrap(), NICE);
         assert_eq!(getpriority_process(None).unwrap(), before);
+    }
+
+    #[test]
+    fn the_snapshot_for_a_rollback_waits_for_the_option_and_survives_a_failure() {
+        let (queue, _messages) = mpsc::channel(1);
+        let mut snapshots = Snapshots::new(1000, queue.downgrade());
+        let mut delta = MetadataDelta::default();
+        delta.configs.insert(ConfigResource::new(Topic, "t"));
+        snapshots.has_stored_sets = true;
+        assert!(!snapshots.is_due(|| true));
+        snapshots.on_delta(&delta);
+        assert!(snapshots.is_due(|| false));
+
+        let (_, writer) = std::sync::mpsc::channel();
+        assert!(snapshots.begin(Arc::default(), Voters::of([]), writer));
+        snapshots.on_written(&Err(std::io::ErrorKind::StorageFull.into()));
+        assert!(!snapshots.is_due(|| false));
+        snapshots.on_delta(&delta);
+        assert!(snapshots.is_due(|| false));
     }
 }
