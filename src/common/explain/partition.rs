@@ -26,7 +26,7 @@ impl PartitionFacts {
     }
 }
 
-fn brokers(ids: &[i32]) -> String {
+pub(crate) fn brokers(ids: &[i32]) -> String {
     let names: Vec<String> = ids.iter().map(ToString::to_string).collect();
     let kind = if ids.len() == 1 { "broker" } else { "brokers" };
     format!("{kind} {}", listed(&names))

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
+use crate::partition::brokers;
 
 /// The tagged field: a topic name or nothing in a request, a `Report` in the response.
 pub const TAG: i32 = 9478;
@@ -25,6 +26,14 @@ pub struct Report {
     pub lags: BTreeMap<i32, Lag>,
     /// Why `quorum.acks` has no effect on some topics.
     pub obstacles: BTreeSet<String>,
+    pub leaderless: BTreeSet<LeaderlessSet>,
+}
+
+/// The quorum set of partitions that have too few available members to elect a leader.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LeaderlessSet {
+    pub available: Option<i32>,
+    pub missing: Vec<i32>,
 }
 
 /// The durations of a log directory's recent test flushes.
@@ -53,6 +62,17 @@ impl Lag {
 pub fn explain(reports: &BTreeMap<i32, Report>, is_subject: impl Fn(i32) -> bool) -> Vec<Finding> {
     let (mut findings, mut obstacles, mut lags) =
         (Vec::new(), BTreeSet::new(), BTreeMap::<i32, Lag>::new());
+    let mut sets: BTreeSet<_> = reports
+        .values()
+        .flat_map(|report| &report.leaderless)
+        .collect();
+    sets.retain(|set| {
+        set.missing
+            .iter()
+            .chain(&set.available)
+            .any(|id| is_subject(*id))
+    });
+    findings.extend(sets.into_iter().map(leaderless));
     for (&id, report) in reports {
         for (replica, lag) in &report.lags {
             lags.entry(*replica)
@@ -94,6 +114,33 @@ pub fn explain(reports: &BTreeMap<i32, Report>, is_subject: impl Fn(i32) -> bool
         next: "remove that obstacle, or disable quorum.acks for these topics".to_owned(),
     }));
     findings
+}
+
+fn leaderless(set: &LeaderlessSet) -> Finding {
+    const UNCLEAN: &str = "request an unclean election with kafka-leader-election, which can lose acknowledged records";
+    let (found, needed, any) = match set.available {
+        Some(id) => (format!("only the one on broker {id}"), 1, "any one of "),
+        None => ("none".to_owned(), 2, "any two of "),
+    };
+    let any = if set.missing.len() > needed { any } else { "" };
+    Finding {
+        cause: format!(
+            "partitions with quorum.acks have no leader: an election needs two of their last in-sync replicas, and {found} is available"
+        ),
+        evidence: vec![
+            "one replica may lack acknowledged records, but any two together have all of them"
+                .to_owned(),
+        ],
+        next: match set.missing.len() >= needed {
+            true => format!(
+                "it is enough to bring {any}{} back online; no records will be lost. If that is impossible, {UNCLEAN}",
+                brokers(&set.missing)
+            ),
+            false => format!(
+                "only one of these replicas still has its log; once it is online, {UNCLEAN}"
+            ),
+        },
+    }
 }
 
 fn unconfirmed(id: i32, count: usize) -> Option<Finding> {
@@ -169,5 +216,25 @@ mod tests {
         let findings = explain(&[(1, report(30)), (2, report(2_500))].into(), |id| id == 3);
         assert!(findings[0].cause.ends_with("broker 3 lag by up to 2500 ms"));
         assert!(findings[0].evidence[0].ends_with(": 8"));
+    }
+
+    #[test]
+    fn a_leaderless_set_is_reported_once_with_the_brokers_that_suffice() {
+        for (available, missing, advice) in [
+            (Some(3), vec![1, 2], "bring any one of brokers 1 and 2 back"),
+            (Some(3), vec![2], "bring broker 2 back"),
+            (None, vec![1, 2, 3], "bring any two of brokers 1, 2 and 3"),
+            (Some(3), vec![], "once it is online, request an unclean"),
+        ] {
+            let report = Report {
+                leaderless: [LeaderlessSet { available, missing }].into(),
+                ..Report::default()
+            };
+            let reports = BTreeMap::from([(4, report.clone()), (5, report)]);
+            let findings = explain(&reports, |id| id == 3);
+            assert_eq!(findings.len(), 1);
+            assert!(findings[0].next.contains(advice), "{findings:?}");
+            assert_eq!(explain(&reports, |id| id == 4), []);
+        }
     }
 }

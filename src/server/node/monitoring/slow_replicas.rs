@@ -9,11 +9,15 @@ use dohle_base::metrics::{Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_controller::configs::quorum::contradiction;
+use dohle_controller::quorum::MEMBERS_TO_CONFIRM;
 use dohle_controller::records::ConfigResourceType::Topic;
 use dohle_controller::releases::ReleaseObstacle;
-use dohle_controller::topic_image::TopicImage;
-use dohle_explain::slow_replicas::{DiskSpeed, Report};
+use dohle_controller::topic_image::{PartitionState, TopicImage};
+use dohle_explain::slow_replicas::{DiskSpeed, LeaderlessSet, Report};
 use dohle_partition_driver::partition::Partition;
+
+/// The most quorum sets without a leader in one report.
+const MAX_LEADERLESS_SETS: usize = 10;
 
 fn lags(partitions: &[Arc<Partition>]) -> Report {
     let mut report = Report::default();
@@ -55,7 +59,10 @@ pub fn report(node: &Node, topic: &str) -> Report {
     let is_selected = |name: &str| topic.is_empty() || name == topic;
     let mut partitions = node.partitions.all();
     partitions.retain(|partition| is_selected(&partition.topic));
-    let topics = image.topics().filter(|topic| is_selected(&topic.name));
+    let topics: Vec<_> = image
+        .topics()
+        .filter(|topic| is_selected(&topic.name))
+        .collect();
     let disks = node
         .partitions
         .log_dirs()
@@ -77,13 +84,30 @@ pub fn report(node: &Node, topic: &str) -> Report {
     let mut report = lags(&partitions);
     // A fenced member stays in its quorum sets, but is reported as down.
     report.lags.retain(|id, _| image.is_active(NodeId(*id)));
+    for (_, state) in topics.iter().flat_map(|topic| topic.partitions()) {
+        if state.leader == NodeId::NONE && report.leaderless.len() < MAX_LEADERLESS_SETS {
+            report.leaderless.extend(leaderless_set(&image, state));
+        }
+    }
     Report {
         disks: disks.filter(|_| delays_writes).collect(),
         obstacles: topics
+            .iter()
             .filter_map(|topic| topic_obstacle(&image, &config, topic, release))
             .collect(),
         ..report
     }
+}
+
+fn leaderless_set(image: &MetadataImage, state: &PartitionState) -> Option<LeaderlessSet> {
+    let members = state.quorum_set()?.iter().map(|node| node.0);
+    let (available, mut missing): (Vec<i32>, Vec<i32>) =
+        members.partition(|id| image.may_lead(state, NodeId(*id)));
+    missing.sort_unstable();
+    (available.len() < MEMBERS_TO_CONFIRM).then_some(LeaderlessSet {
+        available: available.first().copied(),
+        missing,
+    })
 }
 
 fn release_obstacle(node: &Node) -> Option<ReleaseObstacle> {
