@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
@@ -24,6 +25,8 @@ use crate::spoken::each;
 use crate::swarm::workloads::neighbors::LEAK_TOPIC;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often progress can restart a deadline.
+const MAX_EXTENSIONS: usize = 9;
 const MAX_RESIDENT_KIB: u64 = 400 << 10;
 const MAX_OPEN_FILES: usize = 3000;
 
@@ -54,6 +57,53 @@ pub fn eventually<T>(
     })
 }
 
+/// Like `eventually`, but the deadline restarts if the result of `progress` has changed in the meantime.
+pub fn while_progressing<T, P: PartialEq>(
+    shared: &Shared,
+    kind: &'static str,
+    progress: impl Fn() -> P,
+    mut attempt: impl FnMut() -> Result<T>,
+) -> Result<T> {
+    let is_timeout = |error: &anyhow::Error| {
+        error
+            .downcast_ref::<Violation>()
+            .is_some_and(|violation| violation.kind == kind)
+    };
+    for _ in 0..MAX_EXTENSIONS {
+        let before = progress();
+        match eventually(shared, kind, &mut attempt) {
+            Err(error) if is_timeout(&error) && progress() != before => {
+                shared
+                    .cluster
+                    .note(&format!("still progressing: {error:#}"));
+            }
+            outcome => return outcome,
+        }
+    }
+    eventually(shared, kind, attempt)
+}
+
+/// The segments of the replicas that are out of sync, with their sizes.
+fn lagging_segments(shared: &Shared) -> Vec<(PathBuf, u64)> {
+    let (cluster, mut found) = (&shared.cluster, Vec::new());
+    let metadata = cluster.client().metadata_at(&cluster.address(1));
+    for ((topic, index), state) in metadata.unwrap_or_default().partitions {
+        let lagging = (1..=cluster.nodes())
+            .filter(|node| state.replicas.contains(node) && !state.in_sync.contains(node));
+        for dir in lagging.flat_map(|node| cluster.log_dirs(node)) {
+            found.extend(files(&dir.join(format!("{topic}-{index}"))));
+        }
+    }
+    found
+        .into_iter()
+        .filter(|file| file.extension().is_some_and(|extension| extension == "log"))
+        .filter_map(|file| {
+            let bytes = file.metadata().ok()?.len();
+            Some((file, bytes))
+        })
+        .collect()
+}
+
 /// Waits until every node is up to date, no move is in progress, and every partition has all of its replicas in sync.
 pub fn wait_until_in_sync(shared: &Shared, client: &mut Client) -> Result<()> {
     let cluster = &shared.cluster;
@@ -67,9 +117,10 @@ pub fn wait_until_in_sync(shared: &Shared, client: &mut Client) -> Result<()> {
     let (mut seen, mut is_done) = (BTreeSet::new(), false);
     while !is_done {
         let before = seen.len();
-        is_done = eventually(
+        is_done = while_progressing(
             shared,
             "replicas missing or out of sync",
+            || lagging_segments(shared),
             || match ensure_in_sync(shared, client, &mut seen) {
                 Err(_) if seen.len() > before => Ok(false),
                 outcome => outcome.map(|()| true),

@@ -238,7 +238,8 @@ impl<'a> Operator<'a> {
         self.upgrade()?;
         self.resume_compaction()?;
         let recovered = Instant::now();
-        checks::eventually(self.shared, "clients do not recover", || {
+        let leaked = || self.shared.leaked_ids.load(Ordering::Relaxed);
+        checks::while_progressing(self.shared, "clients do not recover", leaked, || {
             self.shared.ensure_all_succeeded_since(recovered)
         })?;
         self.shared.is_draining.store(true, Ordering::Relaxed);

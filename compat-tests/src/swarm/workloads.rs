@@ -51,6 +51,8 @@ pub struct Shared {
     /// Whether the bulk topic's keys are overwritten within seconds.
     pub has_bulk_burst: AtomicBool,
     bulk_bytes: AtomicU64,
+    /// The number of leaked ids that the brokers have accepted.
+    pub leaked_ids: AtomicU64,
     pub has_previous_release: AtomicBool,
     /// Ends the workloads that write. Consumers continue until `is_finished`.
     pub is_draining: AtomicBool,
@@ -85,6 +87,7 @@ impl Shared {
             is_busy: false.into(),
             has_bulk_burst: false.into(),
             bulk_bytes: 0.into(),
+            leaked_ids: 0.into(),
             is_draining: false.into(),
             is_finished: false.into(),
             is_pausing: false.into(),

@@ -236,6 +236,7 @@ impl Leaker {
                     .with_context(|| format!("leaked producer {}", self.producers))?;
             }
         }
+        shared.leaked_ids.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
@@ -252,6 +253,7 @@ impl Leaker {
             })
             .with_context(|| format!("leaked job {}", self.jobs))?;
         self.jobs += 1;
+        shared.leaked_ids.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
