@@ -124,7 +124,10 @@ impl Cluster {
         {
             let kind = kinds[(self.plan.seed as usize + usize::from(slot)) % kinds.len()];
             self.note(&format!("node {slot} has {kind:?}"));
-            node.volume = Some(Volume::new(&node.disks(), kind)?);
+            // A journal file grows by at most 1/64 of the free space.
+            let is_large = self.plan.has(Feature::GrowingJournal) && slot == 1;
+            let bytes = volume::BYTES * if is_large { 3 } else { 1 };
+            node.volume = Some(Volume::new(&node.disks(), kind, bytes)?);
         }
         if self.plan.has(Feature::MemoryLimit) {
             node.cgroup = Cgroup::create(None, CGROUP_BYTES)
@@ -363,6 +366,9 @@ impl Cluster {
         }
         if has(Feature::Tables) && slot != LINK_SOURCE {
             options.extend(tables::options(self));
+        }
+        if has(Feature::GrowingJournal) {
+            options.retain(|option| !option.starts_with("log.durable.journal.bytes="));
         }
         let pairs = options.iter().filter_map(|option| option.split_once('='));
         pairs

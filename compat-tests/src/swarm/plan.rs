@@ -105,6 +105,8 @@ named! {
         QuorumAcks = "quorum-acks",
         /// An upsert table of Debezium's events, whose keys change their type and partition.
         ChangeEvents = "change-events",
+        /// The journal has no fixed size, and a burst of writes makes it grow before crashes and write errors.
+        GrowingJournal = "growing-journal",
     }
 }
 
@@ -193,6 +195,8 @@ impl Feature {
             Self::Twice | Self::SlowSenders => 0.15,
             Self::InternalTopics | Self::LeakedIds | Self::LastingFaults => 0.25,
             Self::Switch | Self::CachedAcks | Self::JavaProducer => 0.2,
+            // Few runs meet its conditions.
+            Self::GrowingJournal => 1.0,
             _ => 0.5,
         }
     }
@@ -204,6 +208,7 @@ impl Feature {
             Self::Zones => &[Self::Racks],
             Self::ChangeEvents => &[Self::Tables],
             Self::S3 => &[Self::Tiered],
+            Self::GrowingJournal => &[Self::SingleNode, Self::RealDisks],
             Self::ManyPartitions => &[Self::TopicChurn, Self::SingleNode],
             _ => &[],
         }
@@ -216,6 +221,13 @@ impl Feature {
             // The S3 server listens on loopback, which the namespaces cannot reach.
             Self::Switch => &[Self::SingleNode, Self::S3],
             Self::CachedAcks => &[Self::RealDisks],
+            // The burst needs a thousand open logs, and a backup would upload it.
+            Self::GrowingJournal => &[
+                Self::SmallLimits,
+                Self::MemoryLimit,
+                Self::Tiered,
+                Self::PreviousRelease,
+            ],
             Self::QuorumAcks => &[Self::SingleNode, Self::CachedAcks, Self::PreviousRelease],
             Self::ChangeEvents => &[Self::PreviousRelease, Self::SingleNode, Self::CachedAcks],
             // After a restart, the previous release recognizes the retry of only a producer's last batch.
@@ -479,7 +491,7 @@ mod tests {
     #[test]
     fn plans_are_consistent_and_use_every_feature_and_action() {
         let mut unused: BTreeSet<_> = all_names().collect();
-        for seed in 0..300 {
+        for seed in 0..3000 {
             let plan = Plan::new(seed, &Choice::default());
             assert_eq!(plan, Plan::new(seed, &Choice::default()));
             for feature in &plan.features {

@@ -7,6 +7,7 @@ mod crashes;
 mod damage;
 mod diagnosis;
 mod faults;
+mod journal_growth;
 mod lagging;
 mod network_faults;
 mod operations;
@@ -124,7 +125,8 @@ impl<'a> Operator<'a> {
         }
         checks::wait_until_in_sync(shared, &mut operator.client)?;
         operator.wait_for_quorum_sets()?;
-        if !shared.has(Feature::CachedAcks) {
+        // With `growing-journal`, the burst before each fault creates the journal.
+        if !shared.has(Feature::CachedAcks) && !shared.has(Feature::GrowingJournal) {
             checks::wait_for_journal(shared, &mut operator.client)?;
         }
         if shared.has(Feature::Bulk) {
@@ -223,9 +225,9 @@ impl<'a> Operator<'a> {
             Action::DamageReplica => self.damage_replica(),
             Action::DamageAllReplicas => self.damage_all_replicas(),
             Action::DamageMetadata => self.damage_metadata(),
-            Action::Crash => self.crash(Crash::Process),
-            Action::PowerCut => self.crash(Crash::Power),
-            Action::WriteError => self.fail_writes(),
+            Action::Crash => self.with_grown_journal(|this| this.crash(Crash::Process)),
+            Action::PowerCut => self.with_grown_journal(|this| this.crash(Crash::Power)),
+            Action::WriteError => self.with_grown_journal(Self::fail_writes),
             Action::EraseRecords => self.erase_records(),
             Action::NetworkFault => self.disturb_network(),
         }

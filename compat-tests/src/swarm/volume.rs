@@ -16,9 +16,9 @@ use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, major, minor, statv
 
 use crate::{paths, prepare};
 
-const BYTES: u64 = 768 << 20;
+pub const BYTES: u64 = 768 << 20;
 /// Room for the image and a copy.
-const POOL_BYTES: u64 = 3 * BYTES;
+const IMAGES_PER_POOL: u64 = 3;
 
 #[derive(Debug)]
 pub struct FileSystem {
@@ -61,7 +61,7 @@ pub fn file_systems() -> &'static Result<Vec<&'static FileSystem>, String> {
         let mut usable = Vec::new();
         for kind in &FILE_SYSTEMS {
             let dir = paths::work_dir().join(paths::unique("volume"));
-            match Volume::new(&dir.join("mount"), kind).map(drop) {
+            match Volume::new(&dir.join("mount"), kind, BYTES).map(drop) {
                 Ok(()) => usable.push(kind),
                 Err(error) => eprintln!("not testing on {}: {error:#}", kind.name),
             }
@@ -95,15 +95,16 @@ pub struct Volume {
     mount: PathBuf,
     pool: PathBuf,
     image: PathBuf,
+    bytes: u64,
 }
 
 impl Volume {
-    pub fn new(mount: &Path, kind: &'static FileSystem) -> Result<Self> {
+    pub fn new(mount: &Path, kind: &'static FileSystem, bytes: u64) -> Result<Self> {
         let pool = mount.with_extension("pool");
         fs::create_dir_all(mount)?;
         fs::create_dir_all(&pool)?;
         run(
-            &format!("mount -t tmpfs -o size={POOL_BYTES} pool"),
+            &format!("mount -t tmpfs -o size={} pool", IMAGES_PER_POOL * bytes),
             &[&pool],
         )?;
         let volume = Self {
@@ -111,8 +112,9 @@ impl Volume {
             mount: mount.to_owned(),
             image: pool.join("image"),
             pool,
+            bytes,
         };
-        File::create(&volume.image)?.set_len(BYTES)?;
+        File::create(&volume.image)?.set_len(bytes)?;
         run(
             &format!("mkfs.{} -q {}", kind.name, kind.mkfs_flags),
             &[&volume.image],
@@ -219,7 +221,7 @@ impl Volume {
             File::options().write(true).open(&self.image)?,
             FallocateFlags::empty(),
             0,
-            BYTES,
+            self.bytes,
         )?;
         self.sync()?;
         run("fstrim", &[&self.mount]).map(drop)
@@ -231,7 +233,11 @@ impl Volume {
         wait::until("the pool is resized", wait::SOON, || {
             let pool = statvfs(&self.pool)?;
             let used = (pool.f_blocks - pool.f_bfree) * pool.f_frsize;
-            let size = if is_full { used } else { POOL_BYTES };
+            let size = if is_full {
+                used
+            } else {
+                IMAGES_PER_POOL * self.bytes
+            };
             Ok(run(&format!("mount -o remount,size={size}"), &[&self.pool]).ok())
         })
         .map(drop)
@@ -263,7 +269,7 @@ pub fn check_power_cuts() -> Result<()> {
     const DATA: [u8; 1 << 13] = [1; _];
     for kind in file_systems().iter().flatten() {
         let dir = tempfile::tempdir_in(paths::work_dir())?;
-        let volume = Volume::new(&dir.path().join("mount"), kind)?;
+        let volume = Volume::new(&dir.path().join("mount"), kind, BYTES)?;
         let mut namespace = Command::new("unshare")
             .args(["--mount", "sh", "-c", "echo; read _"])
             .stdin(Stdio::piped())

@@ -167,41 +167,63 @@ fn delete(shared: &Shared, node: &str, name: &str) -> Result<()> {
 /// Writes one record to each partition.
 fn fill(shared: &Shared, client: &mut Client, name: &str) -> Result<()> {
     for (leader, partitions) in partitions_by_leader(client.metadata()?, name)? {
-        let ids: BTreeMap<_, _> = partitions
-            .iter()
-            .map(|&partition| (partition, shared.model().new_id()))
-            .collect();
-        let data = ids.iter().map(|(&partition, id)| {
-            let padding = vec![b'.'; RECORD_BYTES[*id as usize % RECORD_BYTES.len()] / 2];
-            let value = [&padding[..], b"<churn ", &id.to_be_bytes(), &padding].concat();
-            let mut batch = BatchBuilder::new(Offset(0), Compression::None);
-            batch.append(TimestampMs(now_ms()), None, Some(&value), &[]);
-            PartitionProduceData::default()
-                .with_index(partition)
-                .with_records(Some(batch.build().into()))
-        });
-        let topic = TopicProduceData::default()
-            .with_name(TopicName(text(name)))
-            .with_partition_data(data.collect());
-        let request = ProduceRequest::default()
-            .with_acks(-1)
-            .with_timeout_ms(3000)
-            .with_topic_data(vec![topic]);
-        let response = client.send(&leader, 9, &request)?;
-        for partition in response
-            .responses
-            .iter()
-            .flat_map(|topic| &topic.partition_responses)
-        {
-            succeeded(partition.error_code)?;
+        let target = Target {
+            leader: &leader,
+            topic: name,
+            partitions: &partitions,
+        };
+        write(shared, client, &target, &RECORD_BYTES, |partition, id| {
             if let Some(topic) = ledger(shared).live.get_mut(name) {
-                topic
-                    .records
-                    .entry(partition.index)
-                    .or_default()
-                    .push(ids[&partition.index]);
+                topic.records.entry(partition).or_default().push(id);
             }
-        }
+        })?;
+    }
+    Ok(())
+}
+
+pub struct Target<'a> {
+    pub leader: &'a str,
+    pub topic: &'a str,
+    pub partitions: &'a [i32],
+}
+
+/// Sends one request, with a record of one of the `sizes` for each partition. `on_acknowledged` receives the partition and the record's id.
+pub fn write(
+    shared: &Shared,
+    client: &mut Client,
+    target: &Target<'_>,
+    sizes: &[usize],
+    mut on_acknowledged: impl FnMut(i32, u64),
+) -> Result<()> {
+    let ids: BTreeMap<_, _> = target
+        .partitions
+        .iter()
+        .map(|&partition| (partition, shared.model().new_id()))
+        .collect();
+    let data = ids.iter().map(|(&partition, id)| {
+        let padding = vec![b'.'; sizes[*id as usize % sizes.len()] / 2];
+        let value = [&padding[..], b"<churn ", &id.to_be_bytes(), &padding].concat();
+        let mut batch = BatchBuilder::new(Offset(0), Compression::None);
+        batch.append(TimestampMs(now_ms()), None, Some(&value), &[]);
+        PartitionProduceData::default()
+            .with_index(partition)
+            .with_records(Some(batch.build().into()))
+    });
+    let topic = TopicProduceData::default()
+        .with_name(TopicName(text(target.topic)))
+        .with_partition_data(data.collect());
+    let request = ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(3000)
+        .with_topic_data(vec![topic]);
+    let response = client.send(target.leader, 9, &request)?;
+    for partition in response
+        .responses
+        .iter()
+        .flat_map(|topic| &topic.partition_responses)
+    {
+        succeeded(partition.error_code)?;
+        on_acknowledged(partition.index, ids[&partition.index]);
     }
     Ok(())
 }
@@ -304,7 +326,7 @@ pub fn check(shared: &Shared, client: &mut Client) -> Result<()> {
 }
 
 /// The ids of a topic's records.
-fn read(client: &mut Client, name: &str) -> Result<BTreeSet<u64>> {
+pub fn read(client: &mut Client, name: &str) -> Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
     for (leader, partitions) in partitions_by_leader(client.metadata()?, name)? {
         let mut positions: BTreeMap<i32, i64> =
