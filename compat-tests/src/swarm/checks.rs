@@ -85,7 +85,7 @@ pub fn while_progressing<T, P: PartialEq>(
 
 /// The segments of the replicas that are out of sync, with their sizes.
 fn lagging_segments(shared: &Shared) -> Vec<(PathBuf, u64)> {
-    let (cluster, mut found) = (&shared.cluster, Vec::new());
+    let (cluster, mut found) = (&shared.cluster, Vec::<PathBuf>::new());
     let metadata = cluster.client().metadata_at(&cluster.address(1));
     for ((topic, index), state) in metadata.unwrap_or_default().partitions {
         let lagging = (1..=cluster.nodes())
