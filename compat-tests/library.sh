@@ -24,6 +24,11 @@ awk '/^```rust/ { print "#[test]\nfn example_at_line_" NR "() {"; inside = 1; ne
      inside' "$dohle/docs/library.md" >src/lib.rs
 grep -q 'dohle::Embedded' src/lib.rs || { echo "WRONG: docs/library.md has no Rust example" >&2 && exit 1; }
 
+# The same examples, without any service.
+cargo new --quiet --lib --vcs none "$work/embedded-user"
+sed 's/dohle::/dohle_embedded::/' src/lib.rs >"$work/embedded-user/src/lib.rs"
+(cd "$work/embedded-user" && cargo add --dev --path "$dohle/src/server/embedded")
+
 # In the workspace, these tests are compiled with the feature `test-hooks`, which users do not have.
 mkdir tests
 cp -r "$dohle/tests/released" tests/
@@ -32,4 +37,7 @@ for crate in anyhow arc-swap axum bytes kafka-protocol metrics-exporter-promethe
     cargo add --quiet --dev --no-default-features "$crate@$version"
 done
 
-CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo "${cargo_command[@]}" --target-dir "$dohle/target/library-user"
+for project in embedded-user library-user; do
+    cd "$work/$project"
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo "${cargo_command[@]}" --target-dir "$dohle/target/library-user"
+done

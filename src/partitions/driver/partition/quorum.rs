@@ -112,18 +112,23 @@ impl Partition {
         }
     }
 
-    /// Completes drains, and queues the partition if its quorum set should change. `high_watermark` is about to be stored.
-    pub(super) fn review_quorum(self: &Arc<Self>, state: &mut State, high_watermark: Offset) {
+    /// Completes drains, and updates the members' lag. `high_watermark` is about to be stored.
+    pub(super) fn track_members(state: &mut State, high_watermark: Offset) {
         let Some(leading) = &mut state.replicated else {
             return;
         };
         leading.complete_drains(high_watermark);
         if state.quorum.has_set && state.config.durable_acks {
             let (durable, now) = (state.log.durable_offset(), monotonic_clock());
+            leading.replicas.before_commit(state.high_watermark, now);
             leading
                 .replicas
                 .on_own_progress(durable, high_watermark, now);
         }
+    }
+
+    /// Queues the partition if its quorum set should change.
+    pub(super) fn queue_quorum_change(self: &Arc<Self>, state: &State) {
         if let (Some(_), Some(changes)) = (state.wanted_quorum(self), &state.changes) {
             changes.add(self);
         }

@@ -7,14 +7,17 @@ mod catalog;
 pub mod connection_check;
 mod engine;
 mod final_commit;
+mod findings;
 mod free_space;
 mod host;
 mod isolation;
 mod jobs;
 mod key_index;
+pub mod metrics;
 mod omissions;
 pub mod options;
 mod ownership;
+mod pages;
 mod records;
 mod rest;
 mod rest_client;
@@ -26,6 +29,7 @@ mod store;
 mod supervisor;
 mod table_task;
 mod topic;
+pub mod topic_options;
 mod warehouse;
 
 use std::io;
@@ -127,7 +131,7 @@ impl Service for Tables {
         admin::register(self, hooks);
         let final_commit = Arc::new(FinalCommit(self.clone()));
         hooks.on_peer_request(Arc::clone(&final_commit));
-        hooks.set_deletion(final_commit);
+        hooks.before_deletion(final_commit);
     }
 
     fn routes(&self, _: &HttpState) -> Routes {

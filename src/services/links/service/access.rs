@@ -14,8 +14,8 @@ use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_controller::links::access::{self, Bring, Grant};
 use dohle_controller::links::{Link, LinkCommand, Note};
 use dohle_controller::records::ConfigResourceType;
+use dohle_links_logic::link_lifecycle::is_coordinator;
 use dohle_node::Node;
-use dohle_partition_logic::link_lifecycle::is_coordinator;
 use dohle_protocol::messages::{
     DescribeAclsRequest, DescribeClientQuotasRequest, DescribeUserScramCredentialsRequest,
     ListConfigResourcesRequest,
@@ -121,7 +121,7 @@ pub(super) async fn follow(
 
 /// Declared ACLs and quotas take precedence over the source cluster's. `None` if no change remains.
 fn without_declared(node: &Node, mut changes: Bring) -> Option<Bring> {
-    if let Some(declarations) = node.hooks.declarations() {
+    if let Some(declarations) = node.hooks.security_changes() {
         declarations.screen_link(&node.metadata(), &mut changes);
     }
     (!changes.new.is_empty() || !changes.gone.is_empty()).then_some(changes)

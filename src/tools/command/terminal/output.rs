@@ -1,0 +1,176 @@
+//! Prints the rows that a command produces, as a table or as one JSON object per line.
+
+use clap::Args;
+use dohle_client::record_json::object;
+use serde_json::Value;
+
+use crate::terminal::{plain, print_json, print_text};
+
+#[derive(Debug, Clone, Copy, Default, Args)]
+pub struct OutputArgs {
+    /// Print one JSON object per line instead of a table
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Rows with named columns. A table shows a number with a unit if the column's name contains `bytes` or ends with `_ms`.
+#[derive(Debug, Default, PartialEq)]
+pub struct Rows {
+    columns: Vec<&'static str>,
+    rows: Vec<Vec<Value>>,
+}
+
+impl Rows {
+    pub fn new(columns: &[&'static str]) -> Self {
+        Self {
+            columns: columns.to_vec(),
+            rows: Vec::new(),
+        }
+    }
+
+    pub fn push(&mut self, row: Vec<Value>) {
+        self.rows.push(row);
+    }
+
+    /// Keeps only the first `count` columns.
+    pub fn truncate_columns(&mut self, count: usize) {
+        self.columns.truncate(count);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.rows.is_empty()
+    }
+
+    pub fn print(&self, output: OutputArgs) {
+        match output.json {
+            true => print_json(&self.json()),
+            false => print_text(&self.table()),
+        }
+    }
+
+    pub fn json(&self) -> String {
+        let line = |row: &Vec<Value>| {
+            let fields = self.columns.iter().zip(row);
+            let fields = fields.map(|(name, value)| (*name, value.clone()));
+            format!("{}\n", object(fields))
+        };
+        self.rows.iter().map(line).collect()
+    }
+
+    pub fn table(&self) -> String {
+        let head = self
+            .columns
+            .iter()
+            .map(|name| name.trim_end_matches("_ms").replace('_', " "));
+        let mut lines = vec![head.collect::<Vec<_>>()];
+        for row in &self.rows {
+            let cells = self
+                .columns
+                .iter()
+                .zip(row)
+                .map(|(name, value)| match value.as_u64() {
+                    Some(count) if name.contains("bytes") => short_size(count),
+                    Some(ms) if name.ends_with("_ms") => short_duration(ms),
+                    _ => cell(value),
+                });
+            lines.push(cells.collect());
+        }
+        table(&lines)
+    }
+}
+
+/// For example `1.5MiB`. There is no space, so that a script can still split a row into columns.
+pub fn short_size(bytes: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match UNITS.iter().find(|(bits, _)| bytes >> bits > 0) {
+        Some((bits, unit)) => format!("{:.1}{unit}", bytes as f64 / (1_u64 << bits) as f64),
+        None => bytes.to_string(),
+    }
+}
+
+/// In the largest unit that is exact, for example `90s`.
+fn short_duration(ms: u64) -> String {
+    const UNITS: [(u64, &str); 4] = [
+        (86_400_000, "d"),
+        (3_600_000, "h"),
+        (60_000, "min"),
+        (1000, "s"),
+    ];
+    match UNITS
+        .iter()
+        .find(|(unit, _)| ms > 0 && ms.is_multiple_of(*unit))
+    {
+        Some((unit, name)) => format!("{}{name}", ms / unit),
+        None => format!("{ms}ms"),
+    }
+}
+
+/// A missing or empty value is shown as a dash.
+fn cell(value: &Value) -> String {
+    match value {
+        Value::Null => "-".to_owned(),
+        Value::Bool(is) => if *is { "yes" } else { "-" }.to_owned(),
+        Value::String(text) if text.is_empty() => "-".to_owned(),
+        Value::String(text) => plain(text),
+        Value::Array(items) if items.is_empty() => "-".to_owned(),
+        Value::Array(items) => items.iter().map(cell).collect::<Vec<_>>().join(","),
+        other => other.to_string(),
+    }
+}
+
+/// Formats rows as a table, with each column as wide as its widest cell.
+pub fn table<R: AsRef<[String]>>(rows: &[R]) -> String {
+    let mut widths: Vec<usize> = Vec::new();
+    for row in rows {
+        for (at, cell) in row.as_ref().iter().enumerate() {
+            let width = cell.chars().count();
+            match widths.get_mut(at) {
+                Some(widest) => *widest = width.max(*widest),
+                None => widths.push(width),
+            }
+        }
+    }
+    let line = |row: &R| {
+        let cells = row.as_ref().iter().zip(&widths);
+        let line: String = cells
+            .map(|(cell, width)| padded(cell, *width) + "  ")
+            .collect();
+        format!("{}\n", line.trim_end())
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Appends spaces up to `width` characters. `format!` would panic at a width above 65,535.
+pub fn padded(cell: &str, width: usize) -> String {
+    cell.to_owned() + &" ".repeat(width.saturating_sub(cell.chars().count()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_tables_have_units() {
+        let mut rows = Rows::new(&["free_bytes", "timeout_ms"]);
+        rows.push(vec![json!(1536), json!(60_000)]);
+        assert_eq!(rows.table(), "free bytes  timeout\n1.5KiB      1min\n");
+        assert_eq!(rows.json(), "{\"free_bytes\":1536,\"timeout_ms\":60000}\n");
+    }
+
+    #[test]
+    fn rows_are_a_table_or_json() {
+        let mut rows = Rows::new(&["topic", "in_sync"]);
+        rows.push(vec![json!("a"), json!([1, 2])]);
+        rows.push(vec![json!("b\u{1b}[2J"), json!([])]);
+        assert_eq!(
+            rows.table(),
+            "topic       in sync\na           1,2\nb\\u{1b}[2J  -\n"
+        );
+        assert_eq!(
+            rows.json(),
+            "{\"topic\":\"a\",\"in_sync\":[1,2]}\n{\"topic\":\"b\\u001b[2J\",\"in_sync\":[]}\n"
+        );
+    }
+}

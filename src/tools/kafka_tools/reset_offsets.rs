@@ -1,0 +1,380 @@
+//! `kafka-consumer-groups --reset-offsets`: resets group offsets as specified by flags or by a plan file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dohle_base::error::ErrorCode;
+use dohle_base::types::TopicPartition;
+use dohle_client::log_position::{self, Moment};
+use dohle_client::{Client, Range};
+use dohle_command::terminal::{print_text, println_line};
+use jiff::{SignedDuration, Span, Timestamp};
+
+use super::consumer_groups::width;
+use super::flags::ToolArgs;
+use super::{ToolExit, print_plain_error};
+
+/// Parses repeated `topic` or `topic:0,1` arguments. An empty partition list means all partitions.
+pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, ToolExit> {
+    let mut named: BTreeMap<String, Option<BTreeSet<i32>>> = BTreeMap::new();
+    for topic in topics {
+        let Some((name, partitions)) = topic.split_once(':') else {
+            named.insert(topic.clone(), None);
+            continue;
+        };
+        if partitions.is_empty() {
+            return Err(ToolExit::usage(format!(
+                "Invalid topic arg '{topic}', expected topic name and partitions"
+            )));
+        }
+        let known = named
+            .entry(name.to_owned())
+            .or_insert(Some(BTreeSet::new()));
+        for partition in partitions.split(',') {
+            let wrong = |_| {
+                ToolExit::usage(format!(
+                    "Invalid partition '{partition}' specified in topic arg '{topic}''"
+                ))
+            };
+            let partition = partition.parse::<i32>().map_err(wrong)?;
+            if let Some(known) = known {
+                known.insert(partition);
+            }
+        }
+    }
+    let named = named.into_iter();
+    Ok(named
+        .map(|(topic, partitions)| (topic, partitions.into_iter().flatten().collect()))
+        .collect())
+}
+
+/// Parses a duration such as `P1DT2H`. As in Java, a day has 24 hours.
+pub fn duration_ms(text: &str) -> Option<i64> {
+    let span: Span = text.parse().ok()?;
+    let days = SignedDuration::from_hours(24 * i64::from(span.get_days()));
+    let rest = SignedDuration::try_from(span.days(0)).ok()?;
+    i64::try_from((days + rest).as_millis()).ok()
+}
+
+/// The mutually exclusive options that select the new offsets.
+const SCENARIOS: [&str; 8] = [
+    "to-offset",
+    "to-datetime",
+    "by-duration",
+    "to-earliest",
+    "to-latest",
+    "to-current",
+    "shift-by",
+    "from-file",
+];
+
+/// The position to reset a group to.
+pub enum Target {
+    At(Moment),
+    Current,
+    ShiftBy(i64),
+}
+
+pub fn target(args: &ToolArgs) -> Result<Target, ToolExit> {
+    let wrong = |option: &str| ToolExit::usage(format!("Invalid value for option {option}"));
+    if let Some(shift) = args.number("shift-by")? {
+        return Ok(Target::ShiftBy(shift));
+    }
+    if let Some(offset) = args.number::<i64>("to-offset")? {
+        return Ok(Target::At(Moment::Offset(offset)));
+    }
+    if let Some(text) = args.text("to-datetime") {
+        let time = text
+            .parse()
+            .or_else(|_| format!("{text}Z").parse::<Timestamp>());
+        let time = time.map_err(|_| wrong("to-datetime"))?;
+        return Ok(Target::At(Moment::Time(time.as_millisecond())));
+    }
+    if let Some(text) = args.text("by-duration") {
+        let ms = duration_ms(text).ok_or_else(|| wrong("by-duration"))?;
+        return Ok(Target::At(Moment::Time(log_position::before_now(ms))));
+    }
+    match ["to-earliest", "to-latest", "to-current"].map(|name| args.has(name)) {
+        [true, ..] => Ok(Target::At(Moment::Start)),
+        [_, true, _] => Ok(Target::At(Moment::End)),
+        [.., true] => Ok(Target::Current),
+        _ => Err(ToolExit::usage(
+            "Option [reset-offsets] requires one of the following scenarios: to-offset, shift-by, to-datetime, by-duration, to-earliest, to-latest, to-current",
+        )),
+    }
+}
+
+pub async fn reset(client: &Client, groups: &[String], args: &ToolArgs) -> Result<(), ToolExit> {
+    let plan = apply(client, groups, args).await?;
+    print_text(&match args.has("export") {
+        true => exported(&plan),
+        false => planned(&plan),
+    });
+    Ok(())
+}
+
+/// Returns the new offsets, and commits them if `--execute` is set.
+pub async fn apply<'a>(
+    client: &Client,
+    groups: &'a [String],
+    args: &ToolArgs,
+) -> Result<Plan<'a>, ToolExit> {
+    let is_planned = args.has("from-file");
+    if args.has("execute") && args.has("dry-run") {
+        return Err(ToolExit::usage(
+            "Option [reset-offsets] only accepts one of [execute] and [dry-run]",
+        ));
+    }
+    if !args.has("execute") && !args.has("dry-run") {
+        print_plain_error(
+            "WARN: No action will be performed as the --execute option is missing. In version 5.0, this command will require either --dry-run or --execute to be specified. You should add the --dry-run option explicitly if you are scripting this command and want to keep the current default behavior without prompting.",
+        );
+    }
+    for (at, scenario) in SCENARIOS.iter().enumerate() {
+        args.check_exclusive(scenario, SCENARIOS.get(at + 1..).unwrap_or_default())?;
+    }
+    if !args.has("topic") && !args.has("all-topics") && !is_planned {
+        return Err(ToolExit::usage(
+            "One of the reset scopes should be defined: --all-topics, --topic.",
+        ));
+    }
+    let plan = match args.text("from-file") {
+        Some(file) => Some(read_plan(file, groups)?),
+        None => None,
+    };
+    let target = match is_planned {
+        true => Target::Current,
+        false => target(args)?,
+    };
+    let topics = match args.has("all-topics") {
+        true => BTreeMap::new(),
+        false => named(args.all("topic"))?,
+    };
+    let mut all = BTreeMap::new();
+    for name in groups {
+        // Offsets can be set for a group that does not exist yet.
+        let group = match client.group(name).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => None,
+            found => Some(found?),
+        };
+        if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty()) {
+            println_line(&format!(
+                "\nError: Assignments can only be reset if the group '{name}' is inactive, but the current state is {}.",
+                group.state
+            ));
+            all.insert(name.as_str(), BTreeMap::new());
+            continue;
+        }
+        let committed = group.map(|group| group.committed).unwrap_or_default();
+        let offsets = match plan.as_ref().map(|plan| plan.get(name)) {
+            Some(Some(plan)) => within_logs(client, plan).await,
+            Some(None) => {
+                println_line(&format!("\nError: No reset plan for group {name} found"));
+                Ok(BTreeMap::new())
+            }
+            None => wanted(client, &committed, &topics, &target).await,
+        };
+        let offsets = offsets.map_err(ToolExit::without_class)?;
+        if args.has("execute") && !offsets.is_empty() {
+            client.commit(name, &offsets).await?;
+        }
+        all.insert(name.as_str(), offsets);
+    }
+    Ok(all)
+}
+
+/// Clamps each offset to the range of its partition's log. An out-of-range offset would make a consumer start over or skip all records.
+async fn within_logs(
+    client: &Client,
+    plan: &BTreeMap<TopicPartition, i64>,
+) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
+    let mut offsets = BTreeMap::new();
+    let topics: BTreeSet<&str> = plan.keys().map(|key| &*key.topic).collect();
+    for topic in topics {
+        let planned = plan.keys().filter(|key| &*key.topic == topic);
+        let range = Range {
+            from: Moment::Start,
+            to: Some(Moment::End),
+            partitions: planned.map(|key| key.partition.0).collect(),
+            committed: false,
+        };
+        for (partition, log) in client.positions(&[topic], &range).await? {
+            let offset = plan
+                .get(&partition)
+                .map(|offset| (*offset).clamp(log.next, log.until));
+            offsets.extend(offset.map(|offset| (partition, offset)));
+        }
+    }
+    Ok(offsets)
+}
+
+/// Splits a CSV line into cells.
+fn cells(line: &str) -> Vec<String> {
+    let (mut cells, mut cell) = (Vec::new(), String::new());
+    let (mut letters, mut is_quoted) = (line.chars().peekable(), false);
+    while let Some(letter) = letters.next() {
+        match letter {
+            '"' if is_quoted && letters.next_if_eq(&'"').is_some() => cell.push('"'),
+            '"' => is_quoted = !is_quoted,
+            ',' if !is_quoted => cells.push(std::mem::take(&mut cell)),
+            letter => cell.push(letter),
+        }
+    }
+    cells.push(cell);
+    cells
+}
+
+/// Quotes a cell as Kafka's tool does: if it is long, or contains a comma or a character that precedes the comma in ASCII.
+fn cell(text: &str) -> String {
+    match text.len() > 24 || text.contains(|letter: char| letter <= ',') {
+        true => format!("\"{}\"", text.replace('"', "\"\"")),
+        false => text.to_owned(),
+    }
+}
+
+/// Reads a file written by `--export`. The group column is optional if there is only one group.
+fn read_plan(
+    file: &str,
+    groups: &[String],
+) -> Result<BTreeMap<String, BTreeMap<TopicPartition, i64>>, ToolExit> {
+    let text = dohle_base::config::read_text(file);
+    let text = text.map_err(|_| ToolExit::failed(format!("Unable to read file {file}")))?;
+    let mut plan: BTreeMap<String, BTreeMap<TopicPartition, i64>> = BTreeMap::new();
+    for line in text
+        .split(['\n', '\r'])
+        .map(|line| line.trim_start_matches('\u{feff}').trim())
+        .filter(|line| !line.is_empty())
+    {
+        let cells = cells(line);
+        let cells: Vec<&str> = cells.iter().map(|cell| cell.trim()).collect();
+        let entry = match (cells.as_slice(), groups) {
+            ([topic, partition, offset], [group]) => {
+                Some((group.as_str(), *topic, partition, offset))
+            }
+            ([group, topic, partition, offset], _) => Some((*group, *topic, partition, offset)),
+            _ => None,
+        };
+        let entry = entry.and_then(|(group, topic, partition, offset)| {
+            let partition = TopicPartition::new(topic, partition.parse().ok()?);
+            Some((group, partition, offset.parse().ok()?))
+        });
+        let (group, partition, offset) = entry.ok_or_else(|| {
+            ToolExit::failed(format!(
+                "{file}: invalid line {line}; expected topic,partition,offset"
+            ))
+        })?;
+        plan.entry(group.to_owned())
+            .or_default()
+            .insert(partition, offset);
+    }
+    Ok(plan)
+}
+
+/// The offsets of a group after the reset.
+pub async fn wanted(
+    client: &Client,
+    committed: &BTreeMap<TopicPartition, i64>,
+    topics: &BTreeMap<String, Vec<i32>>,
+    target: &Target,
+) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
+    let mut wanted = BTreeMap::new();
+    let read: BTreeSet<String> = committed.keys().map(|key| key.topic.to_string()).collect();
+    let of_all: BTreeMap<String, Vec<i32>> =
+        read.into_iter().map(|topic| (topic, Vec::new())).collect();
+    let is_all = topics.is_empty();
+    let topics = if is_all { &of_all } else { topics };
+    for (topic, partitions) in topics {
+        let range = Range {
+            from: match target {
+                Target::At(moment) => *moment,
+                Target::Current | Target::ShiftBy(_) => Moment::End,
+            },
+            to: Some(Moment::End),
+            partitions: partitions.clone(),
+            committed: false,
+        };
+        let found = client.positions(&[topic.as_str()], &range).await?;
+        let starts = Range {
+            from: Moment::Start,
+            ..range
+        };
+        let starts = client.positions(&[topic.as_str()], &starts).await?;
+        for (partition, position) in found {
+            let before = committed.get(&partition).copied();
+            if is_all && before.is_none() {
+                continue;
+            }
+            let start = starts.get(&partition).map_or(0, |start| start.next);
+            let offset = match (target, before) {
+                (Target::At(_), _) | (Target::Current, None) => position.next,
+                (Target::Current, Some(before)) => before,
+                (Target::ShiftBy(by), Some(before)) => before
+                    .saturating_add(*by)
+                    .clamp(start, position.until.max(start)),
+                (Target::ShiftBy(_), None) => {
+                    return Err(ToolExit::usage(format!(
+                        "Cannot shift offset for partition {partition} since there is no current committed offset"
+                    )));
+                }
+            };
+            if matches!(target, Target::At(Moment::Time(_))) && offset == position.until {
+                println_line(&format!(
+                    "\nWarn: Partition {} from topic {topic} is empty. Falling back to latest known offset.",
+                    partition.partition
+                ));
+            }
+            wanted.insert(partition, offset);
+        }
+    }
+    Ok(wanted)
+}
+
+pub type Plan<'a> = BTreeMap<&'a str, BTreeMap<TopicPartition, i64>>;
+
+pub fn planned(plan: &Plan<'_>) -> String {
+    let name = width(15, plan.keys().copied());
+    let topics = plan.values().flat_map(BTreeMap::keys);
+    let topic = width(15, topics.map(|partition| &*partition.topic));
+    let line = |a: &str, b: &str, c: &str, d: &str| format!("\n{a:name$} {b:topic$} {c:10} {d}");
+    let mut text = match plan.is_empty() {
+        true => String::new(),
+        false => line("GROUP", "TOPIC", "PARTITION", "NEW-OFFSET"),
+    };
+    for (group, offsets) in plan {
+        for (TopicPartition { topic, partition }, offset) in offsets {
+            text += &line(group, topic, &partition.0.to_string(), &offset.to_string());
+        }
+    }
+    text + "\n"
+}
+
+/// Formats the plan as CSV. The group column is omitted if there is only one group.
+pub fn exported(plan: &Plan<'_>) -> String {
+    let mut text = String::new();
+    for (group, offsets) in plan {
+        let group = if plan.len() > 1 {
+            format!("{},", cell(group))
+        } else {
+            String::new()
+        };
+        for (TopicPartition { topic, partition }, offset) in offsets {
+            text += &format!("{group}{},{},{offset}\n", cell(topic), partition.0);
+        }
+    }
+    text + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected output is that of Kafka's tool.
+    #[test]
+    fn a_plan_is_shown_as_by_kafka() {
+        let plan = BTreeMap::from([("g", BTreeMap::from([(TopicPartition::new("b_c", 0), 0)]))]);
+        assert_eq!(
+            planned(&plan),
+            "\nGROUP           TOPIC           PARTITION  NEW-OFFSET\ng               b_c             0          0\n"
+        );
+        assert_eq!(exported(&plan), "b_c,0,0\n\n");
+    }
+}
