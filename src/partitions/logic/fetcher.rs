@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::fetch_session::{FINAL_EPOCH, INITIAL_EPOCH};
+use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::{Tick, Timers};
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 
@@ -24,9 +25,7 @@ pub struct Position {
     pub leader_epoch: LeaderEpoch,
 }
 
-/// The initial and maximum backoff after an error.
-const FIRST_BACKOFF_MS: i64 = 10;
-const MAX_BACKOFF_MS: i64 = 1_000;
+const BACKOFF: Backoff = Backoff::new(10, 1_000);
 
 #[derive(Debug, Default)]
 struct PartitionFetchState {
@@ -151,9 +150,9 @@ impl Fetcher {
             self.changed.insert(partition);
             return;
         }
-        let rest = FIRST_BACKOFF_MS << followed.refusals.min(16);
+        let delay_ms = BACKOFF.delay_ms(followed.refusals);
         followed.refusals += 1;
-        self.hold_back(partition, now.plus_ms(rest.min(MAX_BACKOFF_MS)));
+        self.hold_back(partition, now.plus_ms(delay_ms));
     }
 
     /// Records the leader's high watermark.

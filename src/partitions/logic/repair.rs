@@ -4,6 +4,7 @@
 //! replica outside the ISR does not join. None of this happens if the other replicas have the same damage, because the partition would become
 //! unavailable without any benefit.
 
+use dohle_base::backoff::Backoff;
 use dohle_base::shortfall::Shortfall;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset};
@@ -162,7 +163,7 @@ impl Repair {
             RepairStatus::NoCopy => LONGEST_HOPELESS_RETRY_MS,
             _ => LONGEST_RETRY_MS,
         };
-        self.retry_ms = (self.retry_ms * 2).min(longest);
+        self.retry_ms = Backoff::new(self.retry_ms, longest).delay_ms(1);
     }
 
     fn may_have_intact_copy(&self, node: NodeId) -> bool {

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use crate::PartitionKey;
 use crate::object::Entry;
 use crate::pointer::{ObjectId, Pointer};
+use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
 /// A busy broker becomes quiet if its average rate over this period is too low.
 const QUIET_AFTER_MS: u64 = 5_000;
 const BUSY_AFTER_MS: u64 = 1_000;
-const FIRST_BACKOFF_MS: u64 = 500;
-const MAX_BACKOFF_MS: u64 = 30_000;
+const BACKOFF: Backoff = Backoff::new(500, 30_000);
 
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
@@ -78,9 +78,9 @@ struct Transfer {
 
 /// A broker whose last transfer failed.
 #[derive(Debug)]
-struct Backoff {
-    since: Tick,
-    delay_ms: u64,
+struct Suspension {
+    until: Tick,
+    retries: u32,
 }
 
 #[derive(Debug)]
@@ -91,7 +91,7 @@ pub struct Uploader {
     open: Option<Open>,
     last_upload: Tick,
     transfers: BTreeMap<ObjectId, Transfer>,
-    backoffs: BTreeMap<NodeId, Backoff>,
+    backoffs: BTreeMap<NodeId, Suspension>,
     is_busy: bool,
     /// The start of the current period of the rate, and the bytes since then.
     period: (Tick, u64),
@@ -132,7 +132,7 @@ impl Uploader {
         let is_usable = |node: &NodeId| {
             self.backoffs
                 .get(node)
-                .is_none_or(|backoff| now.0 >= backoff.since.0 + backoff.delay_ms)
+                .is_none_or(|backoff| now.0 >= backoff.until.0)
         };
         let replicas: Vec<NodeId> = isr.iter().copied().filter(is_usable).collect();
         match replicas.len() > 1 && replicas.contains(&self.me) {
@@ -311,21 +311,15 @@ impl Uploader {
             self.backoffs.remove(node);
         }
         for node in &failed {
-            let delay_ms = match self.backoffs.get(node) {
+            let retries = match self.backoffs.get(node) {
                 // The transfers that were already running count as one failure.
-                Some(backoff) if transfer.started.0 < backoff.since.0 + backoff.delay_ms => {
-                    continue;
-                }
-                Some(backoff) => (backoff.delay_ms * 4).min(MAX_BACKOFF_MS),
-                None => FIRST_BACKOFF_MS,
+                Some(backoff) if transfer.started.0 < backoff.until.0 => continue,
+                // Each failure quadruples the delay.
+                Some(backoff) => backoff.retries.saturating_add(2),
+                None => 0,
             };
-            self.backoffs.insert(
-                *node,
-                Backoff {
-                    since: now,
-                    delay_ms,
-                },
-            );
+            let until = now.plus_ms(BACKOFF.delay_ms(retries));
+            self.backoffs.insert(*node, Suspension { until, retries });
         }
         self.actions
             .push(Action::Settle(id, transfer.holders.clone()));
