@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use dohle_audit_events::Actor;
+use dohle_base::backoff::Backoff;
 use dohle_base::config::declared_topics::{self, DeclaredTopic};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{Command, CreateTopics, Reply};
@@ -14,8 +15,7 @@ use dohle_node::Node;
 use dohle_node::clients::audit_trail;
 use dohle_node::monitoring::readiness::Readiness;
 
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const SLOWEST_RETRY: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::new(100, 2_000);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Pending {
@@ -57,10 +57,10 @@ pub(crate) async fn start(
 }
 
 async fn retry(node: &Node, readiness: &Readiness, mut pending: Vec<Pending>) {
-    let mut delay = FIRST_RETRY;
+    let mut retries: u32 = 0;
     while !pending.is_empty() {
-        tokio::time::sleep(delay).await;
-        delay = SLOWEST_RETRY.min(delay * 2);
+        tokio::time::sleep(BACKOFF.delay(retries)).await;
+        retries = retries.saturating_add(1);
         pending = attempt_all(node, pending).await;
         readiness.wait_for_topics(!pending.is_empty() && is_single_broker(node));
     }

@@ -21,6 +21,7 @@ use crate::security::{self, Certificates, SecurityError};
 use crate::stop::join_listeners;
 use dohle_api::advertised_listener;
 use dohle_api::cluster::controller_port;
+use dohle_base::backoff::Backoff;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
 use dohle_base::metrics::{Collect as _, Samples};
 use dohle_host::listen::{listen, resolve};
@@ -31,8 +32,8 @@ use dohle_node::Node;
 use dohle_partition_driver::storage::descriptor_budget::FileShares;
 use dohle_service::{Context, Service, Stop};
 
-/// The initial and maximum backoff for retrying a listener that failed to open.
-const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
+/// The backoff for retrying a listener that failed to open.
+const BACKOFF: Backoff = Backoff::new(50, 5_000);
 
 /// A listener whose socket is bound.
 pub(crate) struct Open {
@@ -369,7 +370,7 @@ impl Listeners {
         self.serve_tools(shutdown.clone());
         let in_process = dohle_net::in_process::serve(Arc::clone(&self.node), shutdown.clone());
         self.tasks.spawn(in_process);
-        let mut pause = RETRY.0;
+        let mut retries: u32 = 0;
         loop {
             let is_settled = tokio::select! {
                 is_settled = self.follow_options() => is_settled,
@@ -378,15 +379,15 @@ impl Listeners {
             let retry = async {
                 match is_settled {
                     true => std::future::pending().await,
-                    false => tokio::time::sleep(pause).await,
+                    false => tokio::time::sleep(BACKOFF.delay(retries)).await,
                 }
             };
             tokio::select! {
                 changed = options.changed() => match changed {
-                    Ok(()) => pause = RETRY.0,
+                    Ok(()) => retries = 0,
                     Err(_) => break,
                 },
-                () = retry => pause = (pause * 2).min(RETRY.1),
+                () = retry => retries = retries.saturating_add(1),
                 _ = shutdown.changed() => break,
             }
         }
