@@ -1,19 +1,14 @@
 //! `kafka-transactions`: lists and describes transactions and producers, and finds and aborts hanging transactions.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
-use dohle_client::{Client, ClientError, Refusal, To};
+use dohle_client::hanging_transactions::{self, Marker};
+use dohle_client::{Client, ClientError, Refusal};
 use dohle_command::admin::partitions_of;
 use dohle_command::terminal::print_text;
-use dohle_protocol::messages::describe_producers_response::ProducerState;
-use dohle_protocol::messages::write_txn_markers_request::{
-    WritableTxnMarker, WritableTxnMarkerTopic,
-};
-use dohle_protocol::messages::{
-    ListTransactionsRequest, ProducerId, StrBytes, TopicName, WriteTxnMarkersRequest,
-};
+use dohle_protocol::messages::{ListTransactionsRequest, StrBytes};
 use jiff::Timestamp;
 
 use super::flags::{Arity, ToolArgs};
@@ -208,13 +203,6 @@ async fn describe_producers(client: &Client, args: &ToolArgs) -> Result<(), Tool
     Ok(())
 }
 
-/// The producer and epochs of the marker that ends a transaction.
-struct Marker {
-    producer: i64,
-    epoch: i16,
-    coordinator_epoch: i32,
-}
-
 async fn marker(
     client: &Client,
     args: &ToolArgs,
@@ -238,11 +226,7 @@ async fn marker(
                     "Could not find any open transactions starting at offset {start} on partition {partition}"
                 ))
             })?;
-            Ok(Marker {
-                producer: state.producer_id.0,
-                epoch: i16::try_from(state.producer_epoch).unwrap_or(i16::MAX),
-                coordinator_epoch: state.coordinator_epoch.max(0),
-            })
+            Ok(Marker::of(&state))
         }
         (None, Some(producer)) => {
             let missing =
@@ -266,34 +250,13 @@ async fn marker(
 
 async fn abort(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     let partition = partition(args)?;
+    let marker = marker(client, args, &partition).await?;
     let Marker {
         producer,
         epoch,
         coordinator_epoch,
-    } = marker(client, args, &partition).await?;
-    let leaders = client.leaders_of([&partition].into_iter()).await?;
-    let leader = leaders.get(&partition).copied().unwrap_or(-1);
-    let topic = WritableTxnMarkerTopic {
-        name: TopicName(text(&partition.topic)),
-        partition_indexes: vec![partition.partition.0],
-        ..WritableTxnMarkerTopic::default()
-    };
-    let marker = WritableTxnMarker {
-        producer_id: ProducerId(producer),
-        producer_epoch: epoch,
-        transaction_result: false,
-        topics: vec![topic],
-        coordinator_epoch,
-        ..WritableTxnMarker::default()
-    };
-    let request = WriteTxnMarkersRequest {
-        markers: vec![marker],
-        ..WriteTxnMarkersRequest::default()
-    };
-    let response = client.call(To::Broker(leader), &request).await?;
-    let topics = response.markers.iter().flat_map(|marker| &marker.topics);
-    let mut partitions = topics.flat_map(|topic| &topic.partitions);
-    match partitions.find_map(|partition| Refusal::of(partition.error_code, None)) {
+    } = marker;
+    match hanging_transactions::abort(client, &partition, marker).await? {
         None => Ok(()),
         Some(refusal) => {
             let what = format!(
@@ -352,42 +315,11 @@ async fn find_hanging(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> 
     }
     let timeout: i64 = args.number("max-transaction-timeout")?.unwrap_or(15);
     let partitions = searched(client, args).await?;
-    let found = client
-        .producers(&partitions, args.number("broker-id")?)
-        .await?;
+    let broker = args.number("broker-id")?;
     let now = Timestamp::now().as_millisecond();
-    let mut open = Vec::new();
-    for (partition, states) in found {
-        for state in states {
-            let lasts = now - state.last_timestamp;
-            if state.current_txn_start_offset >= 0 && lasts > timeout.saturating_mul(MINUTE_MS) {
-                open.push((partition.clone(), state));
-            }
-        }
-    }
-    let mut awaited: BTreeMap<i64, Vec<String>> = BTreeMap::new();
-    if !open.is_empty() {
-        let ids = open
-            .iter()
-            .map(|(_, state)| ProducerId(state.producer_id.0));
-        let request = ListTransactionsRequest::default()
-            .with_duration_filter(-1)
-            .with_producer_id_filters(ids.collect());
-        for (_, state) in client.transactions(&request).await? {
-            // Skip transactional ids that have disappeared since the listing.
-            if let Ok((_, state)) = client.transaction(state.transactional_id.as_str()).await {
-                awaited.insert(state.producer_id.0, partitions_of(&state));
-            }
-        }
-    }
-    let is_awaited = |partition: &TopicPartition, state: &ProducerState| {
-        let partitions = awaited.get(&state.producer_id.0);
-        partitions.is_some_and(|partitions| partitions.contains(&partition.to_string()))
-    };
-    let hanging = open
-        .iter()
-        .filter(|(partition, state)| !is_awaited(partition, state));
-    let rows = hanging.map(|(partition, state)| {
+    let before_ms = now.saturating_sub(timeout.saturating_mul(MINUTE_MS));
+    let hanging = hanging_transactions::find(client, &partitions, broker, before_ms).await?;
+    let rows = hanging.iter().map(|(partition, state)| {
         vec![
             partition.topic.to_string(),
             partition.partition.to_string(),

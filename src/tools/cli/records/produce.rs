@@ -253,11 +253,11 @@ fn placement_warning(
     topic: &str,
     record: &OwnedRecord,
 ) -> Option<String> {
-    if record.key.is_none() || record.partition.is_some() {
+    let (Some(key), None) = (&record.key, record.partition) else {
         return None;
-    }
-    let warning = placement.warning(topic, record.value.is_none())?;
-    Some(match placement.detected() {
+    };
+    let warning = placement.warning_for(topic, key, record.value.is_none())?;
+    Some(match placement.detected_for(key) {
         Some(other) => format!(
             "warning: {warning}. Write the records again with --partitioner {}",
             other.name()
