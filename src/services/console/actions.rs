@@ -16,6 +16,7 @@ mod buttons;
 mod copy;
 mod forms;
 mod groups;
+mod hanging;
 mod offset_copy;
 mod offset_removal;
 mod options;
@@ -46,8 +47,8 @@ use crate::state::ConsoleState;
 use action::Action;
 pub(crate) use buttons::{
     access_buttons, acl_buttons, balance_button, broker_buttons, copy_button, group_buttons,
-    group_list_buttons, quota_buttons, schema_list_buttons, service_button, subject_buttons,
-    topic_buttons, topic_list_buttons, transaction_button, user_buttons,
+    group_list_buttons, hanging_finder, quota_buttons, schema_list_buttons, service_button,
+    subject_buttons, topic_buttons, topic_list_buttons, transaction_button, user_buttons,
 };
 use dohle_pages::fields::Fields;
 use dohle_pages::response::{PageError, Params};
@@ -149,6 +150,7 @@ async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         Action::RegisterSchema | Action::SetCompatibility | Action::DeleteSchema => {
             Box::pin(schemas::page(form)).await
         }
+        Action::AbortHanging => hanging::page(form).await,
         Action::AbortTransaction => transactions::page(form).await,
         Action::CreateGroup | Action::CopyOffsets => Ok(offset_copy::page(form).await),
         Action::ConfigureGroup | Action::ConfigureBroker => Box::pin(options::page(form)).await,

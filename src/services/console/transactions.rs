@@ -8,7 +8,7 @@ use axum::{Extension, Router};
 use futures_util::future::join_all;
 use maud::{Markup, html};
 
-use crate::actions::transaction_button;
+use crate::actions::{hanging_finder, transaction_button};
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
@@ -156,6 +156,7 @@ async fn list(viewer: &Viewer, find: &str) -> Result<Markup, PageError> {
             } } }
         } } }
         @if count > MAX_LISTED { p.quiet { "Showing " (MAX_LISTED) " of " (grouped(count)) " ids. Search to find the others." } }
+        (hanging_finder(viewer))
     };
     Ok(page(viewer, Section::Transactions, "Transactions", body))
 }

@@ -54,6 +54,7 @@ actions! {
     SetCompatibility "set-compatibility" "Set compatibility" Schemas;
     DeleteSchema "delete-schema" "Delete versions" Schemas;
     AbortTransaction "abort-transaction" "Abort transaction" Transactions;
+    AbortHanging "abort-hanging" "Abort hanging transactions" Transactions;
     CreateGroup "create-group" "Create group" Groups;
     CopyOffsets "copy-offsets" "Copy offsets" Groups;
     ConfigureGroup "configure-group" "Change options" Groups;
@@ -118,6 +119,7 @@ impl Action {
                 | Self::DeleteOffsets
                 | Self::TrimTopic
                 | Self::DeleteSchema
+                | Self::AbortHanging
                 | Self::AbortTransaction
                 | Self::DeleteTopic
                 | Self::DeleteGroup
@@ -153,6 +155,7 @@ impl Action {
             Self::RegisterSchema => "The schema was registered under subject NAME.",
             Self::SetCompatibility => "The compatibility level of subject NAME was set.",
             Self::DeleteSchema => "The versions of subject NAME were deleted.",
+            Self::AbortHanging => "The hanging transactions of topic NAME were aborted.",
             Self::AbortTransaction => "The transaction of NAME was aborted.",
             Self::CreateGroup => "Group NAME was created.",
             Self::CopyOffsets => "The offsets were copied to group NAME.",

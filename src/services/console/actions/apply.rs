@@ -8,14 +8,15 @@ use axum::http::StatusCode;
 use super::action::Action;
 use super::forms::Form;
 use super::{
-    acls, audit, brokers, bulk, copy, groups, offset_copy, offset_removal, options, permissions,
-    quotas, replicas, schemas, services, topic_options, topic_removal, topics, transactions, trim,
-    users,
+    acls, audit, brokers, bulk, copy, groups, hanging, offset_copy, offset_removal, options,
+    permissions, quotas, replicas, schemas, services, topic_options, topic_removal, topics,
+    transactions, trim, users,
 };
 use crate::admission::viewer::Viewer;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::delete_records::delete_before;
+use dohle_client::hanging_transactions::OpenTransaction;
 use dohle_client::reassignments::Assignments;
 use dohle_client::{Client, ClientError, Committed, Reads};
 use dohle_controller::command::{ApiError, Command, Paid, Reply};
@@ -53,6 +54,7 @@ pub(super) enum Effect {
     /// The same for a group or a broker.
     Options(Vec<(String, Option<String>)>),
     Registry(dohle_registry::ChangeRequest),
+    AbortHanging(Vec<OpenTransaction>),
     AbortTransaction(Box<TransactionState>),
     /// The new start offsets.
     DeleteRecords(BTreeMap<TopicPartition, i64>),
@@ -154,6 +156,7 @@ async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
         Action::RegisterSchema | Action::SetCompatibility | Action::DeleteSchema => {
             Box::pin(schemas::prepare(form)).await
         }
+        Action::AbortHanging => hanging::prepare(form).await,
         Action::AbortTransaction => transactions::prepare(form).await,
         Action::ConfigureGroup | Action::ConfigureBroker => options::prepare(form),
         Action::ResetOffsets | Action::CreateGroup => groups::prepare_reset(form).await,
@@ -255,6 +258,7 @@ async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageE
         Effect::TopicOptions(options) => topic_options::alter(&client, name, &options, false).await,
         Effect::Options(edits) => options::alter(form, &edits, false).await,
         Effect::Registry(request) => Box::pin(schemas::execute(form, request)).await,
+        Effect::AbortHanging(found) => hanging::execute(form, &found).await,
         Effect::AbortTransaction(open) => transactions::execute(form, &open).await,
         Effect::DeleteRecords(offsets) => delete_records(&client, &offsets).await,
         Effect::GroupOffsets(Reads::Partitions, offsets) => {

@@ -207,6 +207,7 @@ fn resource_type(action: Action) -> &'static str {
         | Action::CancelReassignment
         | Action::ConfigureTopics
         | Action::EmptyTopics
+        | Action::AbortHanging
         | Action::DeleteTopics => "TOPIC",
         Action::ResetOffsets
         | Action::DeleteGroup

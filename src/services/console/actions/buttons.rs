@@ -103,6 +103,17 @@ pub(crate) fn subject_buttons(viewer: &Viewer, subject: &str, level: &str) -> Ma
     } }
 }
 
+pub(crate) fn hanging_finder(viewer: &Viewer) -> Markup {
+    html! { @if is_offered(viewer, Action::AbortHanging, "") {
+        h2 { "Hanging transactions" }
+        p.quiet { "A transaction that is open in a partition, but not at its coordinator, never times out and is not listed above." }
+        form.finder action=(Action::AbortHanging.path()) {
+            input type="search" name="name" placeholder="Topic" aria-label="Topic" required;
+            button { "Check topic" }
+        }
+    } }
+}
+
 pub(crate) fn transaction_button(viewer: &Viewer, id: &str) -> Markup {
     button(viewer, Action::AbortTransaction, "Abort", id, &[])
 }

@@ -67,6 +67,7 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
             .forbids(operation, ResourceType::Topic, name.trim())
     };
     let is_protected = match action {
+        Action::AbortHanging => forbids(Operation::Write),
         Action::CreateTopic => forbids(Operation::Create),
         Action::DeleteTopic => forbids(Operation::Delete),
         _ => false,
@@ -87,6 +88,16 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
         | Action::DeleteTopic => authorize_topic(viewer, node, action, name),
         Action::RegisterSchema | Action::SetCompatibility | Action::DeleteSchema => {
             authorize_subject(viewer, node, action, name)
+        }
+        Action::AbortHanging if name.is_empty() => alter_cluster(),
+        Action::AbortHanging => {
+            require_topic(viewer.state(), viewer, name)?;
+            require(viewer.may_read(name), "Read on the topic")?;
+            alter_cluster()?;
+            let image = node.metadata();
+            let is_mirrored = image.topic(name).is_some_and(|topic| topic.is_mirrored());
+            let reason = "a mirror topic follows its source cluster; abort the transaction there";
+            disable_if(is_mirrored, reason)
         }
         Action::AbortTransaction => authorize_abort(viewer, name),
         Action::ConfigureGroup => {

@@ -24,7 +24,7 @@ async fn find_open(form: Form<'_>) -> Result<(TransactionState, String), PageErr
     let name = state.transaction_state.as_str();
     if name != ONGOING {
         return Err(PageError::Conflict(format!(
-            "transactional id {id} has no open transaction: its state is {name}"
+            "transactional id {id} has no open transaction: its state is {name}. If consumers are still blocked, check their topic under Hanging transactions on the Transactions page"
         )));
     }
     let version = version_of(&(

@@ -66,6 +66,9 @@ struct Rights {
     /// The ACLs that apply to the searched name without containing it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     applying_acls: Vec<Rule>,
+    /// The ACLs of `Group:` principals, if the search can name a user. Only the user's token shows which of them apply.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    user_group_acls: Vec<Rule>,
     /// Whether more ACLs match than are shown.
     is_cut: bool,
     users: Vec<User>,
@@ -122,7 +125,10 @@ fn filters(text: &str, is_topic: bool) -> Vec<AclFilter> {
         Some(("group", name)) => (ResourceType::Group, name),
         Some(("transactional-id", name)) => (ResourceType::TransactionalId, name),
         _ if is_topic => (ResourceType::Topic, text),
-        _ if text.starts_with("User:") || text.starts_with("Group:") => return vec![all_users],
+        _ if text.starts_with("User:") => return vec![all_users],
+        _ if text.starts_with("Group:") => {
+            return vec![all_users, filter(None, None, Some("Group:*"))];
+        }
         _ => return vec![filter(None, Some(text), None), all_users],
     };
     vec![filter(Some(resource), Some(name), None)]
@@ -137,10 +143,19 @@ fn rights(security: &SecurityImage, find: &NameSearch, is_topic: bool) -> Rights
         .filter(|rule| fits(&rule.principal) || fits(&rule.name))
         .collect();
     let mut applying = BTreeSet::new();
+    let mut is_user = false;
     for filter in filters(&find.text, is_topic) {
+        is_user |= filter.principal.is_some() && !find.text.starts_with("Group:");
         applying.extend(security.acls().matching(&filter).into_iter().map(rule));
     }
     applying.retain(|rule| !rules.contains(rule));
+    let of_groups: BTreeSet<Rule> = security
+        .acls()
+        .iter()
+        .filter(|acl| is_user && acl.principal.starts_with("Group:"))
+        .map(rule)
+        .filter(|rule| !rules.contains(rule) && !applying.contains(rule))
+        .collect();
     let mut users: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (user, mechanism, _) in security.scram_users().filter(|(user, ..)| fits(user)) {
         users
@@ -157,7 +172,8 @@ fn rights(security: &SecurityImage, find: &NameSearch, is_topic: bool) -> Rights
             .collect(),
     });
     Rights {
-        is_cut: rules.len().max(applying.len()) > MOST,
+        is_cut: rules.len().max(applying.len()).max(of_groups.len()) > MOST,
+        user_group_acls: of_groups.into_iter().take(MOST).collect(),
         applying_acls: applying.into_iter().take(MOST).collect(),
         acls: rules.into_iter().take(MOST).collect(),
         users: users
@@ -240,10 +256,14 @@ fn template(viewer: &Viewer, found: &Rights, words: &str, is_on: bool) -> Markup
         (finder("User, topic or group", words))
         h2 { "ACLs" }
         @if !found.acls.is_empty() { (acl_table(viewer, &found.acls)) }
-        @else if found.applying_acls.is_empty() { (empty("No ACLs found.", "On the command line: dohle acls allow User:NAME read topic/NAME")) }
+        @else if found.applying_acls.is_empty() && found.user_group_acls.is_empty() { (empty("No ACLs found.", "On the command line: dohle acls allow User:NAME read topic/NAME")) }
         @if !found.applying_acls.is_empty() {
             p { "These ACLs " @if !found.acls.is_empty() { "also " } "apply to " code { (words) } ":" }
             (acl_table(viewer, &found.applying_acls))
+        }
+        @if !found.user_group_acls.is_empty() {
+            p { "These ACLs apply to a user whose OAuth token lists the group:" }
+            (acl_table(viewer, &found.user_group_acls))
         }
         (omissions(viewer, words))
         @if !words.is_empty() { p.quiet {

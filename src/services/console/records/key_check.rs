@@ -34,7 +34,7 @@ pub(crate) async fn for_form(
         return Ok(None);
     };
     let found = placement(viewer, topic).await;
-    let Some(warning) = found.warning(topic, record.value.is_none()) else {
+    let Some(warning) = found.warning_for(topic, key, record.value.is_none()) else {
         return Ok(None);
     };
     let image = viewer.state().node()?.metadata();
@@ -43,7 +43,7 @@ pub(crate) async fn for_form(
         .map_or(1, |topic| topic.partition_count());
     let count = i32::try_from(count).unwrap_or(i32::MAX);
     let proposed = found
-        .detected()
+        .detected_for(key)
         .map(|partitioner| partitioner.partition(key, count));
     let next = match proposed {
         Some(partition) => format!(
