@@ -64,6 +64,13 @@ pub async fn soon<T>(
         .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
 }
 
+/// Requests the report with this DescribeCluster tag. `None` if the broker does not respond, or runs Apache Kafka or a release without the report.
+async fn query_report<T: DeserializeOwned>(client: &Client, to: To, tag: i32) -> Option<T> {
+    let request = DescribeClusterRequest::default().with_unknown_tagged_field(tag, Bytes::new());
+    let response = soon(client.call(to, &request)).await.ok()?;
+    serde_json::from_slice(response.unknown_tagged_fields.get(&tag)?).ok()
+}
+
 /// Asks one broker for its own diagnostics. `None` if the broker is not dohle, or does not allow this user.
 async fn query_diagnostics<T: DeserializeOwned>(
     client: &Client,

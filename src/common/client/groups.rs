@@ -22,6 +22,7 @@ use dohle_protocol::messages::{
     ConsumerGroupDescribeRequest, DeleteGroupsRequest, DescribeGroupsRequest,
     FindCoordinatorRequest, GroupId, ListGroupsRequest, OffsetCommitRequest, OffsetFetchRequest,
     StrBytes, StreamsGroupDescribeRequest, TopicName, streams_group_describe_response as streams,
+    text,
 };
 
 /// How long to wait for a coordinator that is loading or being elected.
@@ -74,10 +75,6 @@ pub struct Committed {
     /// The leader epoch of the last consumed record, or -1 if unknown.
     pub leader_epoch: i32,
     pub metadata: String,
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 fn group_id(name: &str) -> GroupId {

@@ -18,7 +18,7 @@ use dohle_protocol::messages::describe_share_group_offsets_request::DescribeShar
 use dohle_protocol::messages::share_group_describe_response::Member;
 use dohle_protocol::messages::{
     AlterShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, GroupId,
-    ShareGroupDescribeRequest, StrBytes, TopicName,
+    ShareGroupDescribeRequest, TopicName, text,
 };
 
 /// How a group's members divide the work.
@@ -40,10 +40,6 @@ pub struct SharePosition {
 }
 
 type Positions = BTreeMap<TopicPartition, SharePosition>;
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
 
 fn check(group: &str, code: i16, message: Option<&str>) -> Result<(), ClientError> {
     let refusal = Refusal::of(code, message);

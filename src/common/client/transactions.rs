@@ -15,7 +15,7 @@ use dohle_protocol::messages::describe_transactions_response::TransactionState a
 use dohle_protocol::messages::list_transactions_response::TransactionState as ListedTransaction;
 use dohle_protocol::messages::{
     DescribeProducersRequest, DescribeTransactionsRequest, FindCoordinatorRequest,
-    InitProducerIdRequest, ListTransactionsRequest, StrBytes, TopicName, TransactionalId,
+    InitProducerIdRequest, ListTransactionsRequest, TopicName, TransactionalId, text,
 };
 
 /// The coordinator type for transactions.
@@ -26,10 +26,6 @@ pub const ABORT_TAG: i32 = 9495;
 
 /// The active producers of each partition.
 pub type Producers = Vec<(TopicPartition, Vec<ProducerState>)>;
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
 
 /// Keeps the producer's own timeout, which the coordinator has accepted before.
 fn fencing_request(state: &DescribedTransaction) -> InitProducerIdRequest {

@@ -12,7 +12,7 @@ use dohle_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use dohle_protocol::messages::leave_group_request::MemberIdentity;
 use dohle_protocol::messages::{
     DescribeGroupsRequest, GroupId, JoinGroupRequest, LeaveGroupRequest,
-    ShareGroupHeartbeatRequest, StrBytes, StreamsGroupHeartbeatRequest,
+    ShareGroupHeartbeatRequest, StreamsGroupHeartbeatRequest, text,
 };
 
 use crate::control::Incomplete::{self, Pending};
@@ -136,10 +136,6 @@ impl Control {
             },
         )
     }
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 fn check_code(group: &Group, code: i16) -> Result<(), Incomplete> {

@@ -12,7 +12,7 @@ use dohle_protocol::messages::alter_user_scram_credentials_request::ScramCredent
 use dohle_protocol::messages::describe_client_quotas_request::ComponentData;
 use dohle_protocol::messages::describe_client_quotas_response::EntityData;
 use dohle_protocol::messages::{
-    AlterUserScramCredentialsRequest, DescribeClientQuotasRequest, StrBytes,
+    AlterUserScramCredentialsRequest, DescribeClientQuotasRequest, text,
 };
 use dohle_security::quota::QuotaKey;
 use dohle_security::scram::{MIN_ITERATIONS, ScramMechanism};
@@ -30,10 +30,6 @@ const KINDS: [(&str, &str, &str); 3] = [
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
-}
 
 fn kind_in_requests(kind: &str) -> &'static str {
     let found = KINDS.iter().find(|(known, ..)| *known == kind);

@@ -13,7 +13,7 @@ use dohle_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic, 
 use dohle_protocol::messages::share_fetch_response::PartitionData;
 use dohle_protocol::messages::{
     GroupId, ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest, StrBytes,
-    TopicName,
+    TopicName, text,
 };
 
 /// The epoch that leaves the group or closes a session.
@@ -44,10 +44,6 @@ pub struct ShareMember<'a> {
     /// The assigned partitions, by leader.
     by_leader: BTreeMap<i32, BTreeSet<i32>>,
     sessions: BTreeMap<i32, Session>,
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 impl<'a> ShareMember<'a> {

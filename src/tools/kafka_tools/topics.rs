@@ -18,8 +18,7 @@ use dohle_protocol::messages::create_topics_request::{
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 use dohle_protocol::messages::describe_topic_partitions_response::DescribeTopicPartitionsResponsePartition as Partition;
 use dohle_protocol::messages::{
-    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, StrBytes,
-    TopicName,
+    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, TopicName, text,
 };
 
 use super::flags::{Arity, ToolArgs};
@@ -154,10 +153,6 @@ fn check(args: &ToolArgs, action: &str) -> Result<(), ToolExit> {
     REPORTS
         .iter()
         .try_for_each(|report| args.check_exclusive(report, &["topics-with-overrides"]))
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 /// Fails with the broker's error message, or with the error's name if there is no message.

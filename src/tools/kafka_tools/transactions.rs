@@ -8,7 +8,7 @@ use dohle_client::hanging_transactions::{self, Marker};
 use dohle_client::{Client, ClientError, Refusal};
 use dohle_command::admin::partitions_of;
 use dohle_command::terminal::print_text;
-use dohle_protocol::messages::{ListTransactionsRequest, StrBytes};
+use dohle_protocol::messages::{ListTransactionsRequest, text};
 use jiff::Timestamp;
 
 use super::flags::{Arity, ToolArgs};
@@ -74,10 +74,6 @@ fn failed(what: String, reason: &str) -> ToolExit {
     ToolExit::failed(format!(
         "{what}: {reason}. Enable debug logging for additional detail."
     ))
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 async fn list(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {

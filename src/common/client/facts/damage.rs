@@ -1,16 +1,14 @@
 //! Asks brokers for their damaged replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 
-use super::soon;
+use super::query_report;
 use crate::{Client, To};
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::damage::{DamagedReplica, TAG};
 use dohle_explain::partition::PartitionFacts;
-use dohle_protocol::messages::DescribeClusterRequest;
 
 pub async fn damage_on_brokers(client: &Client, brokers: &[BrokerFacts]) -> Vec<DamagedReplica> {
     let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
@@ -43,15 +41,12 @@ pub async fn damage_in_partitions(
 
 fn query_brokers(client: &Client, brokers: BTreeSet<i32>) -> BoxFuture<'_, Vec<DamagedReplica>> {
     Box::pin(async move {
-        let responses = join_all(brokers.into_iter().map(|id| query_broker(client, id))).await;
+        let responses = join_all(
+            brokers
+                .into_iter()
+                .map(|id| query_report::<Vec<DamagedReplica>>(client, To::Broker(id), TAG)),
+        )
+        .await;
         responses.into_iter().flatten().flatten().collect()
     })
-}
-
-/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn query_broker(client: &Client, broker: i32) -> Option<Vec<DamagedReplica>> {
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.call(To::Broker(broker), &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

@@ -1,16 +1,12 @@
 //! Asks the brokers which clients use request versions that Apache Kafka 4.0 removed.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::soon;
+use super::query_report;
 use crate::{Client, To};
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::legacy_clients::{TAG, Usage, explain};
-use dohle_protocol::messages::DescribeClusterRequest;
 
 /// The finding for all clients, or for one client id.
 pub async fn legacy_clients(client: &Client, client_id: Option<&str>) -> Option<Finding> {
@@ -32,14 +28,10 @@ pub async fn legacy_clients_on(client: &Client, brokers: &[BrokerFacts]) -> Opti
 }
 
 async fn query_brokers(client: &Client, ids: Vec<i32>) -> Vec<Usage> {
-    let responses = join_all(ids.into_iter().map(|id| query_broker(client, id))).await;
+    let responses = join_all(
+        ids.into_iter()
+            .map(|id| query_report::<Vec<Usage>>(client, To::Broker(id), TAG)),
+    )
+    .await;
     responses.into_iter().flatten().flatten().collect()
-}
-
-/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn query_broker(client: &Client, broker: i32) -> Option<Vec<Usage>> {
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.call(To::Broker(broker), &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

@@ -1,18 +1,16 @@
 //! Asks the brokers for log directories that are below their minimum free space.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::query_report;
 use super::services::{Inquiry, Target};
-use super::soon;
 use crate::{Client, To};
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::disk::DirFacts;
 use dohle_explain::low_space::{LowSpace, TAG, explain};
-use dohle_protocol::messages::DescribeClusterRequest;
 
 /// Adds findings for log directories that are low on space. They come before the other findings, which low space often causes. Queries `brokers` and
 /// the brokers that appear in `dirs`.
@@ -27,7 +25,11 @@ pub async fn with_low_space(
     let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
     let mut ids: BTreeSet<i32> = alive.map(|facts| facts.id).collect();
     ids.extend(dirs.iter().map(|dir| dir.broker));
-    let responses = join_all(ids.iter().map(|id| query_broker(client, *id))).await;
+    let responses = join_all(
+        ids.iter()
+            .map(|id| query_report::<Vec<LowSpace>>(client, To::Broker(*id), TAG)),
+    )
+    .await;
     let (mut first, mut last) = (Vec::new(), Vec::new());
     for (id, response) in ids.into_iter().zip(responses) {
         for low in response.unwrap_or_default() {
@@ -47,12 +49,4 @@ pub async fn with_low_space(
         );
     }
     first.into_iter().chain(findings).chain(last).collect()
-}
-
-/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn query_broker(client: &Client, broker: i32) -> Option<Vec<LowSpace>> {
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.call(To::Broker(broker), &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

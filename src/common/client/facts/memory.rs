@@ -1,18 +1,14 @@
 //! Requests the brokers' memory reports.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 
-use super::soon;
+use super::query_report;
 use crate::{Client, ClientError, To};
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::capacity::correct_outages;
 use dohle_explain::client_state::IsVisible;
 use dohle_explain::memory::{Report, TAG, explain_all, unknown};
-use dohle_protocol::messages::DescribeClusterRequest;
 
 type Diagnosis = (Vec<Report>, Vec<Finding>);
 
@@ -56,7 +52,7 @@ pub fn with_memory<'a>(
 pub fn with_admin_only(client: &Client, mut findings: Vec<Finding>) -> BoxFuture<'_, Vec<Finding>> {
     Box::pin(async move {
         if !findings.is_empty()
-            && let Some(report) = query(client, To::Any).await
+            && let Some(report) = query_report::<Report>(client, To::Any, TAG).await
         {
             correct_outages(&report.admin_only_brokers, &mut findings);
         }
@@ -64,16 +60,9 @@ pub fn with_admin_only(client: &Client, mut findings: Vec<Finding>) -> BoxFuture
     })
 }
 
-async fn query(client: &Client, to: To) -> Option<Report> {
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.call(to, &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
-}
-
 async fn query_brokers(client: &Client, ids: Vec<i32>, is_visible: IsVisible<'_>) -> Vec<Report> {
     let requests = ids.into_iter().map(|id| async move {
-        let mut report = query(client, To::Broker(id)).await?;
+        let mut report = query_report::<Report>(client, To::Broker(id), TAG).await?;
         report.hide_names_unless(is_visible);
         Some(report)
     });

@@ -1,16 +1,12 @@
 //! Asks the brokers for log directories that hang or are very slow.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 
-use super::soon;
+use super::query_report;
 use crate::{Client, To};
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::stalled_disk::{StalledDisk, TAG, explain};
-use dohle_protocol::messages::DescribeClusterRequest;
 
 /// Adds findings for the stalled disks of these brokers. They come before the other findings, which a stalled disk often causes.
 pub fn with_stalled_disks<'a>(
@@ -22,19 +18,13 @@ pub fn with_stalled_disks<'a>(
         let alive = brokers.iter().filter(|facts| facts.state == State::Alive);
         let ids: Vec<i32> = alive.map(|facts| facts.id).collect();
         let requests = ids.into_iter().map(|id| async move {
-            let disks = query_broker(client, id).await.unwrap_or_default();
+            let disks = query_report::<Vec<StalledDisk>>(client, To::Broker(id), TAG)
+                .await
+                .unwrap_or_default();
             let found = disks.iter().map(|disk| explain(id, disk));
             found.collect::<Vec<_>>()
         });
         let stalled = join_all(requests).await.into_iter().flatten();
         stalled.chain(findings).collect()
     })
-}
-
-/// Returns `None` if the broker runs Apache Kafka or an earlier dohle release.
-async fn query_broker(client: &Client, broker: i32) -> Option<Vec<StalledDisk>> {
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-    let response = soon(client.call(To::Broker(broker), &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
 }

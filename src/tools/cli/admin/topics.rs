@@ -19,8 +19,7 @@ use dohle_protocol::messages::metadata_response::{
     MetadataResponsePartition, MetadataResponseTopic,
 };
 use dohle_protocol::messages::{
-    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, StrBytes,
-    TopicName,
+    BrokerId, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, TopicName, text,
 };
 use regex::Regex;
 use serde_json::{Value, json};
@@ -159,10 +158,6 @@ pub fn run(topics: Topics, cluster: &Cluster) -> Result<(), String> {
             cluster.run(async |client| alter(client, &topic, partitions, changes).await)
         }
     }
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 fn topic_name(name: &str) -> TopicName {
