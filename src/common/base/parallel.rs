@@ -13,6 +13,10 @@ pub fn for_each<T: Send>(items: Vec<T>, threads: usize, work: impl Fn(T) + Sync)
             work(item);
         }
     };
+    run_on_threads(threads, &run);
+}
+
+fn run_on_threads(threads: usize, run: &(dyn Fn() + Sync)) {
     std::thread::scope(|scope| {
         for _ in 1..threads {
             let _ = std::thread::Builder::new().spawn_scoped(scope, run);

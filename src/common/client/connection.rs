@@ -345,7 +345,8 @@ impl Connection {
     }
 
     /// Assigns the next correlation ID, so the request must be sent before another is encoded.
-    pub(crate) fn encode<R: Request>(
+    #[doc(hidden)]
+    pub fn encode<R: Request>(
         &mut self,
         request: &R,
         version: i16,
@@ -386,7 +387,8 @@ impl Connection {
     }
 
     /// Sends the request and returns the validated body of its response.
-    pub(crate) fn exchange(
+    #[doc(hidden)]
+    pub fn exchange(
         &mut self,
         request: EncodedRequest,
     ) -> BoxFuture<'_, Result<Bytes, ConnectionError>> {
@@ -479,7 +481,7 @@ fn response_body(
 }
 
 /// A request frame. Only encoding and decoding are generic over the request type; the I/O between them is compiled once.
-pub(crate) struct EncodedRequest {
+pub struct EncodedRequest {
     api: &'static schema::Api,
     version: i16,
     frame: BytesMut,
@@ -496,10 +498,7 @@ impl EncodedRequest {
     }
 }
 
-pub(crate) fn decode<R: Request>(
-    mut body: Bytes,
-    version: i16,
-) -> Result<R::Response, ConnectionError> {
+pub fn decode<R: Request>(mut body: Bytes, version: i16) -> Result<R::Response, ConnectionError> {
     R::Response::decode(&mut body, version).map_err(ConnectionError::message)
 }
 

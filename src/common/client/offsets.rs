@@ -84,24 +84,34 @@ impl Client {
         &self,
         partitions: impl Iterator<Item = &'a TopicPartition> + Clone,
     ) -> Result<BTreeMap<TopicPartition, i32>, ClientError> {
-        let mut topics: Vec<&str> = partitions.clone().map(|key| &*key.topic).collect();
-        topics.sort_unstable();
-        topics.dedup();
-        let wanted: BTreeSet<&TopicPartition> = partitions.collect();
-        let mut leaders = BTreeMap::new();
-        if topics.is_empty() {
-            return Ok(leaders);
-        }
-        for topic in self.metadata(Some(&topics), false).await?.topics {
-            let name = topic.name.as_ref().map_or("", |name| name.as_str());
-            for state in topic.partitions {
-                let partition = TopicPartition::new(name, state.partition_index);
-                if wanted.contains(&partition) {
-                    leaders.insert(partition, state.leader_id.0);
+        let partitions: Vec<&TopicPartition> = partitions.collect();
+        self.find_leaders(partitions).await
+    }
+
+    fn find_leaders<'a>(
+        &'a self,
+        partitions: Vec<&'a TopicPartition>,
+    ) -> BoxFuture<'a, Result<BTreeMap<TopicPartition, i32>, ClientError>> {
+        Box::pin(async move {
+            let mut topics: Vec<&str> = partitions.iter().map(|key| &*key.topic).collect();
+            topics.sort_unstable();
+            topics.dedup();
+            let wanted: BTreeSet<&TopicPartition> = partitions.iter().copied().collect();
+            let mut leaders = BTreeMap::new();
+            if topics.is_empty() {
+                return Ok(leaders);
+            }
+            for topic in self.metadata(Some(&topics), false).await?.topics {
+                let name = topic.name.as_ref().map_or("", |name| name.as_str());
+                for state in topic.partitions {
+                    let partition = TopicPartition::new(name, state.partition_index);
+                    if wanted.contains(&partition) {
+                        leaders.insert(partition, state.leader_id.0);
+                    }
                 }
             }
-        }
-        Ok(leaders)
+            Ok(leaders)
+        })
     }
 
     /// Queries the partitions' leaders concurrently. With `committed`, the end is the last stable offset.

@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use dohle_base::config::{BrokerConfig, SecurityProtocol as Protocol};
 use dohle_base::memory::Purpose;
 use dohle_base::types::NodeId;
-use dohle_client::connection::{Connection, Target};
+use dohle_client::connection::{Connection, EncodedRequest, Target, decode};
 use dohle_client::in_process::{Incoming, LocalBroker};
 use dohle_client::{Client, ClientOptions, Enter, Entering, Login, LoginError};
 use dohle_controller::image::{BrokerRegistration, MetadataImage};
@@ -30,12 +30,23 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 const LOG_IN_WITHIN: Duration = Duration::from_secs(30);
 
 /// An inter-broker request.
-pub trait InterBrokerRequest: Request {
+pub trait InterBrokerRequest: Request + Sync {
     /// The API version that brokers of the same release use.
     const VERSION: i16;
 }
 
 /// The newest version that identifies topics by name.
+/// A request of any type, so that the code that sends it is compiled once.
+pub(super) trait AnyRequest: Sync {
+    fn encode_for(&self, connection: &mut Connection) -> Result<EncodedRequest, ConnectionError>;
+}
+
+impl<R: InterBrokerRequest> AnyRequest for R {
+    fn encode_for(&self, connection: &mut Connection) -> Result<EncodedRequest, ConnectionError> {
+        connection.encode(self, R::VERSION)
+    }
+}
+
 impl InterBrokerRequest for dohle_protocol::messages::offset_fetch_request::OffsetFetchRequest {
     const VERSION: i16 = 9;
 }
@@ -255,7 +266,16 @@ impl BrokerConnection {
         &mut self,
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
-        self.0.call(request, R::VERSION).await
+        decode::<R>(self.exchange(request).await?, R::VERSION)
+    }
+
+    /// Returns the body of the response, validated but not decoded.
+    pub(super) async fn exchange(
+        &mut self,
+        request: &dyn AnyRequest,
+    ) -> Result<bytes::Bytes, ConnectionError> {
+        let request = request.encode_for(&mut self.0)?;
+        self.0.exchange(request).await
     }
 
     /// See [`Connection::call_pipelined`].

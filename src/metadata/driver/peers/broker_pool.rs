@@ -12,15 +12,19 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::broker_connection::{
-    BrokerConnection, Caller, ConnectionError, InterBrokerRequest, client_of_cluster, local_broker,
+    AnyRequest, BrokerConnection, Caller, ConnectionError, InterBrokerRequest, client_of_cluster,
+    local_broker,
 };
 use crate::Cluster;
 use dohle_base::types::NodeId;
 use dohle_client::Client;
+use dohle_client::connection::decode;
 use dohle_client::in_process::Incoming;
 use dohle_controller::request_target::{POLL_INTERVAL_MS, RequestTarget};
 
@@ -90,25 +94,37 @@ impl Cluster {
         to: NodeId,
         request: &R,
     ) -> Result<R::Response, ConnectionError> {
-        let timeout_ms = u64::try_from(self.config().request_timeout_ms).unwrap_or(0);
-        let answer = self.call_without_timeout(to, request);
-        let answer = tokio::time::timeout(Duration::from_millis(timeout_ms), answer);
-        let answer = self.while_live(to, answer).await;
-        let answer = answer.ok_or_else(|| io::Error::from(io::ErrorKind::HostUnreachable))?;
-        answer.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+        let (connection, body) = self.exchange(to, request).await?;
+        let response = decode::<R>(body, R::VERSION)?;
+        self.brokers.put(to, connection);
+        Ok(response)
     }
 
-    async fn call_without_timeout<R: InterBrokerRequest>(
+    fn exchange<'a>(
+        &'a self,
+        to: NodeId,
+        request: &'a dyn AnyRequest,
+    ) -> BoxFuture<'a, Result<(BrokerConnection, Bytes), ConnectionError>> {
+        Box::pin(async move {
+            let timeout_ms = u64::try_from(self.config().request_timeout_ms).unwrap_or(0);
+            let response = self.exchange_without_timeout(to, request);
+            let response = tokio::time::timeout(Duration::from_millis(timeout_ms), response);
+            let response = self.while_live(to, response).await;
+            let response =
+                response.ok_or_else(|| io::Error::from(io::ErrorKind::HostUnreachable))?;
+            response.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?
+        })
+    }
+
+    async fn exchange_without_timeout(
         &self,
         to: NodeId,
-        request: &R,
-    ) -> Result<R::Response, ConnectionError> {
+        request: &dyn AnyRequest,
+    ) -> Result<(BrokerConnection, Bytes), ConnectionError> {
         while let Some(mut connection) = self.brokers.take(to) {
-            match connection.call(request).await {
-                Ok(answer) => {
-                    self.brokers.put(to, connection);
-                    return Ok(answer);
-                }
+            let response = connection.exchange(request).await;
+            match response {
+                Ok(body) => return Ok((connection, body)),
                 // The connection closed while it was idle.
                 Err(ConnectionError::Io(_)) => {}
                 Err(error) => return Err(error),
@@ -117,9 +133,8 @@ impl Cluster {
         let mut connection = self
             .connect_broker(to, format!("broker-{}", self.id))
             .await?;
-        let answer = connection.call(request).await?;
-        self.brokers.put(to, connection);
-        Ok(answer)
+        let body = connection.exchange(request).await?;
+        Ok((connection, body))
     }
 
     /// Returns `None` if the broker is fenced or restarts before `work` ends.
@@ -129,23 +144,25 @@ impl Cluster {
     }
 
     /// Opens a connection outside the pool.
-    pub async fn connect_broker(
+    pub fn connect_broker(
         &self,
         to: NodeId,
         client: String,
-    ) -> Result<BrokerConnection, ConnectionError> {
-        let (image, config) = (self.metadata(), self.config());
-        let caller = Caller {
-            me: self.id,
-            config: &config,
-            keys: &self.own_keys,
-        };
-        if to == self.id {
-            let backlog = self.brokers.in_process.clone();
-            BrokerConnection::in_process(caller, client, &image, backlog).await
-        } else {
-            BrokerConnection::to(to, caller, client, &image).await
-        }
+    ) -> BoxFuture<'_, Result<BrokerConnection, ConnectionError>> {
+        Box::pin(async move {
+            let (image, config) = (self.metadata(), self.config());
+            let caller = Caller {
+                me: self.id,
+                config: &config,
+                keys: &self.own_keys,
+            };
+            if to == self.id {
+                let backlog = self.brokers.in_process.clone();
+                BrokerConnection::in_process(caller, client, &image, backlog).await
+            } else {
+                BrokerConnection::to(to, caller, client, &image).await
+            }
+        })
     }
 }
 
