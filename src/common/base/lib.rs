@@ -1,5 +1,6 @@
 //! The foundation of all other crates: identifiers, error codes, options, logging, metrics and file access.
 
+pub mod cold;
 pub mod config;
 pub mod disk;
 pub mod error;

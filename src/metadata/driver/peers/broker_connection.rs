@@ -35,7 +35,6 @@ pub trait InterBrokerRequest: Request + Sync {
     const VERSION: i16;
 }
 
-/// The newest version that identifies topics by name.
 /// A request of any type, so that the code that sends it is compiled once.
 pub(super) trait AnyRequest: Sync {
     fn encode_for(&self, connection: &mut Connection) -> Result<EncodedRequest, ConnectionError>;
@@ -47,6 +46,7 @@ impl<R: InterBrokerRequest> AnyRequest for R {
     }
 }
 
+/// The newest version that identifies topics by name.
 impl InterBrokerRequest for dohle_protocol::messages::offset_fetch_request::OffsetFetchRequest {
     const VERSION: i16 = 9;
 }
