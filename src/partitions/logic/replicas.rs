@@ -287,8 +287,9 @@ impl Replicas {
                 Some(now)
             }
         });
-        let has_request =
-            self.pending_isr.is_some() || self.quorum.needs_request() || self.can_prove(log);
+        let has_request = self.pending_isr.is_some()
+            || self.quorum.needs_request() && !self.awaits_fetch(log)
+            || self.can_prove(log);
         let due = deadlines.chain(has_request.then_some(now)).min()?;
         let due = due.max(now.plus_ms(MIN_REVIEW_DELAY_MS));
         Some(
@@ -423,6 +424,12 @@ impl Replicas {
             let stays = stays && !follower.is_damaged();
             changed |= stays != is_in;
             if stays {
+                assert!(
+                    is_in
+                        || follower.has_fetched
+                            && follower.acknowledged >= Some(log.high_watermark),
+                    "a replica must fetch all committed records before it joins the ISR"
+                );
                 wanted.push((follower.node, follower.broker_epoch));
             }
         }

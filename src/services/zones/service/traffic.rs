@@ -1,4 +1,4 @@
-//! Counts record bytes by zone and purpose, and the work of the bucket transport, for the metrics and for `common/explain/zones.rs`.
+//! Counts record bytes by zone and purpose, and the work of the bucket transport, for the metrics and for `services/zones/logic/report.rs`.
 //!
 //! Only the racks of registered brokers become labels. Bytes between two brokers are counted by the sender.
 
@@ -15,22 +15,35 @@ use std::time::Instant;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
 use crate::failure::{Failure, Failures};
+use crate::metrics;
 use crate::options::ZoneOptions;
 use classify::{Peer, classify};
 use dohle_base::config::transport_options::uses_bucket;
 use dohle_base::config::{CompressionType, ReplicaSelector, topic};
-use dohle_base::metrics::{Samples, table};
+use dohle_base::metrics::Samples;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
-use dohle_explain::zones::{Cause, Report};
 use dohle_host::log_limit::Repeated;
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
-use dohle_node::zones::Flow;
+use dohle_node::hooks::records::Client;
 use dohle_partition_driver::partition::Partition;
+use dohle_zones_logic::report::{Cause, Report};
 use dohle_zones_logic::uploader::Fallback;
 use meter::{Event, FALLBACKS, Meter};
+
+/// The other end of a transfer of record bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Flow<'a> {
+    FromProducer(Client<'a>),
+    /// With the consumer's `client.rack`, which may be empty.
+    ToConsumer(Client<'a>, &'a str),
+    /// Produced batches or their pointers, from a proxy.
+    ToLeader(NodeId),
+    /// Batches or their stubs.
+    ToFollower(NodeId),
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StoreRequest {
@@ -208,7 +221,7 @@ impl Traffic {
         use StoreRequest::{Delete, Get, List, Put};
         let meter = self.snapshot();
         for (labels, bytes) in meter.flow_totals() {
-            samples.push(table::ZONE_BYTES, &labels, bytes);
+            samples.push(metrics::ZONE_BYTES, &labels, bytes);
         }
         for (request, label) in [
             (Put, "put"),
@@ -217,13 +230,13 @@ impl Traffic {
             (List, "list"),
         ] {
             samples.push(
-                table::ZONE_BUCKET_REQUESTS,
+                metrics::ZONE_BUCKET_REQUESTS,
                 &[label],
                 meter.total(Event::Request(request)),
             );
             if matches!(request, Put | Get) {
                 samples.push(
-                    table::ZONE_BUCKET_BYTES,
+                    metrics::ZONE_BUCKET_BYTES,
                     &[label],
                     meter.total(Event::Bytes(request)),
                 );
@@ -231,13 +244,13 @@ impl Traffic {
         }
         for (reason, label) in FALLBACKS {
             samples.push(
-                table::ZONE_FALLBACK_BYTES,
+                metrics::ZONE_FALLBACK_BYTES,
                 &[label],
                 meter.total(Event::Fallback(reason)),
             );
         }
         samples.push(
-            table::ZONE_UNRESOLVED_POINTERS,
+            metrics::ZONE_UNRESOLVED_POINTERS,
             &[],
             meter.total(Event::UnresolvedPointer),
         );
