@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dohle_base::config::BrokerConfig;
+use futures_util::future::BoxFuture;
 
 use cloud::{Clients, Cloud};
 pub use connector::{Connector, Endpoint, Overrides, TemporaryCredentials};
@@ -171,15 +172,17 @@ impl Bucket {
     }
 
     /// Writes an object atomically and durably.
-    pub async fn put(&self, key: &str, data: Bytes) -> Result<(), BucketError> {
-        check_key(key)?;
-        match &self.backend {
-            Backend::Cloud(cloud) => cloud.put(key, data).await,
-            Backend::Folder(folder) => {
-                let (folder, key) = (Arc::clone(folder), key.to_owned());
-                blocking(move || folder.put(&key, &data)).await
+    pub fn put<'a>(&'a self, key: &'a str, data: Bytes) -> BoxFuture<'a, Result<(), BucketError>> {
+        Box::pin(async move {
+            check_key(key)?;
+            match &self.backend {
+                Backend::Cloud(cloud) => cloud.put(key, data).await,
+                Backend::Folder(folder) => {
+                    let (folder, key) = (Arc::clone(folder), key.to_owned());
+                    blocking(move || folder.put(&key, &data)).await
+                }
             }
-        }
+        })
     }
 
     /// Reads an object of at most `MAX_READ_BYTES`.
@@ -203,73 +206,87 @@ impl Bucket {
         Err(BucketError::new(ErrorKind::Truncated, message))
     }
 
-    async fn read(&self, key: &str, range: Option<Range<u64>>) -> Result<Bytes, BucketError> {
-        check_key(key)?;
-        match &self.backend {
-            Backend::Cloud(cloud) => cloud.get(key, range).await,
-            Backend::Folder(folder) => {
-                let (folder, key) = (Arc::clone(folder), key.to_owned());
-                blocking(move || folder.get(&key, range)).await
+    fn read<'a>(
+        &'a self,
+        key: &'a str,
+        range: Option<Range<u64>>,
+    ) -> BoxFuture<'a, Result<Bytes, BucketError>> {
+        Box::pin(async move {
+            check_key(key)?;
+            match &self.backend {
+                Backend::Cloud(cloud) => cloud.get(key, range).await,
+                Backend::Folder(folder) => {
+                    let (folder, key) = (Arc::clone(folder), key.to_owned());
+                    blocking(move || folder.get(&key, range)).await
+                }
             }
-        }
+        })
     }
 
     /// A missing object is not an error. Deleting a key that ends with `UPLOAD_SUFFIX` also aborts its upload.
-    pub async fn delete(&self, keys: Vec<String>) -> Result<(), BucketError> {
-        keys.iter().try_for_each(|key| check_key(key))?;
-        match &self.backend {
-            Backend::Cloud(cloud) => cloud.delete(&keys).await,
-            Backend::Folder(folder) => {
-                let folder = Arc::clone(folder);
-                blocking(move || folder.delete(&keys)).await
+    pub fn delete(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), BucketError>> {
+        Box::pin(async move {
+            keys.iter().try_for_each(|key| check_key(key))?;
+            match &self.backend {
+                Backend::Cloud(cloud) => cloud.delete(&keys).await,
+                Backend::Folder(folder) => {
+                    let folder = Arc::clone(folder);
+                    blocking(move || folder.delete(&keys)).await
+                }
             }
-        }
+        })
     }
 
     /// Lists one level, sorted by key. `directory` is empty or ends with `/`.
-    pub async fn list(&self, directory: &str) -> Result<Listing, BucketError> {
-        if !directory.is_empty() {
-            check_key(directory.strip_suffix('/').ok_or_else(|| {
-                BucketError::misconfigured(format!(
-                    "cannot list {directory:?}: a directory must end with a slash"
-                ))
-            })?)?;
-        }
-        let mut listing = match &self.backend {
-            Backend::Cloud(cloud) => cloud.list(directory).await?,
-            Backend::Folder(folder) => {
-                let (folder, directory) = (Arc::clone(folder), directory.to_owned());
-                blocking(move || folder.list(&directory)).await?
+    pub fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Listing, BucketError>> {
+        Box::pin(async move {
+            if !directory.is_empty() {
+                check_key(directory.strip_suffix('/').ok_or_else(|| {
+                    BucketError::misconfigured(format!(
+                        "cannot list {directory:?}: a directory must end with a slash"
+                    ))
+                })?)?;
             }
-        };
-        listing.objects.sort_by(|a, b| a.key.cmp(&b.key));
-        listing.directories.sort();
-        listing.directories.dedup();
-        Ok(listing)
+            let mut listing = match &self.backend {
+                Backend::Cloud(cloud) => cloud.list(directory).await?,
+                Backend::Folder(folder) => {
+                    let (folder, directory) = (Arc::clone(folder), directory.to_owned());
+                    blocking(move || folder.list(&directory)).await?
+                }
+            };
+            listing.objects.sort_by(|a, b| a.key.cmp(&b.key));
+            listing.directories.sort();
+            listing.directories.dedup();
+            Ok(listing)
+        })
     }
 
     /// The first `limit` keys in `directory` that sort after the key `after`, in order. A cloud store includes the keys in subdirectories, and a folder does not.
-    pub async fn list_after(
-        &self,
-        directory: &str,
-        after: &str,
+    pub fn list_after<'a>(
+        &'a self,
+        directory: &'a str,
+        after: &'a str,
         limit: usize,
-    ) -> Result<Vec<String>, BucketError> {
-        check_key(directory.trim_end_matches('/'))?;
-        match &self.backend {
-            Backend::Cloud(cloud) => cloud.list_after(directory, after, limit).await,
-            Backend::Folder(folder) => {
-                let (folder, directory, after) =
-                    (Arc::clone(folder), directory.to_owned(), after.to_owned());
-                blocking(move || folder.list_after(&directory, &after, limit)).await
+    ) -> BoxFuture<'a, Result<Vec<String>, BucketError>> {
+        Box::pin(async move {
+            check_key(directory.trim_end_matches('/'))?;
+            match &self.backend {
+                Backend::Cloud(cloud) => cloud.list_after(directory, after, limit).await,
+                Backend::Folder(folder) => {
+                    let (folder, directory, after) =
+                        (Arc::clone(folder), directory.to_owned(), after.to_owned());
+                    blocking(move || folder.list_after(&directory, &after, limit)).await
+                }
             }
-        }
+        })
     }
 
     /// Starts an upload in parts. If it is neither completed nor aborted, the object `KEY.upload` remains.
-    pub async fn start_upload(&self, key: &str) -> Result<Upload, BucketError> {
-        check_key(key)?;
-        Upload::start(&self.backend, key).await
+    pub fn start_upload<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Upload, BucketError>> {
+        Box::pin(async move {
+            check_key(key)?;
+            Upload::start(&self.backend, key).await
+        })
     }
 }
 

@@ -3,6 +3,8 @@
 //! Kafka refuses to create these topics if there are fewer brokers than the replication factor. dohle uses the available brokers instead,
 //! so a single node works without configuration.
 
+use futures_util::future::BoxFuture;
+
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::InternalTopic;
 use dohle_controller::balance::coordinators::lacking_replicas;
@@ -67,29 +69,34 @@ pub async fn make_internal_topic(replicas: &Replicas, name: &str) -> Result<(), 
 }
 
 /// Creates a topic. Also succeeds if it is created concurrently.
-pub async fn make_topic(replicas: &Replicas, topic: CreatableTopic) -> Result<(), ApiError> {
-    let name = &topic.name.clone();
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
-    // The metadata image shows whether another request created the topic first.
-    match replicas.submit_soon(command).await {
-        Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
-            dohle_base::info!("created internal topic {name}");
-            Ok(())
+pub fn make_topic(
+    replicas: &Replicas,
+    topic: CreatableTopic,
+) -> BoxFuture<'_, Result<(), ApiError>> {
+    Box::pin(async move {
+        let name = &topic.name.clone();
+        let command = Command::CreateTopics(CreateTopics {
+            topics: vec![topic],
+            validate_only: false,
+        });
+        // The metadata image shows whether another request created the topic first.
+        match replicas.submit_soon(command).await {
+            Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {
+                dohle_base::info!("created internal topic {name}");
+                Ok(())
+            }
+            Ok(_) if replicas.cluster.metadata().topic(name).is_some() => Ok(()),
+            Ok(reply) => {
+                let error = creation_error(reply);
+                dohle_base::warn!(%error, "failed to create internal topic {name}");
+                Err(error)
+            }
+            Err(error) => {
+                dohle_base::warn!(%error, "failed to create internal topic {name}");
+                Err(unavailable(Some(error.to_string())))
+            }
         }
-        Ok(_) if replicas.cluster.metadata().topic(name).is_some() => Ok(()),
-        Ok(reply) => {
-            let error = creation_error(reply);
-            dohle_base::warn!(%error, "failed to create internal topic {name}");
-            Err(error)
-        }
-        Err(error) => {
-            dohle_base::warn!(%error, "failed to create internal topic {name}");
-            Err(unavailable(Some(error.to_string())))
-        }
-    }
+    })
 }
 
 /// The settings for creating a topic automatically. Internal topics and those in `create.topics` have their own.

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::ShareContext;
 use dohle_base::error::ErrorCode;
@@ -66,110 +66,120 @@ impl ShareContext {
     }
 
     /// Initializes a group's share state, and notifies the group coordinator.
-    pub async fn initialize_share_state(
-        &self,
-        group: &Arc<str>,
-        initialize: &InitializeState,
-    ) -> OfPlaces {
-        let InitializeState {
-            state_epoch,
-            partitions,
-        } = initialize;
-        let operations = partitions.iter().flat_map(|(topic, offsets)| {
-            offsets.iter().map(|(index, start_offset)| {
-                let operations = StateOperation::Initialize {
-                    state_epoch: *state_epoch,
-                    start_offset: *start_offset,
-                };
-                ((*topic, *index), operations)
-            })
-        });
-        let mut created = self.for_each_partition(group, operations.collect()).await;
-        // If one partition fails, fail its whole topic. Otherwise the missing partitions would later be treated as newly added.
-        let failed = created.iter().filter_map(|((topic, _), result)| {
-            let refused = result.as_ref().err()?;
-            Some((*topic, refused.clone()))
-        });
-        let failed: BTreeMap<TopicId, Refused> = failed.collect();
-        for ((topic, _), result) in &mut created {
-            if let Some(refused) = failed.get(topic) {
-                *result = Err(refused.clone());
-            }
-        }
-        for is_done in [false, true] {
-            let mut partitions = TopicPartitions::new();
-            for ((topic, index), result) in &created {
-                if result.is_ok() == is_done {
-                    partitions.entry(*topic).or_default().insert(*index);
+    pub fn initialize_share_state<'a>(
+        &'a self,
+        group: &'a Arc<str>,
+        initialize: &'a InitializeState,
+    ) -> BoxFuture<'a, OfPlaces> {
+        Box::pin(async move {
+            let InitializeState {
+                state_epoch,
+                partitions,
+            } = initialize;
+            let operations = partitions.iter().flat_map(|(topic, offsets)| {
+                offsets.iter().map(|(index, start_offset)| {
+                    let operations = StateOperation::Initialize {
+                        state_epoch: *state_epoch,
+                        start_offset: *start_offset,
+                    };
+                    ((*topic, *index), operations)
+                })
+            });
+            let mut created = self.for_each_partition(group, operations.collect()).await;
+            // If one partition fails, fail its whole topic. Otherwise the missing partitions would later be treated as newly added.
+            let failed = created.iter().filter_map(|((topic, _), result)| {
+                let refused = result.as_ref().err()?;
+                Some((*topic, refused.clone()))
+            });
+            let failed: BTreeMap<TopicId, Refused> = failed.collect();
+            for ((topic, _), result) in &mut created {
+                if let Some(refused) = failed.get(topic) {
+                    *result = Err(refused.clone());
                 }
             }
-            if !partitions.is_empty() {
-                let request = ShareRequest::Initialized {
-                    group_id: Arc::clone(group),
-                    partitions,
-                    is_done,
-                };
-                // Fail if the group coordinator misses this notification, because it would initialize the partitions again without these offsets.
-                if let ShareReply::Done(Err(refusal)) = self.share_group(group, request).await
-                    && is_done
-                {
-                    for result in created.values_mut().filter(|result| result.is_ok()) {
-                        *result = Err(refusal.error.into());
+            for is_done in [false, true] {
+                let mut partitions = TopicPartitions::new();
+                for ((topic, index), result) in &created {
+                    if result.is_ok() == is_done {
+                        partitions.entry(*topic).or_default().insert(*index);
+                    }
+                }
+                if !partitions.is_empty() {
+                    let request = ShareRequest::Initialized {
+                        group_id: Arc::clone(group),
+                        partitions,
+                        is_done,
+                    };
+                    // Fail if the group coordinator misses this notification, because it would initialize the partitions again without these offsets.
+                    if let ShareReply::Done(Err(refusal)) = self.share_group(group, request).await
+                        && is_done
+                    {
+                        for result in created.values_mut().filter(|result| result.is_ok()) {
+                            *result = Err(refusal.error.into());
+                        }
                     }
                 }
             }
-        }
-        created
+            created
+        })
     }
 
     /// Deletes a group's share state, and notifies the group coordinator of the topics that have no remaining state.
-    pub async fn delete_share_state(
-        &self,
-        group: &Arc<str>,
-        partitions: &TopicPartitions,
-    ) -> OfPlaces {
-        let places = partitions.iter();
-        let places = places.flat_map(|(topic, all)| all.iter().map(|index| (*topic, *index)));
-        let operations = places
-            .map(|place| (place, StateOperation::Delete))
-            .collect();
-        let deleted = self.for_each_partition(group, operations).await;
-        let failed: BTreeSet<TopicId> = deleted
-            .iter()
-            .filter(|(_, result)| result.is_err())
-            .map(|((topic, _), _)| *topic)
-            .collect();
-        let topics = partitions.keys().copied();
-        let topics: Vec<TopicId> = topics.filter(|topic| !failed.contains(topic)).collect();
-        if !topics.is_empty() {
-            let request = ShareRequest::OffsetsDeleted {
-                group_id: Arc::clone(group),
-                topics,
-            };
-            self.share_group(group, request).await;
-        }
-        deleted
+    pub fn delete_share_state<'a>(
+        &'a self,
+        group: &'a Arc<str>,
+        partitions: &'a TopicPartitions,
+    ) -> BoxFuture<'a, OfPlaces> {
+        Box::pin(async move {
+            let places = partitions.iter();
+            let places = places.flat_map(|(topic, all)| all.iter().map(|index| (*topic, *index)));
+            let operations = places
+                .map(|place| (place, StateOperation::Delete))
+                .collect();
+            let deleted = self.for_each_partition(group, operations).await;
+            let failed: BTreeSet<TopicId> = deleted
+                .iter()
+                .filter(|(_, result)| result.is_err())
+                .map(|((topic, _), _)| *topic)
+                .collect();
+            let topics = partitions.keys().copied();
+            let topics: Vec<TopicId> = topics.filter(|topic| !failed.contains(topic)).collect();
+            if !topics.is_empty() {
+                let request = ShareRequest::OffsetsDeleted {
+                    group_id: Arc::clone(group),
+                    topics,
+                };
+                self.share_group(group, request).await;
+            }
+            deleted
+        })
     }
 
     /// Deletes the share state of groups that are about to be deleted. Returns the groups for which this failed.
-    pub async fn delete_states_of_groups(&self, groups: &[Arc<str>]) -> Vec<(Arc<str>, ErrorCode)> {
-        let deleted = groups.iter().map(async |group| {
-            let request = ShareRequest::DeleteOffsets {
-                group_id: Arc::clone(group),
-                topics: None,
-            };
-            // Skip groups of another type and groups that cannot be deleted. The group coordinator reports those errors when it deletes the groups.
-            let ShareReply::DeleteOffsets(Ok(partitions)) = self.share_group(group, request).await
-            else {
-                return None;
-            };
-            let deleted = self.delete_share_state(group, &partitions).await;
-            let mut errors = deleted.into_values().filter_map(Result::err);
-            errors
-                .next()
-                .map(|refused| (Arc::clone(group), refused.error))
-        });
-        join_all(deleted).await.into_iter().flatten().collect()
+    pub fn delete_states_of_groups<'a>(
+        &'a self,
+        groups: &'a [Arc<str>],
+    ) -> BoxFuture<'a, Vec<(Arc<str>, ErrorCode)>> {
+        Box::pin(async move {
+            let deleted = groups.iter().map(async |group| {
+                let request = ShareRequest::DeleteOffsets {
+                    group_id: Arc::clone(group),
+                    topics: None,
+                };
+                // Skip groups of another type and groups that cannot be deleted. The group coordinator reports those errors when it deletes the groups.
+                let ShareReply::DeleteOffsets(Ok(partitions)) =
+                    self.share_group(group, request).await
+                else {
+                    return None;
+                };
+                let deleted = self.delete_share_state(group, &partitions).await;
+                let mut errors = deleted.into_values().filter_map(Result::err);
+                errors
+                    .next()
+                    .map(|refused| (Arc::clone(group), refused.error))
+            });
+            join_all(deleted).await.into_iter().flatten().collect()
+        })
     }
 
     /// The assignment that the group coordinator last sent to a member, or `None` if the coordinator is unreachable.

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 
 use crate::ShareContext;
 use dohle_base::error::ErrorCode;
@@ -56,41 +56,46 @@ impl ShareContext {
         });
     }
 
-    pub async fn share_progress(
-        &self,
-        group: &Arc<str>,
+    pub fn share_progress<'a>(
+        &'a self,
+        group: &'a Arc<str>,
         places: Vec<Place>,
-    ) -> BTreeMap<Place, Result<Progress, ErrorCode>> {
-        let summaries = places.into_iter().map(async |(topic, index)| {
-            let key = ShareKey::new(group, topic, index);
-            ((topic, index), self.share_summary(&key).await)
-        });
-        let summaries = join_all(summaries).await;
-        let begun = summaries.iter().filter(|(_, summary)| {
-            summary.is_some_and(|(state, _)| state.start_offset != UNKNOWN && state.complete != -1)
-        });
-        let ends = self.log_ends(begun.map(|(place, _)| *place)).await;
-        let progress = summaries.into_iter().map(|(place, summary)| {
-            let Some((summary, is_unused)) = summary else {
-                return (place, Ok(Progress::NONE));
-            };
-            // A group's offset can be reset to any value, so clamp it.
-            let behind = |end: &i64| end - summary.start_offset.clamp(0, *end.max(&0));
-            let left = |end: &i64| (behind(end) - i64::from(summary.complete)).max(0);
-            let lag = match ends.get(&place) {
-                Some(Err(error)) => return (place, Err(*error)),
-                Some(Ok(end)) if is_unused && left(end) == 0 => return (place, Ok(Progress::NONE)),
-                Some(Ok(end)) => left(end),
-                None => UNKNOWN,
-            };
-            let progress = Progress {
-                start_offset: summary.start_offset,
-                leader_epoch: summary.leader_epoch,
-                lag,
-            };
-            (place, Ok(progress))
-        });
-        progress.collect()
+    ) -> BoxFuture<'a, BTreeMap<Place, Result<Progress, ErrorCode>>> {
+        Box::pin(async move {
+            let summaries = places.into_iter().map(async |(topic, index)| {
+                let key = ShareKey::new(group, topic, index);
+                ((topic, index), self.share_summary(&key).await)
+            });
+            let summaries = join_all(summaries).await;
+            let begun = summaries.iter().filter(|(_, summary)| {
+                summary
+                    .is_some_and(|(state, _)| state.start_offset != UNKNOWN && state.complete != -1)
+            });
+            let ends = self.log_ends(begun.map(|(place, _)| *place)).await;
+            let progress = summaries.into_iter().map(|(place, summary)| {
+                let Some((summary, is_unused)) = summary else {
+                    return (place, Ok(Progress::NONE));
+                };
+                // A group's offset can be reset to any value, so clamp it.
+                let behind = |end: &i64| end - summary.start_offset.clamp(0, *end.max(&0));
+                let left = |end: &i64| (behind(end) - i64::from(summary.complete)).max(0);
+                let lag = match ends.get(&place) {
+                    Some(Err(error)) => return (place, Err(*error)),
+                    Some(Ok(end)) if is_unused && left(end) == 0 => {
+                        return (place, Ok(Progress::NONE));
+                    }
+                    Some(Ok(end)) => left(end),
+                    None => UNKNOWN,
+                };
+                let progress = Progress {
+                    start_offset: summary.start_offset,
+                    leader_epoch: summary.leader_epoch,
+                    lag,
+                };
+                (place, Ok(progress))
+            });
+            progress.collect()
+        })
     }
 
     /// Also returns whether the share partition is unused.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout_at};
 
@@ -32,19 +32,24 @@ use dohle_txn::TxnCoordinator;
 use dohle_txn::command::{Answer, Marker, Request, WrittenMarker};
 
 /// Starts a task for each coordinator shard that is loaded, until the node stops.
-pub async fn run(context: Arc<TxnContext>, mut shutdown: watch::Receiver<bool>) {
-    let Some(mut begun) = context.transactions.begun() else {
-        return;
-    };
-    loop {
-        tokio::select! {
-            shard = begun.recv() => match shard {
-                Some(shard) => drop(tokio::spawn(serve(Arc::clone(&context), shard))),
-                None => return,
-            },
-            _ = shutdown.wait_for(|stops| *stops) => return,
+pub fn run(
+    context: Arc<TxnContext>,
+    mut shutdown: watch::Receiver<bool>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Some(mut begun) = context.transactions.begun() else {
+            return;
+        };
+        loop {
+            tokio::select! {
+                shard = begun.recv() => match shard {
+                    Some(shard) => drop(tokio::spawn(serve(Arc::clone(&context), shard))),
+                    None => return,
+                },
+                _ = shutdown.wait_for(|stops| *stops) => return,
+            }
         }
-    }
+    })
 }
 
 async fn serve(context: Arc<TxnContext>, shard: Arc<Shard<TxnCoordinator>>) {

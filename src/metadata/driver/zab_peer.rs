@@ -33,6 +33,7 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
@@ -350,17 +351,19 @@ impl MetadataHandle {
     }
 
     /// Returns once this node has applied the result, or knows that the command changed nothing.
-    pub async fn submit(&self, command: Command) -> Result<Reply, SubmitError> {
-        if let Some(node) = self.image().too_old_for(&command) {
-            return Err(SubmitError::TooOld(node));
-        }
-        match self
-            .call_leader(LeaderRequest::Command(command, None))
-            .await?
-        {
-            LeaderResponse::Reply(reply) => Ok(reply),
-            _ => Err(SubmitError::Misunderstood),
-        }
+    pub fn submit(&self, command: Command) -> BoxFuture<'_, Result<Reply, SubmitError>> {
+        Box::pin(async move {
+            if let Some(node) = self.image().too_old_for(&command) {
+                return Err(SubmitError::TooOld(node));
+            }
+            match self
+                .call_leader(LeaderRequest::Command(command, None))
+                .await?
+            {
+                LeaderResponse::Reply(reply) => Ok(reply),
+                _ => Err(SubmitError::Misunderstood),
+            }
+        })
     }
 
     /// The ensemble, as its leader sees it.
@@ -395,9 +398,11 @@ impl MetadataHandle {
     }
 
     /// Returns once this node has applied everything that was committed anywhere before the call.
-    pub async fn sync(&self) -> Result<(), SubmitError> {
-        self.call(&self.driver_requests, DriverRequest::Sync)
-            .await?
+    pub fn sync(&self) -> BoxFuture<'_, Result<(), SubmitError>> {
+        Box::pin(async move {
+            self.call(&self.driver_requests, DriverRequest::Sync)
+                .await?
+        })
     }
 
     pub async fn status(&self) -> Result<Status, SubmitError> {

@@ -27,6 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use crate::external_url::ExternalUrls;
@@ -282,18 +283,20 @@ impl Access {
     }
 
     /// With `knows_users`, a user login is accepted in place of a token.
-    async fn log_in(
+    fn log_in(
         &self,
         shown: Presented,
         from: IpAddr,
         knows_users: bool,
-    ) -> Result<Visitor, Refused> {
-        let outcome = self.check_credentials(shown, from, knows_users).await;
-        match &outcome {
-            Ok(visitor) => http_audit::note_visitor(visitor),
-            Err(refused) => http_audit::note_failed_login(refused.why()),
-        }
-        outcome
+    ) -> BoxFuture<'_, Result<Visitor, Refused>> {
+        Box::pin(async move {
+            let outcome = self.check_credentials(shown, from, knows_users).await;
+            match &outcome {
+                Ok(visitor) => http_audit::note_visitor(visitor),
+                Err(refused) => http_audit::note_failed_login(refused.why()),
+            }
+            outcome
+        })
     }
 
     async fn check_credentials(

@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -26,41 +27,43 @@ const PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 const MAX_CONNECTIONS: usize = 10_000;
 
 /// Returns after `shutdown` has turned true and every connection has closed, or after half of the shutdown timeout.
-pub async fn serve(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
-    let Some(mut backlog) = node.cluster.brokers.take_backlog() else {
-        return;
-    };
-    let security = Arc::new(ListenerSecurity::in_process(&node.config()));
-    let bad_input = Arc::new(Repeated::default());
-    let mut connections = JoinSet::new();
-    loop {
-        let (listener, stream) = tokio::select! {
-            Some(incoming) = backlog.recv(), if connections.len() < MAX_CONNECTIONS => incoming,
-            Some(_) = connections.join_next() => continue,
-            _ = shutdown.changed() => break,
+pub fn serve(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Some(mut backlog) = node.cluster.brokers.take_backlog() else {
+            return;
         };
-        let connection = Connection::new(
-            Arc::clone(&node),
-            Transport::in_process(stream, PEER),
-            Arc::clone(&listener),
-            BrokerHosts::Registered,
-            Limits::of(&node.config()),
-            Authentication {
-                principal: Principal::anonymous(),
-                login: Login::new(Arc::clone(&security), Vec::new()),
-            },
-        );
-        node.metrics.connection_opened();
-        let (node, bad_input) = (Arc::clone(&node), Arc::clone(&bad_input));
-        let shutdown = shutdown.clone();
-        connections.spawn(async move {
-            let closed = connection.serve(shutdown).await;
-            report(&node, &listener, PEER, &closed, &bad_input);
-        });
-    }
-    drop(backlog);
-    let drain_ms = u64::try_from(node.config().shutdown_timeout_ms / 2).unwrap_or(0);
-    let drained = async { while connections.join_next().await.is_some() {} };
-    // Dropping the set aborts the remaining connections.
-    let _ = tokio::time::timeout(std::time::Duration::from_millis(drain_ms), drained).await;
+        let security = Arc::new(ListenerSecurity::in_process(&node.config()));
+        let bad_input = Arc::new(Repeated::default());
+        let mut connections = JoinSet::new();
+        loop {
+            let (listener, stream) = tokio::select! {
+                Some(incoming) = backlog.recv(), if connections.len() < MAX_CONNECTIONS => incoming,
+                Some(_) = connections.join_next() => continue,
+                _ = shutdown.changed() => break,
+            };
+            let connection = Connection::new(
+                Arc::clone(&node),
+                Transport::in_process(stream, PEER),
+                Arc::clone(&listener),
+                BrokerHosts::Registered,
+                Limits::of(&node.config()),
+                Authentication {
+                    principal: Principal::anonymous(),
+                    login: Login::new(Arc::clone(&security), Vec::new()),
+                },
+            );
+            node.metrics.connection_opened();
+            let (node, bad_input) = (Arc::clone(&node), Arc::clone(&bad_input));
+            let shutdown = shutdown.clone();
+            connections.spawn(async move {
+                let closed = connection.serve(shutdown).await;
+                report(&node, &listener, PEER, &closed, &bad_input);
+            });
+        }
+        drop(backlog);
+        let drain_ms = u64::try_from(node.config().shutdown_timeout_ms / 2).unwrap_or(0);
+        let drained = async { while connections.join_next().await.is_some() {} };
+        // Dropping the set aborts the remaining connections.
+        let _ = tokio::time::timeout(std::time::Duration::from_millis(drain_ms), drained).await;
+    })
 }

@@ -155,9 +155,18 @@ macro_rules! option_table {
         }
     ) => {
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq)]
+        #[derive(Debug, PartialEq)]
         $vis struct $fields {
             $(#[doc = $text] pub $field: $ty,)*
+        }
+
+        // A derived `clone` is inline, so every crate would compile its own copy for hundreds of fields.
+        impl Clone for $fields {
+            fn clone(&self) -> Self {
+                Self {
+                    $($field: Clone::clone(&self.$field),)*
+                }
+            }
         }
 
         $vis const $name: &[$crate::config::options::OptionSpec] = &[

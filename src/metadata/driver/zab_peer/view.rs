@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::{MetadataHandle, Quorum};
@@ -11,36 +12,38 @@ use dohle_base::types::Zxid;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns `None` if the metadata thread has stopped.
-pub async fn of(metadata: &MetadataHandle) -> Option<Value> {
-    let status = metadata.status().await.ok()?;
-    let quorum = tokio::time::timeout(LEADER_TIMEOUT, metadata.describe_quorum()).await;
-    let quorum = quorum.ok().and_then(Result::ok);
-    let image = metadata.image();
-    let brokers = image.brokers().map(|broker| {
-        json!({
-            "id": broker.id.0,
-            "fenced": broker.fenced,
-            "rack": broker.rack,
-            "endpoints": broker.endpoints.iter()
-                .map(|e| format!("{}://{}:{}", e.name, e.host, e.port))
-                .collect::<Vec<_>>(),
-        })
-    });
-    Some(json!({
-        "node": status.node.0,
-        "cluster_id": cluster_id(metadata),
-        "waiting": metadata.waiting().map(|waiting| waiting.to_json()),
-        "role": format!("{:?}", status.role).to_lowercase(),
-        "phase": format!("{:?}", status.phase).to_lowercase(),
-        "leader": status.leader.map(|node| node.0),
-        "epoch": status.current_epoch,
-        "elections": status.elections,
-        "last_zxid": text(status.last_zxid),
-        "committed": text(status.committed),
-        "applied": text(image.applied()),
-        "brokers": brokers.collect::<Vec<_>>(),
-        "quorum": quorum.map(|quorum| of_quorum(&quorum)),
-    }))
+pub fn of(metadata: &MetadataHandle) -> BoxFuture<'_, Option<Value>> {
+    Box::pin(async move {
+        let status = metadata.status().await.ok()?;
+        let quorum = tokio::time::timeout(LEADER_TIMEOUT, metadata.describe_quorum()).await;
+        let quorum = quorum.ok().and_then(Result::ok);
+        let image = metadata.image();
+        let brokers = image.brokers().map(|broker| {
+            json!({
+                "id": broker.id.0,
+                "fenced": broker.fenced,
+                "rack": broker.rack,
+                "endpoints": broker.endpoints.iter()
+                    .map(|e| format!("{}://{}:{}", e.name, e.host, e.port))
+                    .collect::<Vec<_>>(),
+            })
+        });
+        Some(json!({
+            "node": status.node.0,
+            "cluster_id": cluster_id(metadata),
+            "waiting": metadata.waiting().map(|waiting| waiting.to_json()),
+            "role": format!("{:?}", status.role).to_lowercase(),
+            "phase": format!("{:?}", status.phase).to_lowercase(),
+            "leader": status.leader.map(|node| node.0),
+            "epoch": status.current_epoch,
+            "elections": status.elections,
+            "last_zxid": text(status.last_zxid),
+            "committed": text(status.committed),
+            "applied": text(image.applied()),
+            "brokers": brokers.collect::<Vec<_>>(),
+            "quorum": quorum.map(|quorum| of_quorum(&quorum)),
+        }))
+    })
 }
 
 /// The id of the cluster that this node belongs to, or has heard of and is waiting to join.
