@@ -24,6 +24,7 @@ use tracing_subscriber::{Layer, Registry, fmt, reload};
 
 pub use {self::names::LoggerName, tracing};
 
+use crate::cold::CollectMap;
 use crate::config::LogFormat;
 
 /// The logger from which all loggers without their own level inherit.
@@ -160,7 +161,7 @@ impl LogLevels {
         let names = own.chain(MODULES).chain([ROOT]);
         names
             .map(|name| (name.to_owned(), name_of(levels.effective(name))))
-            .collect()
+            .collect_map()
     }
 
     pub fn exists(&self, logger: &str) -> bool {

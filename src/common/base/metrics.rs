@@ -28,6 +28,7 @@ use stages::StageTimes;
 pub use stages::Stages;
 pub use table::MetricSpec;
 
+use crate::cold::ColdSort;
 use crate::error::ErrorCode;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -174,7 +175,7 @@ impl Metrics {
                 stages: StageTimes::default(),
             })
             .collect();
-        apis.sort_by_key(|api| api.key);
+        apis.cold_sort_by_key(|api| api.key);
         Ok(Self {
             apis,
             fetches: FetchHandles {

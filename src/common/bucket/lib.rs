@@ -22,7 +22,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
+use dohle_host::task::spawn_blocking;
 use futures_util::future::BoxFuture;
 
 use cloud::{Clients, Cloud};
@@ -254,7 +256,7 @@ impl Bucket {
                     blocking(move || folder.list(&directory)).await?
                 }
             };
-            listing.objects.sort_by(|a, b| a.key.cmp(&b.key));
+            listing.objects.cold_sort_by(|a, b| a.key.cmp(&b.key));
             listing.directories.sort();
             listing.directories.dedup();
             Ok(listing)
@@ -293,7 +295,7 @@ impl Bucket {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BucketError> + Send + 'static,
 ) -> Result<T, BucketError> {
-    tokio::task::spawn_blocking(work).await?
+    spawn_blocking(work).await?
 }
 
 #[cfg(test)]

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use http::Request;
 
+use dohle_base::cold::ColdSort;
+
 const MAX_CHARS: usize = 500;
 /// Shorter values would match ordinary words.
 const MIN_SECRET_CHARS: usize = 5;
@@ -57,7 +59,7 @@ pub fn redact<'a>(mut text: String, secrets: impl Iterator<Item = &'a String>) -
         .filter(|secret| secret.len() >= MIN_SECRET_CHARS)
         .collect();
     // Replace the longest first, because one secret may contain another.
-    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets.cold_sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     for secret in secrets {
         text = text.replace(secret.as_str(), HIDDEN);
     }

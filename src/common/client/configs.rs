@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, To};
+use dohle_base::cold::ColdSort;
 use dohle_base::config::topic_defaults::{DISCARD_TAG, SYNONYM_PREFIX};
 use dohle_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use dohle_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
@@ -75,7 +76,7 @@ impl Client {
                 }
                 configs.extend(result.configs);
             }
-            configs.sort_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
+            configs.cold_sort_by(|a, b| a.name.as_str().cmp(b.name.as_str()));
             Ok(configs)
         })
     }

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 
 pub use broker::{broker, brokers, drainable, query_brokers};
@@ -49,6 +49,7 @@ pub use tiers::{offloading_topics, tier_usages};
 
 use crate::configs::TOPIC;
 use crate::{Client, ClientError, To};
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_explain::diagnostics::{ClientActivity, Health, Question, TAG, merged};
 use dohle_protocol::messages::DescribeClusterRequest;
 
@@ -135,7 +136,7 @@ async fn options(
     let configs = client.configs(to, (kind, name)).await?.into_iter();
     let configs =
         configs.filter_map(|config| Some((config.name.to_string(), config.value?.to_string())));
-    Ok(configs.collect())
+    Ok(configs.collect_map())
 }
 
 fn number(configs: &BTreeMap<String, String>, name: &str, otherwise: i64) -> i64 {

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Refusal, RetryDeadline, To};
+use dohle_base::cold::{ColdSort, CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::consumer_protocol::{PROTOCOL_TYPE, decode_assignment};
@@ -125,7 +126,7 @@ impl Client {
         for response in join_all(requests).await {
             groups.extend(response?);
         }
-        groups.sort_by(|a, b| a.group.cmp(&b.group));
+        groups.cold_sort_by(|a, b| a.group.cmp(&b.group));
         Ok(groups)
     }
 
@@ -337,7 +338,7 @@ impl Client {
         let found = self.offsets_of_group(name, coordinator, false).await?;
         let found = found.into_iter();
         let known = found.filter_map(|(partition, at)| Some((partition, at?)));
-        Ok(known.collect())
+        Ok(known.collect_map())
     }
 
     /// Like `committed`. With `stable`, an offset is `None` while an open transaction may still change it.

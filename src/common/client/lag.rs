@@ -6,12 +6,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 pub use dohle_explain::lag::{Lag, partition_lag};
 
 use crate::facts::soon;
 use crate::{Client, ClientError, Group, ListedGroup, Reads, Refusal, To, When};
+use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 
 use crate::log_position::Moment;
 use crate::{Client, ClientError, Position, Range, Read, Reader, each_record};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 
 const GROWTH: i64 = 4;
@@ -131,12 +132,12 @@ impl Client {
         let mut searches: BTreeMap<TopicPartition, Search> = logs
             .iter()
             .map(|(partition, log)| (partition.clone(), Search::new(*log, count)))
-            .collect();
+            .collect_map();
         loop {
             let windows: BTreeMap<TopicPartition, Position> = searches
                 .iter()
                 .filter_map(|(partition, search)| Some((partition.clone(), search.window()?)))
-                .collect();
+                .collect_map();
             if windows.is_empty() {
                 break;
             }
@@ -162,7 +163,7 @@ impl Client {
         let starts = searches.into_iter();
         Ok(starts
             .map(|(partition, search)| (partition, search.uncounted.until))
-            .collect())
+            .collect_map())
     }
 }
 

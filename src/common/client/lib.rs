@@ -79,6 +79,7 @@ pub use topics::DescribedTopic;
 pub use transactions::{ABORT_TAG, Producers};
 
 use connection::{Connection, ConnectionError, EncodedRequest, Target};
+use dohle_base::cold::CollectMap;
 use dohle_protocol::messages::metadata_request::MetadataRequestTopic;
 use dohle_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
 use dohle_protocol::messages::{
@@ -468,7 +469,7 @@ impl Client {
                 let port = u16::try_from(broker.port).ok()?;
                 Some((broker.node_id.0, (broker.host.to_string(), port)))
             });
-            let addresses: BTreeMap<i32, Address> = brokers.collect();
+            let addresses: BTreeMap<i32, Address> = brokers.collect_map();
             self.check_not_own_cluster(response.cluster_id.as_deref(), &addresses)?;
             let controller = response.controller_id.0;
             *self.brokers.lock() = Brokers {

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Committed, Refusal, To};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::consumer_protocol::{
@@ -57,8 +58,10 @@ fn ranges(
     members: &BTreeMap<StrBytes, Vec<Arc<str>>>,
     counts: &BTreeMap<Arc<str>, usize>,
 ) -> BTreeMap<StrBytes, NamedPartitions> {
-    let mut all: BTreeMap<StrBytes, NamedPartitions> =
-        members.keys().map(|id| (id.clone(), Vec::new())).collect();
+    let mut all: BTreeMap<StrBytes, NamedPartitions> = members
+        .keys()
+        .map(|id| (id.clone(), Vec::new()))
+        .collect_map();
     for (topic, count) in counts {
         let readers = members.iter().filter(|(_, topics)| topics.contains(topic));
         let readers: Vec<&StrBytes> = readers.map(|(id, _)| id).collect();
@@ -184,7 +187,7 @@ impl<'a> Member<'a> {
                 wants.map(|wants| wants.topics).unwrap_or_default(),
             )
         });
-        let members: BTreeMap<StrBytes, Vec<Arc<str>>> = members.collect();
+        let members: BTreeMap<StrBytes, Vec<Arc<str>>> = members.collect_map();
         let topics: BTreeSet<&str> = members.values().flatten().map(|topic| &**topic).collect();
         let found = self
             .client

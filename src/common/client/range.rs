@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use super::log_position::{self};
 use super::{Client, ClientError, FoundOffsets, Position, Refusal, When};
 use crate::log_position::Moment;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +92,7 @@ impl Client {
             let states = topic.partitions.iter();
             let all: BTreeMap<i32, i32> = states
                 .map(|partition| (partition.partition_index, partition.leader_id.0))
-                .collect();
+                .collect_map();
             if let Some(missing) = partitions.iter().find(|index| !all.contains_key(index)) {
                 return Err(ClientError::Other(format!(
                     "{name} has no partition {missing} (partition count: {count})"

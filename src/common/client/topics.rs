@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, To};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::TopicId;
 use dohle_protocol::messages::describe_topic_partitions_request::{Cursor, TopicRequest};
 use dohle_protocol::messages::describe_topic_partitions_response::DescribeTopicPartitionsResponsePartition;
@@ -76,7 +77,7 @@ impl Client {
             }
             topic
                 .partitions
-                .sort_by_key(|partition| partition.partition_index);
+                .cold_sort_by_key(|partition| partition.partition_index);
             let partitions = topic.partitions.into_iter().map(|partition| {
                 DescribeTopicPartitionsResponsePartition::default()
                     .with_partition_index(partition.partition_index)
@@ -93,7 +94,7 @@ impl Client {
                 partitions: partitions.collect(),
             });
         }
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.cold_sort_by(|a, b| a.name.cmp(&b.name));
         Ok(topics)
     }
 }

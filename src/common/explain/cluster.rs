@@ -5,6 +5,7 @@ use super::broker::{self};
 use super::partition::{self};
 use crate::broker::BrokerFacts;
 use crate::partition::PartitionFacts;
+use dohle_base::cold::ColdSort;
 
 /// The number of partitions to report individually. The findings about brokers cover the rest.
 pub const PARTITIONS: usize = 10;
@@ -20,7 +21,7 @@ pub fn explain(
 ) -> Vec<Finding> {
     // Report root causes first: a lost quorum, then missing brokers, then their effects on other brokers.
     let mut brokers: Vec<&BrokerFacts> = brokers.iter().collect();
-    brokers.sort_by_key(|facts| {
+    brokers.cold_sort_by_key(|facts| {
         let health = facts.health.as_ref();
         let has_quorum = health.is_none_or(|health| health.cut_off.is_none());
         (has_quorum, facts.state == broker::State::Alive)

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{Finding, listed};
+use dohle_base::cold::ColdSort;
 
 /// The tagged field: empty in a request, a list of `DamagedReplica` in the response.
 pub const TAG: i32 = 9419;
@@ -210,7 +211,7 @@ impl DamagedReplica {
 /// Adds findings for the damaged replicas. They come before the other findings, which damage often causes. Replicas that need an operator's action
 /// come first.
 pub fn explain(mut replicas: Vec<DamagedReplica>, others: Vec<Finding>) -> Vec<Finding> {
-    replicas.sort_by_key(|replica| replica.state == RepairState::Repairing);
+    replicas.cold_sort_by_key(|replica| replica.state == RepairState::Repairing);
     let explained = replicas.iter().take(EXPLAINED_REPLICAS);
     let rest = (replicas.len() > EXPLAINED_REPLICAS).then(|| Finding {
         cause: "more replicas are damaged".to_owned(),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, bytes, span};
+use dohle_base::cold::ColdSort;
 
 /// A log directory of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,7 +58,7 @@ impl DirFacts {
         let topics = self.topics.iter().filter(|(_, size)| **size > 0);
         let mut topics: Vec<(&str, u64)> =
             topics.map(|(name, size)| (name.as_str(), *size)).collect();
-        topics.sort_by_key(|(_, size)| std::cmp::Reverse(*size));
+        topics.cold_sort_by_key(|(_, size)| std::cmp::Reverse(*size));
         topics.truncate(NAMED);
         topics
     }
@@ -86,7 +87,7 @@ pub fn explain(
 ) -> Vec<Finding> {
     let lost = dirs.iter().filter(|dir| !dir.is_online).map(lost);
     let mut full = full_disks(dirs);
-    full.sort_by_key(|(disk, _)| std::cmp::Reverse(disk.used_percent()));
+    full.cold_sort_by_key(|(disk, _)| std::cmp::Reverse(disk.used_percent()));
     let full = full
         .iter()
         .map(|(disk, also)| filled(disk, also, topics, tiered));

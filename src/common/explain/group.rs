@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Finding, listed, span};
 use crate::diagnostics::Rebalance;
 use crate::lag::{Lag, partition_lag};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::TopicPartition;
 
 /// Two samples of a partition that the group consumes.
@@ -182,7 +183,7 @@ impl GroupFacts {
         };
         let slow = self.unexplained().filter(|(_, sum)| is_slow(sum));
         let mut slow: Vec<_> = slow.collect();
-        slow.sort_by_key(|(_, sum)| -sum.lag);
+        slow.cold_sort_by_key(|(_, sum)| -sum.lag);
         slow
     }
 

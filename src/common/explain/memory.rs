@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::capacity::CapacityUse;
 use super::{Finding, bytes, listed};
 use crate::client_state::{ClientState, IsVisible};
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::fairness::limit_of;
 use dohle_base::memory::{Purpose, Snapshot};
 
@@ -96,7 +97,7 @@ impl Report {
                 waits: usage.waits,
             })
             .collect();
-        purposes.sort_by_key(|usage| Reverse(usage.used_bytes));
+        purposes.cold_sort_by_key(|usage| Reverse(usage.used_bytes));
         Self {
             broker,
             partition_capacity: CapacityUse::default(),
@@ -192,7 +193,7 @@ pub fn explain_all(reports: &[Report]) -> Vec<Finding> {
     let controllers: BTreeMap<_, _> = reports
         .iter()
         .flat_map(|report| &report.controllers)
-        .collect();
+        .collect_map();
     let controllers = controllers
         .into_iter()
         .filter_map(|(id, usage)| usage.controller_finding(*id));

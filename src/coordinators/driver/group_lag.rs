@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::ShareContext;
+use dohle_base::cold::join_all;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, PartitionId, TopicPartition};
 use dohle_client::{Client, When};

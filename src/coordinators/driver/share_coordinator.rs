@@ -21,6 +21,7 @@ use dohle_group::share::coordinator::{
     Command, Record, Reply, Request, ShareCoordinator, ShareCoordinatorConfig,
     ShareCoordinatorShard, ShareKey,
 };
+use dohle_host::task::boxed;
 use dohle_partition_driver::partitions::Partitions;
 use dohle_protocol::compression::Compression;
 
@@ -115,7 +116,10 @@ impl ShareCoordinators {
             shards: LedShards::new(me, Arc::clone(&config), Arc::clone(&partitions)),
             partitions,
         });
-        tokio::spawn(prune_periodically(Arc::downgrade(&coordinators), config));
+        tokio::spawn(boxed(prune_periodically(
+            Arc::downgrade(&coordinators),
+            config,
+        )));
         coordinators
     }
 

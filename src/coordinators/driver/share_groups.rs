@@ -6,9 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use crate::ShareContext;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Client;
 use dohle_base::types::{NodeId, TopicId};
@@ -91,7 +92,7 @@ impl ShareContext {
                 let refused = result.as_ref().err()?;
                 Some((*topic, refused.clone()))
             });
-            let failed: BTreeMap<TopicId, Refused> = failed.collect();
+            let failed: BTreeMap<TopicId, Refused> = failed.collect_map();
             for ((topic, _), result) in &mut created {
                 if let Some(refused) = failed.get(topic) {
                     *result = Err(refused.clone());

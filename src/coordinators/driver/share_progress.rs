@@ -7,9 +7,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use crate::ShareContext;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use dohle_group::share::coordinator::{Answer, ShareKey, StateOperation, Summary};
@@ -184,7 +185,7 @@ impl ShareContext {
             partitions
                 .map(|partition| ((topic.name.as_str(), partition.partition_index), partition))
         });
-        let found: BTreeMap<_, _> = found.collect();
+        let found: BTreeMap<_, _> = found.collect_map();
         let ends = places.iter().map(|(place, name)| {
             let end = match found.get(&(&**name, place.1)) {
                 Some(one) if one.error_code == ErrorCode::None.code() => Ok(one.offset),
@@ -196,6 +197,6 @@ impl ShareContext {
             };
             (*place, end)
         });
-        ends.collect()
+        ends.collect_map()
     }
 }

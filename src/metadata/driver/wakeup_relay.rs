@@ -10,6 +10,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::net::unix::pipe::Receiver;
 
+use dohle_host::task::boxed;
+
 /// Items that were queued before the relay is dropped are still delivered.
 #[derive(Debug)]
 pub(crate) struct WakeupRelay<T> {
@@ -23,7 +25,7 @@ impl<T: Send + 'static> WakeupRelay<T> {
         let (reader, pipe) = io::pipe()?;
         let reader = Receiver::from_owned_fd(OwnedFd::from(reader))?;
         let queue = Arc::default();
-        tokio::spawn(listen(reader, Arc::clone(&queue), handler));
+        tokio::spawn(boxed(listen(reader, Arc::clone(&queue), handler)));
         Ok(Self { queue, pipe })
     }
 

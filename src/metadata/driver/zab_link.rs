@@ -51,6 +51,7 @@ pub use outbound::{Closed, Outbound};
 use dohle_base::metrics::{Collect, Metrics, Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
+use dohle_host::task::boxed;
 use dohle_security::server_certificate::NoServer;
 use dohle_zab::{Hello, Message, Voters};
 
@@ -168,8 +169,8 @@ impl ZabLink {
             stop: stopped,
             metrics,
         });
-        let mut tasks = vec![tokio::spawn(dial::run(Arc::clone(&shared), dialled))];
-        tasks.extend(socket.map(|socket| tokio::spawn(accept::run(shared, socket))));
+        let mut tasks = vec![tokio::spawn(boxed(dial::run(Arc::clone(&shared), dialled)))];
+        tasks.extend(socket.map(|socket| tokio::spawn(boxed(accept::run(shared, socket)))));
         Ok(Self {
             address,
             identity,

@@ -8,16 +8,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::Replicas;
+use dohle_base::cold::join_all;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::image::MetadataImage;
+use dohle_host::task::boxed;
 use dohle_host::{long_work, monotonic_clock};
 use dohle_metadata_driver::zab_peer::{HandoverRequest, SubmitError};
 use dohle_partition_logic::admission::HandoverId;
@@ -157,10 +158,10 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
             return;
         };
         let replicas = Arc::clone(&replicas);
-        serving.spawn(async move {
+        serving.spawn(boxed(async move {
             replicas.serve_handover(request).await;
             replicas.cluster.metadata.complete_handover(submitter).await;
-        });
+        }));
     }
 }
 

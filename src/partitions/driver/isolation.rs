@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use crate::Replicas;
 use crate::storage::disk_monitor;
+use dohle_base::cold::join_all;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::{MetadataImage, PartitionState};

@@ -19,6 +19,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, PartitionId};
 use dohle_group::command::{OffsetFetch, OffsetFetchTopic, Reply, Request};
 use dohle_group::share::command::{ShareReply, ShareRequest};
+use dohle_host::task::boxed;
 use dohle_node::clients::audit_trail::Trail;
 use dohle_protocol::schema;
 use dohle_security::{Operation, ResourceType};
@@ -317,7 +318,7 @@ impl Drop for Uncancellable {
         if let Some(served) = self.0.take()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            runtime.spawn(async move { drop(served.await) });
+            runtime.spawn(boxed(async move { drop(served.await) }));
         }
     }
 }

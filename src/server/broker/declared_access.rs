@@ -27,6 +27,7 @@ use dohle_base::error::ErrorCode;
 use dohle_controller::MetadataImage;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::security_image::SecurityImage;
+use dohle_host::task::{boxed, spawn_blocking};
 use dohle_node::Node;
 use dohle_node::clients::audit_trail;
 use dohle_service::records::{self, OpaqueRecord};
@@ -74,12 +75,12 @@ pub(crate) async fn start(node: &Arc<Node>, mut shutdown: watch::Receiver<bool>)
     if reconciler.is_active_controller() {
         reconciler.round().await;
     }
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         tokio::select! {
             () = reconciler.run() => {}
             _ = shutdown.wait_for(|stopping| *stopping) => {}
         }
-    });
+    }));
 }
 
 impl Reconciler {
@@ -175,7 +176,7 @@ impl Reconciler {
         let (security, mut managed, superseded) = state.clone();
         let (declaration, before) = (self.declaration.without(&superseded), managed.clone());
         let plan = move || plan::steps(&declaration, &security, &before, &Pbkdf2(rand::random));
-        let steps = tokio::task::spawn_blocking(plan)
+        let steps = spawn_blocking(plan)
             .await
             .map_err(|error| error.to_string())?;
         if steps.is_empty() {

@@ -10,6 +10,7 @@ use dohle_base::config::declared_topics::{self, DeclaredTopic};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{Command, CreateTopics, Reply};
 use dohle_controller::declared_topics::{Step, creatable, next_step};
+use dohle_host::task::boxed;
 use dohle_node::Node;
 use dohle_node::clients::audit_trail;
 use dohle_node::monitoring::readiness::Readiness;
@@ -48,12 +49,12 @@ pub(crate) async fn start(
     }
     readiness.wait_for_topics(is_single_broker(node));
     let (node, readiness) = (Arc::clone(node), Arc::clone(readiness));
-    tokio::spawn(async move {
+    tokio::spawn(boxed(async move {
         tokio::select! {
             () = retry(&node, &readiness, pending) => {}
             _ = shutdown.wait_for(|stopping| *stopping) => {}
         }
-    });
+    }));
 }
 
 async fn retry(node: &Node, readiness: &Readiness, mut pending: Vec<Pending>) {

@@ -17,6 +17,7 @@ use dohle_base::logging::LogLevels;
 use dohle_base::memory::{self, Purpose};
 use dohle_base::metrics::Metrics;
 use dohle_host::listen::{listen, resolve};
+use dohle_host::task::boxed;
 use dohle_log::OpenError;
 use dohle_metadata_driver::zab_peer::ZabPeerError;
 use dohle_net::http::HttpState;
@@ -237,18 +238,18 @@ async fn open_and_start(
         let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
         let (tls, routes) = (pages.clone(), added.registry_routes);
         let served = dohle_net::http::serve_routes(socket, tls, shown.clone(), routes, stop);
-        tokio::spawn(served);
+        tokio::spawn(boxed(served));
         address
     });
     let http = http.map(|socket| {
         let address = socket.local_addr().ok();
-        tokio::spawn(dohle_net::http::serve(
+        tokio::spawn(boxed(dohle_net::http::serve(
             socket,
             pages,
             shown.clone(),
             services.routes(&shown),
             shutdown.subscribe(),
-        ));
+        )));
         address
     });
     let parts = startup::Parts {

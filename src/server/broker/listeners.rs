@@ -24,6 +24,7 @@ use dohle_api::cluster::controller_port;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
 use dohle_base::metrics::{Collect as _, Samples};
 use dohle_host::listen::{listen, resolve};
+use dohle_host::task::boxed;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
 use dohle_net::listener_security::{ListenerSecurity, Secured};
@@ -275,12 +276,12 @@ impl ClientListeners {
             self.files,
         );
         let (config_changes, changed) = watch::channel(());
-        tokio::spawn(security::refresh(
+        tokio::spawn(boxed(security::refresh(
             Arc::clone(node),
             secured,
             changed,
             stopping,
-        ));
+        )));
         Ok(async move {
             listeners.close().await;
             drop(config_changes);
@@ -305,12 +306,12 @@ impl Service for ClientListeners {
         let (metadata, secured) = (node.metadata.clone(), Arc::clone(self.secured()));
         let listeners = Listeners::new(Arc::clone(node), metadata, open, secured, self.files);
         let (changed, shutdown) = (context.config_changed.clone(), context.shutdown.clone());
-        tokio::spawn(security::refresh(
+        tokio::spawn(boxed(security::refresh(
             Arc::clone(node),
             Arc::clone(self.secured()),
             changed.clone(),
             shutdown.clone(),
-        ));
+        )));
         let task = tokio::spawn(listeners.run(changed, shutdown));
         Ok(Stop::new(join_listeners(task)))
     }
@@ -520,7 +521,7 @@ impl Listeners {
         };
         let drain = u64::try_from(self.node.config().shutdown_timeout_ms / 2).unwrap_or(0);
         let drain = Duration::from_millis(drain);
-        self.tasks.spawn(listener.run(stopping, drain));
+        self.tasks.spawn(boxed(listener.run(stopping, drain)));
     }
 
     fn maintain(&self) {

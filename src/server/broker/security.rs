@@ -16,6 +16,7 @@ use dohle_controller::command::{Command, Reply};
 use dohle_controller::records::SecurityProtocol;
 use dohle_controller::security_changes::{BeginSecurity, SecurityCommand, SecurityReply};
 use dohle_controller::security_image::{ScramRecord, ServerKeyRecord};
+use dohle_host::task::{boxed, spawn_blocking};
 use dohle_log::ZAB_DIR;
 use dohle_metadata_driver::peers::broker_connection::OwnKeys;
 use dohle_metadata_driver::zab_peer::{MetadataHandle, SubmitError};
@@ -166,7 +167,7 @@ pub(crate) async fn begin(
             node = older.0,
             "the cluster's internal authentication key will be created once the older node is upgraded or unregistered"
         );
-        tokio::spawn(begin_later(metadata.clone(), command));
+        tokio::spawn(boxed(begin_later(metadata.clone(), command)));
         return Ok(());
     }
     match metadata.submit(command).await {
@@ -217,7 +218,7 @@ pub(crate) async fn refresh(
                 maintain(&checked, &secured, &mut until_now);
                 until_now
             };
-            match tokio::task::spawn_blocking(look).await {
+            match spawn_blocking(look).await {
                 Ok(until_now) => warned = until_now,
                 Err(_) => dohle_base::error!(
                     "certificate reloading panicked (this is a bug); restart the node if certificates are no longer reloaded"
@@ -262,7 +263,7 @@ impl Authorities {
             };
             let bearers = Arc::downgrade(bearers);
             if !self.0.iter().any(|known| known.ptr_eq(&bearers)) {
-                tokio::spawn(keep_keys(listener.clone(), bearers.clone()));
+                tokio::spawn(boxed(keep_keys(listener.clone(), bearers.clone())));
                 self.0.push(bearers);
             }
         }
@@ -273,7 +274,7 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
     let mut warned = WarningTimes::default();
     while let Some(bearers) = authority.upgrade() {
         let name = listener.clone();
-        let refresh = tokio::task::spawn_blocking(move || {
+        let refresh = spawn_blocking(move || {
             refresh_keys(&name, &bearers, &mut warned);
             (warned, bearers.wait())
         });

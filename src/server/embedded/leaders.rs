@@ -1,5 +1,6 @@
 //! Finds and moves the leaders of partitions, and with them the coordinators. A move is a reassignment followed by a preferred election.
 
+use dohle_base::cold::ColdSort;
 use dohle_base::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use dohle_base::types::{PartitionId, TopicPartition};
 use dohle_client::{Client, To, reassignments};
@@ -68,7 +69,7 @@ impl Control {
                 elect_preferred(client, &name).await?;
             } else if !state.is_reassigned() {
                 replicas.retain(|id| *id != target);
-                replicas.sort_by_key(|id| !self.is_responsive(*id));
+                replicas.cold_sort_by_key(|id| !self.is_responsive(*id));
                 replicas.insert(0, target);
                 replicas.truncate(state.replicas.len());
                 let assignment = reassignments::Assignments::from([(name.clone(), Some(replicas))]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::Moment;
@@ -102,7 +103,7 @@ impl Control {
                     records.len()
                 )));
             }
-            records.sort_by_key(|record| (record.partition, record.offset));
+            records.cold_sort_by_key(|record| (record.partition, record.offset));
             Ok(records)
         })
     }

@@ -39,6 +39,7 @@ use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
 use dohle_base::disk::private;
 use dohle_host::log_limit::Repeated;
 use dohle_host::sharing::{Application, Permits};
+use dohle_host::task::spawn_blocking;
 use dohle_log::ZAB_DIR;
 use dohle_node::hooks::Hooks;
 use dohle_security::authorizer::configured as authorizer;
@@ -344,7 +345,7 @@ impl Access {
         let place = Arc::clone(&self.password_checks).acquire_owned().await;
         drop(turns);
         let (users, name) = (Arc::clone(&known.users), user.clone());
-        let knows = tokio::task::spawn_blocking(move || {
+        let knows = spawn_blocking(move || {
             let knows = match users.know(&name, &password) {
                 true => Ok(()),
                 false if users.take_passwords() => Err(Refused::WrongPassword),

@@ -21,7 +21,9 @@ use axum::{Json, Router};
 
 use crate::http::HttpState;
 use crate::http_caller::Caller;
+use dohle_base::cold::ColdSort;
 use dohle_explain::damage::{OffsetRange, Scope};
+use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
@@ -76,8 +78,9 @@ impl Operator {
             scope.contains(&partition.topic, partition.index.0)
                 && self.may_describe(&partition.topic)
         });
-        partitions
-            .sort_by(|first, other| (&first.topic, first.index).cmp(&(&other.topic, other.index)));
+        partitions.cold_sort_by(|first, other| {
+            (&first.topic, first.index).cmp(&(&other.topic, other.index))
+        });
         partitions
     }
 
@@ -101,7 +104,7 @@ impl Operator {
 
 /// Walking all partitions must not block a thread that serves clients.
 async fn blocking(respond: impl FnOnce() -> Response + Send + 'static) -> Response {
-    let response = tokio::task::spawn_blocking(respond).await;
+    let response = spawn_blocking(respond).await;
     response.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response())
 }
 

@@ -17,6 +17,7 @@ use crate::http::HttpState;
 use crate::http_caller::{Caller, Credentials, Denied};
 use crate::http_responses::{HeldBodies, HeldBody};
 use dohle_base::memory::budget;
+use dohle_host::task::spawn_blocking;
 
 const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -67,7 +68,7 @@ async fn scrape(state: HttpState, parts: Parts, renderer: Arc<Mutex<Renderer>>) 
         body
     };
     // Walking all partitions must not block a thread that serves clients.
-    match tokio::task::spawn_blocking(render).await {
+    match spawn_blocking(render).await {
         Ok(body) => body.respond(head),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }

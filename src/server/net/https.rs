@@ -17,6 +17,7 @@ use crate::listener_security::ListenerSecurity;
 use crate::login_audit;
 use dohle_audit_events::{Actor, Via};
 use dohle_host::sharing::{Application, Slots};
+use dohle_host::task::boxed;
 use dohle_node::hooks::Hooks;
 
 /// The most established connections that wait for the HTTP server.
@@ -38,7 +39,7 @@ impl HttpsListener {
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
         let (sender, completed_handshakes) = mpsc::channel(BACKLOG);
-        tokio::spawn(tls_handshake(socket, security, hooks, sender));
+        tokio::spawn(boxed(tls_handshake(socket, security, hooks, sender)));
         Ok(Self {
             address,
             completed_handshakes,
@@ -84,12 +85,12 @@ async fn tls_handshake(
                 }
             }
         };
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             tokio::select! {
                 () = handshake => {}
                 () = place.evicted() => {}
             }
-        });
+        }));
         // Let an evicted connection close before the next one is accepted.
         tokio::task::yield_now().await;
     }

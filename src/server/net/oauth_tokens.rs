@@ -13,6 +13,7 @@ use serde_json::Value;
 use dohle_base::config::{BrokerOptions, LoginModule};
 use dohle_client::connection::Connection;
 use dohle_client::{ClientOptions, Enter, Entering, InvalidOption, Login, LoginError};
+use dohle_host::task::spawn_blocking;
 use dohle_http_client::{ClientTls, HttpClient, has_scheme, is_http_url};
 use dohle_security::http_login;
 
@@ -180,7 +181,7 @@ impl Enter for TokenLogin {
     fn enter<'a>(&'a self, connection: &'a mut Connection, _: &'a (String, u16)) -> Entering<'a> {
         Box::pin(async move {
             let endpoint = Arc::clone(&self.0);
-            let token = tokio::task::spawn_blocking(move || endpoint.token(Instant::now())).await;
+            let token = spawn_blocking(move || endpoint.token(Instant::now())).await;
             let token = token.unwrap_or_else(|error| Err(error.to_string()));
             let token = token.map_err(LoginError::Refused)?;
             let outcome = Login::with_token(connection, &token, &self.0.extensions).await;

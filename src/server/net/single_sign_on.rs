@@ -20,6 +20,7 @@ use crate::listener_security::ListenerSecurityError;
 use crate::oauth_keys::Authority;
 use dohle_base::config::{BrokerConfig, Password, TokenJudge};
 use dohle_base::url_credentials;
+use dohle_host::task::spawn_blocking;
 use dohle_host::wall_clock;
 use dohle_http_client::{HttpClient, HttpError, is_http_url};
 use dohle_security::Principal;
@@ -351,7 +352,7 @@ impl SingleSignOn {
             )));
         };
         let this = self.clone();
-        let task = tokio::task::spawn_blocking(move || {
+        let task = spawn_blocking(move || {
             // The permit is held until the request ends, even if the browser has disconnected.
             let _permit = permit;
             request(&this)

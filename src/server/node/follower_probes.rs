@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use crate::Node;
 use crate::hooks::Hooks;
 use crate::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
+use dohle_base::cold::join_all;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::NodeId;
 use dohle_host::{long_work, monotonic_clock};

@@ -11,12 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use crate::Node;
 use crate::clients::declared_access::SecurityChangeHook;
 use crate::peer_requests::{PeerHandler, PeerHandlers, QueryHandler};
 use dohle_audit_events::Event;
+use dohle_base::cold::join_all;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;

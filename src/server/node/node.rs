@@ -41,6 +41,7 @@ use dohle_coordinator_driver::txn_coordinator::TxnCoordinators;
 use dohle_coordinator_driver::{ShareContext, TxnContext};
 use dohle_explain::diagnostics::Health;
 use dohle_host::clock::wall_clock;
+use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::Cluster;
 use dohle_metadata_driver::peers::broker_connection::{
     ConnectionError, InterBrokerRequest, OwnKeys,
@@ -347,7 +348,7 @@ impl Node {
             return Ok((command, Rejected::default()));
         };
         let (image, config) = (self.metadata(), self.config());
-        let screening = tokio::task::spawn_blocking(move || {
+        let screening = spawn_blocking(move || {
             let rejected = hook.screen(&image, &config, &mut command);
             (command, rejected)
         });

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::str::FromStr;
 
 use crate::response::PageError;
+use dohle_base::cold::CollectMap;
 
 /// The field with the version of the previewed object.
 pub const VERSION: &str = "version";
@@ -52,7 +53,7 @@ impl Fields {
         let mut values: BTreeMap<String, String> = self
             .shared()
             .map(|(field, value)| (field.clone(), value.clone()))
-            .collect();
+            .collect_map();
         values.extend([VERSION, OFFSETS].map(|pin| {
             (
                 pin.to_owned(),

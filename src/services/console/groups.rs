@@ -9,7 +9,6 @@ use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -20,6 +19,7 @@ use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
+use dohle_base::cold::{ColdSort, join_all};
 use dohle_base::types::NodeId;
 use dohle_client::ListedGroup;
 use dohle_client::facts::soon;
@@ -100,7 +100,7 @@ pub(crate) async fn list_all(state: &ConsoleState) -> Result<(Vec<ListedGroup>, 
     if let (true, Some(error)) = (responded.is_empty(), failure) {
         return Err(PageError::Cluster(error));
     }
-    groups.sort_by(|a, b| a.group.cmp(&b.group));
+    groups.cold_sort_by(|a, b| a.group.cmp(&b.group));
     // Two brokers report a group while its coordinator moves.
     groups.dedup_by(|a, b| a.group == b.group);
     Ok((groups, has_all_coordinators(&image, &responded)))
@@ -163,7 +163,7 @@ async fn list(
     let mut rows: Vec<Row> = rows.collect();
     if is_by_lag {
         // An unknown lag ranks above an exact lag that equals its lower bound.
-        rows.sort_by_key(|row| {
+        rows.cold_sort_by_key(|row| {
             Reverse((
                 row.lag.lag.unwrap_or(row.lag.lag_at_least),
                 row.lag.lag.is_none(),

@@ -20,6 +20,7 @@ use crate::ConsoleState;
 use crate::actions;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
+use dohle_host::task::spawn_blocking;
 use dohle_pages::components::{Tone, badge, empty, finder, grouped, is_found, more, segment};
 use dohle_pages::formats::visible;
 use dohle_pages::response::PageError;
@@ -74,7 +75,7 @@ async fn respond(
     let view = view.map_err(|error| PageError::Cluster(ClientError::Other(error.message)));
     let permit = Arc::clone(&state.readers).acquire_owned().await;
     let own = viewer.clone();
-    let rendered = tokio::task::spawn_blocking(move || {
+    let rendered = spawn_blocking(move || {
         let _permit = permit;
         render(&own, &view?)
     });

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::Client;
 use dohle_controller::topic_image::TopicImage;
@@ -43,7 +44,7 @@ pub(crate) async fn describe(client: &Client, topic: &TopicImage) -> Topic {
     let leaders: BTreeMap<TopicPartition, i32> = topic
         .partitions()
         .map(|(index, state)| (name(index.0), state.leader.0))
-        .collect();
+        .collect_map();
     let offsets = log_offsets::look_up(client, &leaders).await.offsets;
     let partitions = topic.partitions().map(|(index, state)| {
         let log = offsets.get(&name(index.0));

@@ -16,7 +16,6 @@ use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
-use tokio::task::spawn_blocking;
 
 use crate::admission::viewer::Viewer;
 use crate::render::plots::Point;
@@ -27,6 +26,7 @@ use collect::Reason;
 use dohle_base::types::NodeId;
 use dohle_client::ClientError;
 use dohle_explain::traffic::{Interval, LagSample, Query, Report};
+use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
 use dohle_pages::response::{PageError, json_response};
 pub(crate) use history::History;

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use axum::response::Response;
 use axum::routing::get;
 use axum::{Extension, Router};
-use futures_util::future::join_all;
 use maud::{Markup, html};
 
 use crate::actions::transaction_button;
@@ -13,6 +12,7 @@ use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::{ids, path};
+use dohle_base::cold::{ColdSort, join_all};
 use dohle_client::Client;
 use dohle_client::facts::soon;
 use dohle_client::log_position::before_now;
@@ -82,7 +82,7 @@ async fn prefer_oldest(client: &Client, rows: &mut [Row]) -> Result<(), PageErro
             .iter()
             .map(|(_, state)| state.transactional_id.as_str())
             .collect();
-        rows.sort_by_key(|row| !older.contains(row.id.as_str()));
+        rows.cold_sort_by_key(|row| !older.contains(row.id.as_str()));
         candidates = rows.partition_point(|row| older.contains(row.id.as_str()));
     }
     Ok(())
@@ -106,7 +106,7 @@ async fn rows(viewer: &Viewer, find: &str) -> Result<(Vec<Row>, usize), PageErro
         }
     }
     let count = rows.len();
-    rows.sort_by_key(|row| row.state != ONGOING);
+    rows.cold_sort_by_key(|row| row.state != ONGOING);
     prefer_oldest(&client, &mut rows).await?;
     rows.truncate(MAX_LISTED);
     for batch in rows.chunks_mut(CONCURRENT_LOOKUPS) {
@@ -127,7 +127,7 @@ async fn rows(viewer: &Viewer, find: &str) -> Result<(Vec<Row>, usize), PageErro
             break;
         }
     }
-    rows.sort_by_key(|row| {
+    rows.cold_sort_by_key(|row| {
         row.details
             .as_ref()
             .map_or(i64::MAX, |state| state.transaction_start_time_ms)

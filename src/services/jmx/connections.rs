@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::page::Page;
 use crate::statistics::Window;
+use dohle_base::cold::ColdSort;
 use dohle_base::metrics::events::Event;
 
 /// Per listener. The connections of rarer software are reported as unknown.
@@ -166,7 +167,7 @@ impl Listener {
 
     fn common_software(&self) -> BTreeMap<&str, i64> {
         let mut all: Vec<(&String, &i64)> = self.software.iter().collect();
-        all.sort_by_key(|(_, count)| -**count);
+        all.cold_sort_by_key(|(_, count)| -**count);
         let mut common = BTreeMap::new();
         for (rank, (software, count)) in all.into_iter().enumerate() {
             let software = if rank < MAX_SOFTWARE_SERIES {

@@ -30,6 +30,7 @@ use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::Samples;
 use dohle_base::metrics::events::{Event, EventSink};
 use dohle_host::log_limit::LogLimit;
+use dohle_host::task::boxed;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::http::HttpState;
 use dohle_node::Node;
@@ -59,7 +60,7 @@ pub fn install(config: &BrokerConfig, http: &HttpState) {
         threads: Default::default(),
         omissions: LogLimit::seldom(),
     });
-    tokio::spawn(update_rates(Arc::downgrade(&metrics)));
+    tokio::spawn(boxed(update_rates(Arc::downgrade(&metrics))));
     http.metrics.events().connect(metrics);
 }
 

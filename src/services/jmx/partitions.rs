@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::page::Page;
+use dohle_base::cold::ColdSort;
 use dohle_controller::PartitionState;
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
@@ -64,7 +65,7 @@ impl Replicas {
             }
         }
         // A full page omits the same partitions in every scrape.
-        online.sort_by_key(|(partition, leadership)| {
+        online.cold_sort_by_key(|(partition, leadership)| {
             (
                 !leadership.is_under_min_isr(),
                 partition.topic_id,

@@ -30,6 +30,7 @@ use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_command::terminal::{self, print_error, print_text, println_line};
 use dohle_command::{NodeArgs, OptionArgs, admin_http};
+use dohle_host::task::boxed;
 use dohle_node::monitoring::readiness::Phase;
 use launch::signals::StopSignals;
 use launch::{as_owner, cluster, kubernetes_secret, signals};
@@ -353,7 +354,7 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
     let threads = usize::try_from(config.worker_threads).unwrap_or(0);
     let runtime = dohle_node::build(threads).map_err(|error| error.to_string())?;
     let outcome = runtime.block_on(async {
-        tokio::spawn(outlive_hangups());
+        tokio::spawn(boxed(outlive_hangups()));
         let (broker, mut signals) = signals::ending(dohle_assembly::start(config, log_levels)).await?;
         let broker = broker.map_err(|error: BrokerError| error.to_string())?;
         let banner = banner(&broker);

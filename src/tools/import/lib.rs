@@ -30,6 +30,7 @@ use kafka_dirs::KafkaDirs;
 pub use log_adoption::Taken;
 use tier_adoption::Adoption;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::config::{BrokerConfig, Origin, broker_options};
 use dohle_base::disk::log_dir::{IMPORTING, META_PROPERTIES};
 use dohle_base::logging::LogLevels;
@@ -337,7 +338,7 @@ fn begin(dir: &Path, closed: u32) -> Result<PathBuf> {
     let unfinished = dir.join(IMPORTING);
     let mut left = held(dir)?;
     // Delete the staging directory last, because it marks the rest as the remains of an import.
-    left.sort_by_key(|path| *path == unfinished);
+    left.cold_sort_by_key(|path| *path == unfinished);
     for path in left {
         let removed = match path.is_dir() {
             true => fs::remove_dir_all(&path),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use dohle_base::cold::CollectMap;
 use dohle_client::{Refusal, To};
 use dohle_command::terminal::print_text;
 use dohle_protocol::messages::api_versions_response::ApiVersion;
@@ -52,7 +53,8 @@ fn node(broker: &MetadataResponseBroker) -> String {
 }
 
 fn shown(apis: &[ApiVersion]) -> String {
-    let theirs: BTreeMap<i16, &ApiVersion> = apis.iter().map(|api| (api.api_key, api)).collect();
+    let theirs: BTreeMap<i16, &ApiVersion> =
+        apis.iter().map(|api| (api.api_key, api)).collect_map();
     let ours = schema::apis().iter().map(|api| api.key);
     let all = theirs.keys().copied().chain(ours);
     let mut all: Vec<i16> = all.collect();

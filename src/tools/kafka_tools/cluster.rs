@@ -1,5 +1,6 @@
 //! `kafka-cluster`: prints the cluster id, lists the endpoints of brokers or controllers, and unregisters a broker.
 
+use dohle_base::cold::ColdSort;
 use dohle_client::{Client, To};
 use dohle_command::terminal::{print_text, println_line};
 use dohle_protocol::messages::describe_cluster_response::DescribeClusterBroker;
@@ -92,7 +93,7 @@ async fn list_endpoints(client: &Client, args: &ToolArgs) -> Result<(), ToolExit
     }
     let mut response = client.call(To::Any, &request).await?;
     check_response(response.error_code, response.error_message.as_deref())?;
-    response.brokers.sort_by_key(|node| node.broker_id.0);
+    response.brokers.cold_sort_by_key(|node| node.broker_id.0);
     print_text(&endpoints(&response.brokers, lists_controllers));
     Ok(())
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
+use dohle_base::cold::CollectMap;
 use dohle_command::terminal::secrets;
 
 use super::ToolExit;
@@ -186,7 +187,7 @@ impl ToolArgs {
         let pairs = self.all(name).iter();
         pairs
             .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-            .collect()
+            .collect_map()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::Moment;
 use dohle_client::{Client, Committed, Fetched, Member, Position, Range, Read, Reader};
@@ -61,7 +62,7 @@ async fn topics(
         let fits = options.include.as_ref().is_none_or(fits);
         fits.then(|| (name.to_owned(), topic.partitions.len()))
     });
-    Ok(found.collect())
+    Ok(found.collect_map())
 }
 
 impl<'a> ReadSession<'a> {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::configs::BROKER;
@@ -573,7 +574,7 @@ async fn cancel(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), Too
     let back = found
         .into_iter()
         .filter_map(|(replica, [now, soon])| soon.and(now).map(|now| (replica, now)));
-    let back: BTreeMap<Replica, String> = back.collect();
+    let back: BTreeMap<Replica, String> = back.collect_map();
     match back.is_empty() {
         // No trailing newline, as in Kafka's tool.
         true => print_text("None of the specified partition moves are active."),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::{self, Moment};
@@ -44,7 +45,7 @@ pub fn named(topics: &[String]) -> Result<BTreeMap<String, Vec<i32>>, ToolExit> 
     let named = named.into_iter();
     Ok(named
         .map(|(topic, partitions)| (topic, partitions.into_iter().flatten().collect()))
-        .collect())
+        .collect_map())
 }
 
 /// Parses a duration such as `P1DT2H`. As in Java, a day has 24 hours.
@@ -278,8 +279,10 @@ pub async fn wanted(
 ) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
     let mut wanted = BTreeMap::new();
     let read: BTreeSet<String> = committed.keys().map(|key| key.topic.to_string()).collect();
-    let of_all: BTreeMap<String, Vec<i32>> =
-        read.into_iter().map(|topic| (topic, Vec::new())).collect();
+    let of_all: BTreeMap<String, Vec<i32>> = read
+        .into_iter()
+        .map(|topic| (topic, Vec::new()))
+        .collect_map();
     let is_all = topics.is_empty();
     let topics = if is_all { &of_all } else { topics };
     for (topic, partitions) in topics {

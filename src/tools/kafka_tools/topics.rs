@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_client::facts::soon;
@@ -407,7 +408,7 @@ fn shown(
     let mut set: Vec<_> = set
         .filter(|config| config.config_source != DEFAULT)
         .collect();
-    set.sort_by_key(|config| java::place_in_map(config.name.as_str(), configs.len()));
+    set.cold_sort_by_key(|config| java::place_in_map(config.name.as_str(), configs.len()));
     let set: Vec<String> = set
         .into_iter()
         .map(|config| {

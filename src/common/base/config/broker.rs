@@ -12,6 +12,7 @@ use super::retention_hold;
 use super::security;
 use super::service_options::{self, OptionValue, broker_options};
 use super::value::{ConfigType, without_unit};
+use crate::cold::CollectMap;
 
 /// Where a static value comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,7 +164,7 @@ impl BrokerConfig {
             let set = config.cluster.iter().chain(config.node.iter());
             let set = set.filter(|(name, _)| is_listener_option(name));
             set.map(|(name, value)| (name.to_string(), value.to_string()))
-                .collect()
+                .collect_map()
         };
         of(self) != of(other)
     }
@@ -185,7 +186,7 @@ impl BrokerConfig {
                 .split_once('.')?;
             (of == listener.to_ascii_lowercase()).then_some((option, value))
         });
-        own.collect()
+        own.collect_map()
     }
 
     /// The effective options of one listener and, where relevant, one of its SASL mechanisms.

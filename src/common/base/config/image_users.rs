@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::login_module::LoginModule;
 use super::value::items;
+use crate::cold::CollectMap;
 
 pub(super) const PLAIN: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
 /// The mechanisms that Bitnami's image enables by default.
@@ -33,7 +34,7 @@ pub(super) fn pairs(users: &str, passwords: &str) -> Result<BTreeMap<String, Str
             "each user needs one password (users: {users}, passwords: {passwords})"
         ));
     }
-    Ok(users.into_iter().zip(passwords).collect())
+    Ok(users.into_iter().zip(passwords).collect_map())
 }
 
 /// The options that define these users for the enabled mechanisms.

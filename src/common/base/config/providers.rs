@@ -13,6 +13,7 @@ use super::properties;
 use super::settings::{Setting, Settings};
 use super::text::read_text;
 use super::value::items;
+use crate::cold::CollectMap;
 
 const PROVIDERS: &str = "config.providers";
 
@@ -82,7 +83,7 @@ pub(super) fn fetch(settings: &mut Settings) -> Vec<ConfigError> {
             let class = settings.text(&format!("{PROVIDERS}.{name}.class"));
             (name.to_owned(), Provider::of(class.unwrap_or_default()))
         })
-        .collect();
+        .collect_map();
     if providers.is_empty() {
         return Vec::new();
     }

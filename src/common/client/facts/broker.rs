@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::query_diagnostics;
 use crate::{Client, ClientError, To};
+use dohle_base::cold::join_all;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::diagnostics::Question;
 use dohle_protocol::messages::DescribeClusterRequest;

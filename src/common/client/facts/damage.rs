@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::soon;
 use crate::{Client, To};
+use dohle_base::cold::join_all;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::damage::{DamagedReplica, TAG};
 use dohle_explain::partition::PartitionFacts;

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::tiers::is_enabled;
 use super::{number, soon, topic_configs};
 use crate::log_position::before_now;
 use crate::{Client, ClientError, When};
+use dohle_base::cold::join_all;
 use dohle_base::types::TopicPartition;
 use dohle_explain::disk::{DirFacts, TopicFacts};
 

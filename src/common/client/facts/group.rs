@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::{client_reports, query_diagnostics};
 use crate::log_position::before_now;
 use crate::{Client, ClientError, Group, GroupMember, Reads, To, When};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_explain::diagnostics::{ClientActivity, Question, Rebalance};
 use dohle_explain::group::{GroupFacts, MemberFacts, NOT_READY, PartitionFacts, RECENT_MS};
@@ -67,7 +68,7 @@ pub async fn any_group(
         .partitions
         .iter()
         .map(|state| (&state.partition, state));
-    let earlier: BTreeMap<&TopicPartition, &PartitionFacts> = earlier.collect();
+    let earlier: BTreeMap<&TopicPartition, &PartitionFacts> = earlier.collect_map();
     for state in &mut now.partitions {
         if let Some(earlier) = earlier.get(&state.partition) {
             state.committed[0] = earlier.committed[1];
@@ -266,7 +267,7 @@ async fn holders(
         let first = open.min_by_key(|state| state.current_txn_start_offset)?;
         Some((partition, first.producer_id.0))
     });
-    let first: BTreeMap<TopicPartition, i64> = first.collect();
+    let first: BTreeMap<TopicPartition, i64> = first.collect_map();
     let ids = first.values().map(|id| ProducerId(*id));
     let request = ListTransactionsRequest::default()
         .with_duration_filter(-1)
@@ -275,7 +276,7 @@ async fn holders(
     let named = named.into_iter();
     let names: BTreeMap<i64, String> = named
         .map(|(_, state)| (state.producer_id.0, state.transactional_id.to_string()))
-        .collect();
+        .collect_map();
     for (partition, id) in first {
         let name = names.get(&id).cloned();
         holders.insert(partition, name.unwrap_or_else(|| format!("producer {id}")));

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use super::tier_usages;
 use crate::configs::{BROKER, TOPIC, is_topic_default};
 use crate::{Client, ClientError, Refusal, To, When};
+use dohle_base::cold::ColdSort;
 use dohle_base::config::retention_hold::{OPTION, is_on};
 use dohle_base::internal_topics::CONSUMER_OFFSETS;
 use dohle_base::types::{NodeId, TopicPartition};
@@ -160,7 +161,7 @@ pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>>
             let (setting, loss) = settings.compaction()?;
             Some(expiry(topic, setting, loss))
         }));
-        expiries.sort_by(|a, b| a.topic.cmp(&b.topic));
+        expiries.cold_sort_by(|a, b| a.topic.cmp(&b.topic));
         let groups = client.groups().await.ok();
         let empty_groups =
             groups.map(|all| all.iter().filter(|group| group.state == "Empty").count());

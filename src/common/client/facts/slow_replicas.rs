@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
 use crate::{Client, To};
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_explain::Finding;
 use dohle_explain::partition::PartitionFacts;
 use dohle_explain::slow_replicas::{Report, TAG, explain};
@@ -63,5 +64,5 @@ async fn reports(client: &Client, topic: &str) -> BTreeMap<i32, Report> {
             serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()?;
         Some((id, report))
     });
-    join_all(queries).await.into_iter().flatten().collect()
+    join_all(queries).await.into_iter().flatten().collect_map()
 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::{BoxFuture, join_all, join3};
+use futures_util::future::{BoxFuture, join3};
 
 use super::{query_diagnostics, soon};
 use crate::lag::{self, PartitionLags};
 use crate::{Client, ClientError, To, When};
+use dohle_base::cold::join_all;
 use dohle_base::types::TopicPartition;
 use dohle_explain::diagnostics::{ClientActivity, Question, merged};
 

@@ -18,6 +18,7 @@ use super::crypto::Key;
 use super::messages::Name;
 use super::service::{encryption_types, principals};
 use super::{Random, keytab};
+use dohle_base::cold::ColdSort;
 
 /// The first component of the name of a ticket-granting service.
 const TICKET_GRANTING_SERVICE: &str = "krbtgt";
@@ -92,7 +93,7 @@ impl Credentials {
         if keys.is_empty() {
             return Err(Error::NoAesKey(encryption_types(entries.iter())));
         }
-        keys.sort_by_key(|key| Reverse(key.bytes().len()));
+        keys.cold_sort_by_key(|key| Reverse(key.bytes().len()));
         Ok(Self {
             client,
             keys,

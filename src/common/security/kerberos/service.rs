@@ -7,6 +7,7 @@ use super::crypto::{Usage, encryption_type_name};
 use super::keytab::{self, Entry};
 use super::messages::{Encrypted, Name, supported_type};
 use super::{Cause, Failure, ShortNameRules};
+use dohle_base::cold::ColdSort;
 
 /// The principal that stands for all principals in the keytab.
 const ANY_PRINCIPAL: &str = "*";
@@ -179,7 +180,7 @@ fn has_key_version(entry: &Entry, ticket: &Encrypted<'_>) -> bool {
 /// Tries the ticket's key version first, and then the newest keys.
 fn try_keys(mut entries: Vec<&Entry>, ticket: &Encrypted<'_>, limit: usize) -> Option<Vec<u8>> {
     entries.retain(|entry| entry.encryption_type == ticket.encryption_type);
-    entries.sort_by_key(|entry| Reverse((has_key_version(entry, ticket), entry.version)));
+    entries.cold_sort_by_key(|entry| Reverse((has_key_version(entry, ticket), entry.version)));
     let keys = entries.iter().filter_map(|entry| entry.key.as_ref());
     keys.take(limit)
         .find_map(|key| key.decrypt(Usage::Ticket, ticket.ciphertext))

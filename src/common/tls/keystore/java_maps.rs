@@ -3,6 +3,8 @@
 //! Java keeps a store's keys in a `HashMap` by alias and presents the first one that suits the client. A JKS store supplies them in
 //! `Hashtable` order.
 
+use dohle_base::cold::ColdSort;
+
 /// `String.hashCode`.
 fn hash(text: &str) -> i32 {
     let units = text.encode_utf16();
@@ -22,7 +24,7 @@ pub(super) fn hash_map(names: &[&str]) -> Vec<usize> {
         (hash ^ (hash >> 16)) as usize & (capacity - 1)
     };
     let mut places: Vec<usize> = (0..names.len()).collect();
-    places.sort_by_key(|at| names.get(*at).map(|name| bucket(name)));
+    places.cold_sort_by_key(|at| names.get(*at).map(|name| bucket(name)));
     places
 }
 

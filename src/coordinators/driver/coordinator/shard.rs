@@ -35,6 +35,7 @@ use dohle_base::types::{AppendOrigin, Offset, ProducerId, TimestampMs};
 use dohle_group::coordinator::{
     Decision, InTransaction, Outcome, Release, ReplyToken, TransactionEnd,
 };
+use dohle_host::task::boxed;
 use dohle_host::{clock, long_work};
 use dohle_protocol::batch_builder::BatchBuilder;
 use dohle_protocol::compression::Compression;
@@ -127,7 +128,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     /// Activates a partition's loaded state, and starts the shard's task.
     pub fn start(log: L, options: ShardOptions, hard: M::Hard, soft: M::Soft) -> Arc<Self> {
         let shard = Arc::new(Self::new(log, options, hard, soft));
-        tokio::spawn(Arc::clone(&shard).run_task());
+        tokio::spawn(boxed(Arc::clone(&shard).run_task()));
         shard
     }
 

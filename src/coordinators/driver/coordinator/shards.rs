@@ -31,6 +31,7 @@ use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, Timestam
 use dohle_controller::topic_image::TopicImage;
 use dohle_group::partition_for;
 use dohle_host::long_work;
+use dohle_host::task::{boxed, spawn_blocking};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::partitions::Partitions;
 
@@ -223,14 +224,14 @@ impl<M: ShardMachine> LedShards<M> {
     /// Runs `work` on a blocking thread, once it has a permit from `turns`.
     fn run_blocking(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
         let turns = Arc::clone(turns);
-        self.runtime.spawn(async move {
+        self.runtime.spawn(boxed(async move {
             // The semaphore is never closed.
             let turn = turns.acquire_owned().await;
-            tokio::task::spawn_blocking(move || {
+            spawn_blocking(move || {
                 work();
                 drop(turn);
             });
-        });
+        }));
     }
 
     /// Rebuilds a partition's state, and activates it unless the leadership term has ended meanwhile.
@@ -299,7 +300,7 @@ impl<M: ShardMachine> LedShards<M> {
         interval: Duration,
         is_ready: impl Fn() -> bool + Send + 'static,
     ) {
-        self.runtime.clone().spawn(async move {
+        self.runtime.clone().spawn(boxed(async move {
             while self
                 .slots
                 .read()
@@ -312,7 +313,7 @@ impl<M: ShardMachine> LedShards<M> {
                     return self.run_blocking(&self.loads, move || this.load(index, term_epoch));
                 }
             }
-        });
+        }));
     }
 
     /// Takes the commands queued for a loading shard, or returns `None` if its leadership term has ended. Activates `ready` once the queue is empty.

@@ -10,6 +10,7 @@ use super::fetch::bytes_of;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
 use dohle_client::{Fetched, each_record};
+use dohle_host::task::spawn_blocking;
 use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
 
 const READ_BYTES: usize = 1 << 20;
@@ -58,7 +59,7 @@ pub(super) async fn read(
         any_replica: false,
     };
     let log = Arc::clone(partition);
-    let read = tokio::task::spawn_blocking(move || log.read(request)).await;
+    let read = spawn_blocking(move || log.read(request)).await;
     let slice = match read.unwrap_or(Err(ErrorCode::CorruptMessage)) {
         // The records are being downloaded from the remote tier.
         Ok(outcome) if outcome.held_back => return Err(ErrorCode::OffsetNotAvailable),
@@ -77,8 +78,7 @@ pub(super) async fn read(
         return Ok(Copies::default());
     };
     let (records, topic) = (bytes_of(&slice).await?, Arc::clone(&partition.topic));
-    let unpacked =
-        tokio::task::spawn_blocking(move || unpack(records, first, last, topic, max_bytes));
+    let unpacked = spawn_blocking(move || unpack(records, first, last, topic, max_bytes));
     Ok(unpacked.await.unwrap_or_default())
 }
 

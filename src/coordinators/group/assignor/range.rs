@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::{Assignment, GroupSpec};
 use crate::consumer::TopicPartitions;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::TopicId;
 
 /// Tracks how much of a topic has been assigned.
@@ -30,7 +31,7 @@ impl Ranges {
 
 pub(super) fn assign(group: &GroupSpec) -> Assignment {
     let mut order: Vec<usize> = (0..group.members.len()).collect();
-    order.sort_by_key(|index| {
+    order.cold_sort_by_key(|index| {
         let member = group.members.get(*index);
         member.map(|member| {
             let instance_id = member.instance_id.as_ref();

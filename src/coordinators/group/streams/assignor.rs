@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::task::{Duties, Role, Task};
+use dohle_base::cold::ColdSort;
 
 /// A standby task goes to the best candidate among this many least loaded members.
 const MAX_CANDIDATES: usize = 256;
@@ -191,7 +192,7 @@ fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {
     let (share, mut spare) = (slots.len() / members, slots.len() % members);
     // Sort by partition, so that an overloaded member gives up the last partitions of each subtopology, and not one whole subtopology.
     let mut open: Vec<&mut Slot<'a>> = slots.iter_mut().collect();
-    open.sort_by_key(|slot| slot.task.partition);
+    open.cold_sort_by_key(|slot| slot.task.partition);
     let mut offer = |pick: &dyn Fn(&Slot<'a>) -> Vec<RankedMember<'a>>, takes_spare: bool| {
         for slot in open.iter_mut().filter(|slot| slot.given.is_empty()) {
             let most = share + usize::from(takes_spare && spare > 0);
@@ -220,7 +221,7 @@ fn hold_back(slots: &mut [Slot<'_>], mut warmups: usize) {
         return;
     }
     let mut slots: Vec<_> = slots.iter_mut().filter(|slot| slot.has_state).collect();
-    slots.sort_by_key(|slot| slot.warming.is_none());
+    slots.cold_sort_by_key(|slot| slot.warming.is_none());
     for slot in slots {
         let (Some(owner), Some(&(_, next))) = (slot.owner, slot.given.first()) else {
             continue;

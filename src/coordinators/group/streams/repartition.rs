@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::topology::{Subtopology, Topology, invalid};
 use crate::consumer::Refusal;
+use dohle_base::cold::ColdSort;
 
 pub(super) type PartitionCounts = BTreeMap<Arc<str>, i32>;
 
@@ -59,7 +60,7 @@ impl<'a> Graph<'a> {
     ) -> Self {
         let mut subtopologies: Vec<&Subtopology> = topology.subtopologies.iter().collect();
         // The subtopologies are sorted by id as text. Kafka Streams' ids are decimal numbers, so a stable sort by length gives numerical order.
-        subtopologies.sort_by_key(|subtopology| subtopology.id.len());
+        subtopologies.cold_sort_by_key(|subtopology| subtopology.id.len());
         let mut edges: BTreeMap<_, Edge> = BTreeMap::new();
         let mut given = Vec::new();
         for (index, &one) in subtopologies.iter().enumerate() {
@@ -88,7 +89,7 @@ impl<'a> Graph<'a> {
         let open = self.edges.iter();
         let open = open.filter(|(name, _)| !fixed.contains_key(**name));
         let mut open: Vec<_> = open.collect();
-        open.sort_by_key(|(_, edge)| edge.readers.first().copied());
+        open.cold_sort_by_key(|(_, edge)| edge.readers.first().copied());
         let mut before = usize::MAX;
         while open.len() < before {
             before = open.len();

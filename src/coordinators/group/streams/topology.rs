@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::consumer::Refusal;
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 
 const MAX_SUBTOPOLOGIES: usize = 2_000;
@@ -103,7 +104,7 @@ impl Subtopology {
 
 impl Topology {
     pub fn new(epoch: i32, mut subtopologies: Vec<Subtopology>) -> Self {
-        subtopologies.sort_by(|a, b| a.id.cmp(&b.id));
+        subtopologies.cold_sort_by(|a, b| a.id.cmp(&b.id));
         Self {
             epoch,
             subtopologies,

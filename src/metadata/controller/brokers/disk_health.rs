@@ -15,6 +15,7 @@ use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::partitions::partition_change::{Election, PartitionChange, Rules};
 use crate::records::{DirectoryId, PartitionChangeRecord, Record};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{NodeId, PartitionId};
 
 /// "dohle.diskstat" in ASCII. The low 16 bits hold the code.
@@ -282,7 +283,7 @@ fn reroute_partition(
     let mut evicted: Vec<NodeId> = followers
         .filter(|node| health(*node).for_eviction().delays(health(leader)))
         .collect();
-    evicted.sort_by_key(|node| std::cmp::Reverse(health(*node)));
+    evicted.cold_sort_by_key(|node| std::cmp::Reverse(health(*node)));
     evicted.truncate(state.isr.len().saturating_sub(rules.min_isr.max(1)));
     if leader == state.leader && evicted.is_empty() {
         return None;

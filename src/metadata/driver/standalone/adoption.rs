@@ -13,6 +13,7 @@ use dohle_log::{LogFolder, OpenError};
 use super::history::Condition;
 use super::partition_count::{self, Placements};
 use super::{RecoveredNode, StandaloneError, producers};
+use dohle_base::cold::ColdSort;
 use dohle_controller::topics::creatable_internal;
 
 const MIN_LAG: &str = "min.compaction.lag.ms";
@@ -113,7 +114,7 @@ fn by_topic<'a>(folders: impl Iterator<Item = &'a LogFolder>) -> Vec<Vec<&'a Log
         .into_values()
         .map(|partitions| partitions.into_values().collect())
         .collect();
-    topics.sort_by_key(|folders| {
+    topics.cold_sort_by_key(|folders| {
         std::cmp::Reverse(folders.iter().map(|folder| folder.bytes).sum::<u64>())
     });
     topics

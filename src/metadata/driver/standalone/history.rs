@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::RealStorage;
 use dohle_base::types::Zxid;
@@ -59,7 +60,7 @@ impl History {
         let history = if is_damaged || rescued.is_some() {
             let mut salvage = salvage(&RealStorage, sources.dir)?;
             salvage.snapshots.extend(rescued);
-            salvage.snapshots.sort_by_key(|snapshot| snapshot.zxid);
+            salvage.snapshots.cold_sort_by_key(|snapshot| snapshot.zxid);
             Self::salvaged(salvage)
         } else {
             Self::intact(inspection)

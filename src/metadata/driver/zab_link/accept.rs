@@ -21,6 +21,7 @@ use dohle_base::types::NodeId;
 use dohle_host::listen::{listen, resolve};
 use dohle_host::log_limit::LogLimit;
 use dohle_host::sharing::{Application, Slots};
+use dohle_host::task::boxed;
 
 /// The limit on concurrent handshakes. A further connection replaces a stalled one, or one from an address that has more. Otherwise it is rejected.
 const MAX_HANDSHAKES: usize = 64;
@@ -96,7 +97,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                         shared.refused(None, address.to_string(), &failure);
                         continue;
                     };
-                    connections.spawn(async move {
+                    connections.spawn(boxed(async move {
                         let welcomed = tokio::select! {
                             welcomed = welcome(&shared, tcp, knows_accounts) => welcomed,
                             () = place.evicted() => Err((None, Failure::TooMany(MAX_HANDSHAKES))),
@@ -112,7 +113,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                                 report(&shared, node, address, &failure, &logged);
                             }
                         }
-                    });
+                    }));
                 }
                 Err(error) => {
                     if let Some(unlogged) = not_accepted.admit(Instant::now()) {

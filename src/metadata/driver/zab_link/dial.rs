@@ -16,6 +16,7 @@ use super::links::Claim;
 use super::outbound::Closed;
 use super::{Address, LinkEvent, LinkOptions, Shared, owner, pairs};
 use dohle_base::types::NodeId;
+use dohle_host::task::boxed;
 
 /// The time allowed from the first byte until the connection is established.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -118,7 +119,7 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
         let wanted: Vec<NodeId> = targets.borrow_and_update().keys().copied().collect();
         for node in wanted {
             if node != shared.own_id() && running.insert(node) {
-                dialers.spawn(dialer(Arc::clone(&shared), node, targets.clone()));
+                dialers.spawn(boxed(dialer(Arc::clone(&shared), node, targets.clone())));
             }
         }
         tokio::select! {

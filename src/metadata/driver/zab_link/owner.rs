@@ -6,6 +6,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::handshake::Refusal;
+use dohle_host::task::spawn_blocking;
 
 /// The kernel's tables of connections, IPv4 and IPv6.
 const TABLES: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
@@ -24,7 +25,7 @@ pub(super) enum Owner {
 
 pub(super) async fn check(ours: SocketAddr, theirs: SocketAddr) -> Result<Owner, Refusal> {
     // Use a blocking thread, because the kernel's connection tables are long on a busy broker.
-    let looked = tokio::task::spawn_blocking(move || {
+    let looked = spawn_blocking(move || {
         let own = rustix::process::geteuid().as_raw();
         // Retry once: a line can be missed if the table changes during the read.
         match judge(&tables(), ours, theirs, own) {

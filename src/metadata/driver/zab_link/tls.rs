@@ -18,6 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::connection::{Stream, stream};
 use super::trust::Trust;
+use dohle_host::task::spawn_blocking;
 use dohle_security::{certificate, names};
 use dohle_tls::signing_key::signing_key;
 
@@ -104,7 +105,7 @@ impl Tls {
     async fn sides(&self) -> Sides {
         let made = Arc::clone(&self.0);
         // Use a blocking thread, because the metadata thread must not block on disk I/O.
-        let looked = tokio::task::spawn_blocking(move || made.refresh()).await;
+        let looked = spawn_blocking(move || made.refresh()).await;
         looked.unwrap_or_else(|_| self.0.now.lock().1.clone())
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, mpsc};
 use super::Change;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
+use dohle_host::task::spawn_blocking;
 use dohle_partition_logic::fetcher::FollowedPartition;
 
 /// The pause after a failed write, for example on a full disk.
@@ -44,8 +45,7 @@ impl UnstoredStarts {
             let queued = std::mem::take(&mut *self.followers.lock());
             let (keys, followers): (Vec<_>, Vec<_>) = queued.into_iter().unzip();
             let partitions = Arc::clone(&partitions);
-            let stored =
-                tokio::task::spawn_blocking(move || partitions.store_log_starts(&followers));
+            let stored = spawn_blocking(move || partitions.store_log_starts(&followers));
             let has_failed = !stored.await.unwrap_or(false);
             if has_failed {
                 tokio::time::sleep(BACKOFF).await;

@@ -24,6 +24,7 @@ use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::events::Event;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
+use dohle_host::task::spawn_blocking;
 use dohle_host::timer::Timer;
 use dohle_host::{long_work, monotonic_clock, wall_clock};
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
@@ -255,7 +256,7 @@ impl Task {
         );
         let keys: Vec<FollowedPartition> =
             logs.iter().map(|log| (log.topic_id, log.index)).collect();
-        let cut = tokio::task::spawn_blocking(move || {
+        let cut = spawn_blocking(move || {
             // If the truncation fails, the log keeps its damage and is reviewed again later.
             logs.iter().for_each(|log| drop(log.discard_from_damage()));
             partitions.settle_cuts(&logs);

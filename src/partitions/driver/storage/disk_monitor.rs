@@ -22,6 +22,7 @@ use dohle_controller::records::DirectoryId;
 use dohle_explain::low_space::LowSpace;
 use dohle_explain::stalled_disk::StalledDisk;
 use dohle_host::monotonic_clock;
+use dohle_host::task::boxed;
 use dohle_partition_logic::stall_detector::{InProgress, StallDetector};
 
 /// The probe file is unlinked as soon as it has been opened.
@@ -138,7 +139,7 @@ pub fn run(
         watchdog.release_clients(now);
         if worst != Speed::Normal {
             // The worker thread that polled the sockets may be stuck in a write. Spawning an empty task wakes another worker.
-            runtime.spawn(async {});
+            runtime.spawn(boxed(async {}));
         }
         if stop.wait_until(in_ms(tick_ms)) {
             return;

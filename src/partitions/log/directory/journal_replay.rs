@@ -14,6 +14,7 @@ use super::journal_groups::{Group, Groups, u32_at};
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
 use crate::partition::append::AppendError;
 use crate::partition::partition_log::PartitionLog;
+use dohle_base::cold::ColdSort;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_protocol::record_batch::{BatchHeader, Batches};
@@ -88,7 +89,7 @@ pub fn read(storage: &dyn Storage, dir: &Path) -> io::Result<JournalContents> {
         }
     }
     // The older file first.
-    files.sort_by_key(|(generation, _)| *generation);
+    files.cold_sort_by_key(|(generation, _)| *generation);
     for (key, entry) in files.into_iter().flat_map(|(_, entries)| entries) {
         match entry {
             Some(entry) => contents.logs.entry(key).or_default().push(entry),

@@ -15,6 +15,7 @@ use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
 use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery_progress::RecoveryProgress;
+use dohle_base::cold::ColdSort;
 use dohle_base::disk::log_dir::{LogDir, LogDirFailureChannel};
 use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words};
 use dohle_base::disk::storage::{Lock, Space, Storage};
@@ -208,7 +209,7 @@ impl LogManager {
         if dirs.iter().any(|dir| !dir.is_cordoned()) {
             dirs.retain(|dir| !dir.is_cordoned());
         }
-        dirs.sort_by_key(|dir| (dir.space().refused(), dir.log_count()));
+        dirs.cold_sort_by_key(|dir| (dir.space().refused(), dir.log_count()));
         dirs
     }
 

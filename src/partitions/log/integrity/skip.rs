@@ -15,6 +15,7 @@ use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::producers::producer_recovery::invalid;
 use crate::producers::producer_state_manager::{ProducerEntry, ProducerStateManager};
 use crate::segment::transaction_index::AbortedTxn;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_explain::damage::Outcome;
 use dohle_protocol::compression::Compression;
@@ -137,7 +138,7 @@ impl SkipPlan {
         endings.retain(|item| {
             limit(&placed, item) < offsets.end || next.get(&item.producer) != Some(&item.committed)
         });
-        endings.sort_by_key(|item| {
+        endings.cold_sort_by_key(|item| {
             let is_needed = item.is_proven && (has_seen_all || next.contains_key(&item.producer));
             (limit(&placed, item), !is_needed)
         });

@@ -23,6 +23,7 @@ use crate::partition::partition_log::remove_files;
 use crate::producers::producer_recovery::{ProducerSnapshots, invalid};
 use crate::segment::log_segment::LogSegment;
 use crate::segment::transaction_index::TransactionIndex;
+use dohle_base::cold::ColdSort;
 use dohle_base::disk::storage::{DirEntry, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_protocol::record_batch::{BatchHeader, HEADER_BYTES, verify_crc};
@@ -90,7 +91,7 @@ impl<'a> FolderContents<'a> {
             }
         }
         leftovers.retain(|path| !path.ends_with(RESUME_POINT));
-        segments.sort_by_key(LogSegment::base_offset);
+        segments.cold_sort_by_key(LogSegment::base_offset);
         let manifest = match has_manifest_file {
             true => read_manifest(storage, dir, true)?,
             false => None,
@@ -173,7 +174,9 @@ impl<'a> FolderContents<'a> {
                 .segments
                 .retain(|entry| !replaced.contains(&entry.base_offset()));
             manifest.segments.push(replacement.segment);
-            manifest.segments.sort_by_key(SegmentEntry::base_offset);
+            manifest
+                .segments
+                .cold_sort_by_key(SegmentEntry::base_offset);
         }
         self.restore_names(storage, dir, &manifest)?;
         self.remove_empty_within(storage, &manifest)?;

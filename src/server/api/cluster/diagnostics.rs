@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::RequestContext;
+use dohle_base::cold::CollectMap;
 use dohle_coordinator_driver::internal_topics::missing_replicas;
 use dohle_explain::client_state::NameKind;
 use dohle_explain::damage;
@@ -45,7 +46,7 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
     let mut fields: BTreeMap<_, _> = diagnostics
         .map(|diagnostics| (TAG, diagnostics.into()))
         .into_iter()
-        .collect();
+        .collect_map();
     if tagged_fields.contains_key(&stalled_disk::TAG)
         && ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER)
     {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::RequestContext;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::logging::{LogLevels, ROOT};
 use dohle_base::types::NodeId;
@@ -124,7 +125,7 @@ pub(crate) fn describe(
 fn with_dotted_names(levels: &LogLevels) -> BTreeMap<String, &'static str> {
     let loggers = levels.loggers().into_iter();
     let named = loggers.flat_map(|(name, level)| [(name.replace("::", "."), level), (name, level)]);
-    named.collect()
+    named.collect_map()
 }
 
 fn module(logger: &str) -> String {

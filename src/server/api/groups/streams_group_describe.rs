@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::group_text::{group_id, shared, wire, wire_option};
 use super::streams_text::{check_group, message, wire_names};
 use crate::RequestContext;
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
 use dohle_group::consumer::Refusal;
@@ -143,7 +144,7 @@ fn topology(topology: &Topology) -> wire_response::Topology {
             ..Default::default()
         });
         let mut topics: Vec<_> = topics.collect();
-        topics.sort_by(|a, b| a.name.cmp(&b.name));
+        topics.cold_sort_by(|a, b| a.name.cmp(&b.name));
         topics
     };
     let subtopologies =

@@ -15,10 +15,10 @@ use kafka_protocol::messages::delete_records_response::{
 };
 use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 
-use futures_util::future::join_all;
 use tokio::time::{Instant, timeout_at};
 
 use crate::RequestContext;
+use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId};
 use dohle_controller::Reply;

@@ -15,6 +15,7 @@ use super::share_offsets::check;
 use crate::RequestContext;
 use crate::audit::OldOffsets;
 use crate::groups::group_text::{shared, wire};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_coordinator_driver::share_groups::OfPlaces;
@@ -122,7 +123,7 @@ fn existing_partitions(
         .filter(|partition| usize::try_from(partition.partition_index).is_ok_and(|at| at < count));
     there
         .map(|entry| (entry.partition_index, entry.start_offset))
-        .collect()
+        .collect_map()
 }
 
 fn answer(index: i32, outcome: &Result<(), Refused>) -> AlterShareGroupOffsetsResponsePartition {

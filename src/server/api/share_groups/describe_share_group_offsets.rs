@@ -6,11 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-
 use super::share_acks::is_enabled;
 use crate::RequestContext;
 use crate::groups::group_text::{group_id, shared, wire};
+use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_coordinator_driver::share_progress::Progress;

@@ -19,6 +19,7 @@ use dohle_group::consumer::Refusal;
 use dohle_group::share::command::{
     ShareGroupHeartbeat, ShareGroupHeartbeatReply, ShareReply, ShareRequest,
 };
+use dohle_host::task::boxed;
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) async fn handle(
@@ -53,7 +54,9 @@ pub(crate) async fn handle(
     };
     if let Some(initialize) = reply.initialize.take() {
         let node = Arc::clone(&ctx.node);
-        tokio::spawn(async move { node.initialize_share_state(&group, &initialize).await });
+        tokio::spawn(boxed(async move {
+            node.initialize_share_state(&group, &initialize).await
+        }));
     }
     answer(reply)
 }

@@ -16,6 +16,7 @@ use kafka_protocol::protocol::StrBytes;
 use crate::RequestContext;
 use crate::cluster::describe_quorum::METADATA_TOPIC;
 use crate::submit::{log_topic_change, message, submit_with_quota, unexpected};
+use dohle_base::cold::ColdSort;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, describe};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
@@ -190,7 +191,7 @@ fn configs(config: &BrokerConfig, topic: &RequestedTopic) -> Vec<CreatableTopicC
         .filter_map(|config| Some((config.name.as_str(), config.value.as_ref()?.as_str())))
         .collect();
     let mut entries = describe::topic(config, &overrides);
-    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    entries.cold_sort_by(|a, b| a.name.cmp(&b.name));
     entries
         .into_iter()
         .map(|entry| {

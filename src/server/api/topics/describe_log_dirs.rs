@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::RequestContext;
+use dohle_base::cold::ColdSort;
 use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_protocol::messages::describe_log_dirs_response::{
@@ -120,7 +121,7 @@ fn describe(
         topics: topics
             .into_iter()
             .map(|(name, mut partitions)| {
-                partitions.sort_by_key(|partition| partition.partition_index);
+                partitions.cold_sort_by_key(|partition| partition.partition_index);
                 DescribeLogDirsTopic {
                     name: TopicName(StrBytes::from_string(name)),
                     partitions,

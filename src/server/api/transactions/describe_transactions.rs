@@ -1,6 +1,5 @@
 //! DescribeTransactions (65), version 0 (KIP-664): the transaction state and partitions of the given transactional ids.
 
-use futures_util::future::join_all;
 use kafka_protocol::messages::describe_transactions_response::{TopicData, TransactionState};
 use kafka_protocol::messages::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, ProducerId, TopicName,
@@ -10,6 +9,7 @@ use kafka_protocol::messages::{
 use super::txn_text::transactional_id;
 use crate::RequestContext;
 use crate::groups::group_text::wire;
+use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
 use dohle_security::{Operation, ResourceType};
 use dohle_txn::TransactionMetadata;

@@ -10,6 +10,7 @@ use std::num::NonZeroU32;
 use minicbor::{Decode, Encode};
 
 use super::declaration::{ACLS, Declaration, QUOTAS, QuotaId, USERS};
+use dohle_base::cold::ColdSort;
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_controller::security_image::SecurityImage;
@@ -169,13 +170,13 @@ fn change_acls(
     declared: &BTreeSet<Acl>,
 ) -> Vec<Step> {
     let mut missing = Vec::from_iter(declared.iter().filter(|acl| !image.acls().contains(acl)));
-    missing.sort_by_key(|acl| acl.permission == Permission::Allow);
+    missing.cold_sort_by_key(|acl| acl.permission == Permission::Allow);
     let mut stale = Vec::from_iter(
         managed
             .difference(declared)
             .filter(|acl| image.acls().contains(acl)),
     );
-    stale.sort_by_key(|acl| acl.permission == Permission::Deny);
+    stale.cold_sort_by_key(|acl| acl.permission == Permission::Deny);
     let mut steps = batches(
         ACLS,
         missing.into_iter().cloned(),

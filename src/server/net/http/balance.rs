@@ -15,6 +15,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers;
 use dohle_controller::command::ApiError;
+use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_peer::balance_status;
 use dohle_node::ensemble::balancer;
 
@@ -35,7 +36,7 @@ async fn balance(State(state): State<HttpState>, caller: Caller) -> Response {
     };
     let status =
         move || balancer::Status::of(&metadata, state.node.get().map(Arc::as_ref), state.spreads);
-    match tokio::task::spawn_blocking(status).await {
+    match spawn_blocking(status).await {
         Ok(mut shown) => {
             shown.hide_topics(|topic| caller.may_describe_topic(topic));
             Json(shown).into_response()
@@ -77,7 +78,7 @@ async fn drain(
             metadata.sync().await?;
             let image = metadata.image();
             let check = move || drain_blockers::check_new_drain(&image, NodeId(node));
-            let checked = tokio::task::spawn_blocking(check).await;
+            let checked = spawn_blocking(check).await;
             checked.map_err(|_| ApiError::from(ErrorCode::UnknownServerError))??;
             balance_status::drain(metadata, NodeId(node), true).await
         };

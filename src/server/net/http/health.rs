@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::HttpState;
 use crate::http_caller::{Caller, HIDDEN_DETAILS};
+use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_peer::view;
 use dohle_partition_driver::storage::repairs::status::repairable_replicas;
 
@@ -88,7 +89,7 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
             node.map_or(0, |node| repairable_replicas(&node.replicas)),
         )
     };
-    match tokio::task::spawn_blocking(counts).await {
+    match spawn_blocking(counts).await {
         Ok((0, 0)) => "in sync\n".into_response(),
         Ok((0, damaged)) => {
             let message = format!("damaged replicas awaiting repair: {damaged}\n");

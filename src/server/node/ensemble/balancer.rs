@@ -27,6 +27,7 @@ use dohle_controller::elect_leaders::without_candidates;
 use dohle_controller::image::MetadataImage;
 use dohle_host::clock::monotonic_clock;
 use dohle_host::long_work;
+use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_settings;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -139,7 +140,7 @@ impl Elector {
 pub async fn look(node: &Arc<Node>, task: Task) -> Option<Steps> {
     let node = Arc::clone(node);
     // Planning 100,000 partitions is slow, so keep it off the threads that serve clients.
-    let planning = tokio::task::spawn_blocking(move || {
+    let planning = spawn_blocking(move || {
         let bytes = |topic, partition| local_bytes(&node, topic, partition);
         let max_moves = usize::try_from(node.config().auto_rebalance_partitions_at_once);
         steps::next(&node.metadata(), &task, max_moves.unwrap_or(1), &bytes)

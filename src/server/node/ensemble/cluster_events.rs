@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use crate::node::Node;
 use dohle_controller::cluster_events;
+use dohle_host::task::spawn_blocking;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,7 +36,7 @@ pub async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
         if node.controller_id() != node.id {
             continue;
         }
-        let events = tokio::task::spawn_blocking(move || cluster_events::between(&was, &after));
+        let events = spawn_blocking(move || cluster_events::between(&was, &after));
         for event in events.await.unwrap_or_default() {
             match event.is_trouble {
                 true => dohle_base::warn!("{}", event.text),

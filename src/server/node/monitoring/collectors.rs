@@ -6,6 +6,7 @@ use std::sync::{Arc, LazyLock, Weak};
 use std::time::Instant;
 
 use crate::node::Node;
+use dohle_base::cold::ColdSort;
 use dohle_base::disk::Refused;
 use dohle_base::memory::budget;
 use dohle_base::metrics::{Collect, Samples, table};
@@ -181,7 +182,7 @@ fn log_dirs(node: &Node, samples: &mut Samples) {
 
 fn topics(node: &Node, samples: &mut Samples) {
     let mut counters = node.partitions.counters();
-    counters.sort_by(|(a, _), (b, _)| a.cmp(b));
+    counters.cold_sort_by(|(a, _), (b, _)| a.cmp(b));
     for (topic, counters) in counters {
         for (spec, value) in [
             (table::TOPIC_MESSAGES_IN, &counters.messages_in),
@@ -208,7 +209,7 @@ fn partitions(node: &Node, samples: &mut Samples) {
         late.count() as f64,
     );
     led(node, &all, samples);
-    all.sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
+    all.cold_sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
     for partition in all {
         let offsets = partition.offsets();
         let labels: [&str; 2] = [&partition.topic, &partition.index.to_string()];

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::node::Node;
+use dohle_base::cold::CollectMap;
 use dohle_base::memory::budget;
 use dohle_controller::brokers::capacity::{self, Capacity};
 use dohle_explain::capacity::CapacityUse;
@@ -36,7 +37,7 @@ pub(super) fn of_controllers(node: &Node) -> BTreeMap<i32, CapacityUse> {
         };
         (id.0, usage)
     });
-    usages.collect()
+    usages.collect_map()
 }
 
 pub(super) fn of_admin_only_brokers(node: &Node) -> BTreeMap<i32, CapacityUse> {
@@ -51,5 +52,5 @@ pub(super) fn of_admin_only_brokers(node: &Node) -> BTreeMap<i32, CapacityUse> {
         };
         (id.0, usage)
     });
-    brokers.collect()
+    brokers.collect_map()
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::Node;
 use crate::topic_lists::{CachedList, ListKey, TopicList};
 use dohle_controller::image::MetadataImage;
+use dohle_host::task::spawn_blocking;
 
 /// The number of cached lists, one per version and listener. The oldest is evicted.
 const LISTS: usize = 8;
@@ -25,7 +26,7 @@ impl Node {
             return list;
         }
         let node = Arc::clone(self);
-        let made = tokio::task::spawn_blocking(move || node.build_list(key, make));
+        let made = spawn_blocking(move || node.build_list(key, make));
         // The task is canceled only when the process exits.
         made.await.unwrap_or_default()
     }

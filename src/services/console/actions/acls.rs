@@ -4,6 +4,7 @@ use maud::{Markup, html};
 
 use super::apply::{Change, Effect};
 use super::forms::Form;
+use dohle_base::cold::ColdSort;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_pages::components::warning;
@@ -141,7 +142,7 @@ pub(super) fn prepare_grant(fields: &Fields) -> Result<Change, PageError> {
 pub(super) fn add_page(form: Form<'_>) -> Markup {
     let mut all = operations();
     // List `All` last, because the first choice is the default, and the default should not be the broadest permission.
-    all.sort_by_key(|operation| *operation == Operation::All);
+    all.cold_sort_by_key(|operation| *operation == Operation::All);
     let operations: Vec<_> = all
         .iter()
         .map(|known| (known.name(), known.name()))

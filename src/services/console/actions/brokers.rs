@@ -7,6 +7,7 @@ use super::apply::{Change, Effect, conceal, message_of};
 use super::forms::Form;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers::check_new_drain;
+use dohle_host::task::spawn_blocking;
 use dohle_pages::components::{Tone, grouped, tile, warning};
 use dohle_pages::response::PageError;
 
@@ -17,7 +18,7 @@ async fn checked_broker(form: Form<'_>) -> Result<NodeId, PageError> {
     let id = id.filter(|id| image.broker(*id).is_some());
     let id = id.ok_or_else(|| PageError::NotFound(format!("broker {}", form.name())))?;
     if form.action == Action::DrainBroker {
-        let checked = tokio::task::spawn_blocking(move || check_new_drain(&image, id)).await;
+        let checked = spawn_blocking(move || check_new_drain(&image, id)).await;
         let checked = checked.map_err(|_| PageError::Internal)?;
         checked.map_err(|error| conceal(form.viewer, message_of(error)))?;
     }

@@ -12,6 +12,7 @@ use super::forms::Form;
 use super::topic_options::{self, Edits, Options};
 use crate::cluster::configs;
 use dohle_audit_events::redaction;
+use dohle_base::cold::CollectMap;
 use dohle_base::config::broker_options;
 use dohle_base::types::NodeId;
 use dohle_client::To;
@@ -66,7 +67,7 @@ fn plan(form: Form<'_>) -> Result<(Edits, String), PageError> {
     let replaced: BTreeMap<_, _> = edits
         .iter()
         .map(|(option, _)| (option, current.get(option)))
-        .collect();
+        .collect_map();
     let version = version_of(&replaced);
     Ok((edits, version))
 }

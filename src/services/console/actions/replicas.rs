@@ -9,6 +9,7 @@ use super::forms::Form;
 use super::{topic_options, topics};
 use crate::admission::viewer::Viewer;
 use crate::topics::topic_pages::ids;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::TopicPartition;
 use dohle_client::Client;
 use dohle_client::reassignments::{self, Assignments};
@@ -59,7 +60,7 @@ fn place(old: &[i32], isr: &[i32], factor: usize, candidates: &mut Candidates) -
         new.push(*id);
         racks.push(chosen.rack.clone());
     }
-    new.sort_by_key(|id| old.iter().position(|kept| kept == id).unwrap_or(usize::MAX));
+    new.cold_sort_by_key(|id| old.iter().position(|kept| kept == id).unwrap_or(usize::MAX));
     Some(new)
 }
 

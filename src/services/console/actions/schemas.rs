@@ -14,6 +14,7 @@ use crate::schemas::{
     differences, find_problems, problem_list, reference_lines, stored, subject_of, submitted,
 };
 use dohle_client::ClientError;
+use dohle_host::task::spawn_blocking;
 use dohle_pages::components::{preview_or_error, warning};
 use dohle_pages::fields::{VERSION, version_of};
 use dohle_pages::response::PageError;
@@ -180,7 +181,7 @@ async fn render(
     let permit = Arc::clone(&form.viewer.state().readers)
         .acquire_owned()
         .await;
-    let task = tokio::task::spawn_blocking(move || {
+    let task = spawn_blocking(move || {
         let _permit = permit;
         work()
     });

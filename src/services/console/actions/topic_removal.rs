@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
 use maud::{Markup, html};
 
 use super::action::Action;
@@ -14,6 +13,7 @@ use super::{topic_options, topics};
 use crate::admission::viewer::Viewer;
 use crate::topics::log_offsets::{self, Leaders, leaders_of};
 use crate::topics::topic_pages::no_leader;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::{self, soon};
 use dohle_client::{Client, ListedGroup};
@@ -38,7 +38,7 @@ pub(super) async fn offset_ranges(
     offsets
         .into_iter()
         .map(|(partition, log)| (partition, (log.start, log.end)))
-        .collect()
+        .collect_map()
 }
 
 /// Whether this `cleanup.policy` only compacts. DeleteRecords rejects such topics.

@@ -8,6 +8,7 @@ use super::apply::{Change, Effect};
 use super::forms::Form;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
+use dohle_host::task::spawn_blocking;
 use dohle_pages::components::warning;
 use dohle_pages::fields::{VERSION, version_of};
 use dohle_pages::response::PageError;
@@ -52,7 +53,7 @@ pub(super) async fn prepare_set(form: Form<'_>) -> Result<Change, PageError> {
         return Err(invalid("the passwords do not match"));
     }
     let image = form.image()?;
-    let hashing = tokio::task::spawn_blocking(move || {
+    let hashing = spawn_blocking(move || {
         // Both mechanisms are set, so that the old password remains valid for neither.
         ScramMechanism::ALL.map(|mechanism| {
             let old = image.security().scram(&user, mechanism);

@@ -13,6 +13,7 @@ use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use dohle_controller::balance::overview::Progress;
+use dohle_host::task::spawn_blocking;
 use dohle_node::ensemble::balancer::Status;
 use dohle_pages::components::{Tone, bytes, empty, grouped, segment, tile};
 use dohle_pages::response::PageError;
@@ -24,8 +25,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
 pub(super) async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Status, PageError> {
     viewer.needs_cluster()?;
     let (node, by_file) = (Arc::clone(state.node()?), state.spreads);
-    let status =
-        tokio::task::spawn_blocking(move || Status::of(&node.metadata, Some(&*node), by_file));
+    let status = spawn_blocking(move || Status::of(&node.metadata, Some(&*node), by_file));
     let mut status = status.await.map_err(|_| PageError::Internal)?;
     status.hide_topics(|topic| viewer.may_describe(topic));
     Ok(status)

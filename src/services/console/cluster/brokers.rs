@@ -5,7 +5,6 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use axum::routing::get;
-use futures_util::future::join_all;
 use maud::{Markup, html};
 use serde::Serialize;
 use serde_json::Value;
@@ -15,10 +14,12 @@ use crate::cluster::configs;
 use crate::cluster::findings;
 use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
+use dohle_base::cold::join_all;
 use dohle_base::types::NodeId;
 use dohle_client::facts::soon;
 use dohle_client::{Client, To};
 use dohle_controller::image::MetadataImage;
+use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_peer::balance_status::Spread;
 use dohle_metadata_driver::zab_peer::view;
 use dohle_pages::components::{Tone, badge, bytes, empty, grouped, tile, trouble};
@@ -104,7 +105,7 @@ async fn disks(client: &Client, broker: i32) -> Vec<Disk> {
 async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Vec<Broker>, PageError> {
     viewer.needs_cluster()?;
     let (image, client) = (state.node()?.metadata(), state.client()?);
-    let found = tokio::task::spawn_blocking(move || brokers(&image)).await;
+    let found = spawn_blocking(move || brokers(&image)).await;
     let mut found = found.map_err(|_| PageError::Internal)?;
     // Also mark unreachable brokers as down, because they cannot be fenced while there is no quorum.
     let unreachable = state.node()?.unreachable();

@@ -10,6 +10,7 @@ use maud::{Markup, html};
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
+use dohle_base::cold::ColdSort;
 use dohle_client::facts;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
 use dohle_explain::{Finding, client};
@@ -47,7 +48,7 @@ pub(crate) async fn find(
             .retain(|known| is_wanted(&known.topic) && viewer.may_describe(&known.topic));
         activity
             .topics
-            .sort_by_key(|known| std::cmp::Reverse(traffic(known)));
+            .cold_sort_by_key(|known| std::cmp::Reverse(traffic(known)));
     }
     found.retain(|activity| topic.is_empty() || !activity.topics.is_empty());
     found.sort_by_cached_key(|activity| {

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use serde::Serialize;
 
+use dohle_base::cold::ColdSort;
 use dohle_client::config_units::readable;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_pages::components::{Tone, badge, empty};
@@ -73,7 +74,7 @@ pub(crate) async fn of(
             }
         }));
     }
-    options.sort_by(|a, b| (!a.is_set, &a.name).cmp(&(!b.is_set, &b.name)));
+    options.cold_sort_by(|a, b| (!a.is_set, &a.name).cmp(&(!b.is_set, &b.name)));
     Ok(options)
 }
 

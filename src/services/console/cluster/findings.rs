@@ -28,6 +28,7 @@ use dohle_explain::broker::{self, BrokerFacts};
 use dohle_explain::damage::DamagedReplica;
 use dohle_explain::partition::{self, PartitionFacts};
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
+use dohle_host::task::spawn_blocking;
 use dohle_pages::components::segment;
 use dohle_pages::findings::shown;
 use dohle_pages::response::{PageError, json_response};
@@ -113,7 +114,7 @@ async fn of_metadata(
     viewer.needs_cluster()?;
     let (image, viewer) = (state.node()?.metadata(), viewer.clone());
     // Use a blocking thread, because the scan is slow with 100,000 partitions.
-    let found = tokio::task::spawn_blocking(move || remembered(&image, &viewer));
+    let found = spawn_blocking(move || remembered(&image, &viewer));
     found.await.map_err(|_| PageError::Internal)
 }
 
@@ -156,7 +157,7 @@ async fn drainable(state: &ConsoleState, brokers: &[BrokerFacts]) -> Result<Vec<
         .filter(|facts| facts.state != broker::State::Alive && facts.leaderless == 0)
         .map(|facts| facts.id)
         .collect();
-    let checked = tokio::task::spawn_blocking(move || {
+    let checked = spawn_blocking(move || {
         ids.retain(|id| check_new_drain(&image, NodeId(*id)).is_ok());
         ids
     });

@@ -15,6 +15,7 @@ use crate::state::ConsoleState;
 use crate::traffic::{self, History};
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
+use dohle_host::task::spawn_blocking;
 use dohle_node::monitoring::rates::Past;
 use dohle_pages::components::{Tone, grouped, problem_tile, tile};
 use dohle_pages::response::{PageError, json_response};
@@ -81,8 +82,7 @@ async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Overview, PageErr
     let (image, leader) = (state.node()?.metadata(), state.ensemble()?.leader());
     let (viewer, unreachable) = (viewer.clone(), state.node()?.unreachable());
     // Use a blocking thread, because the scan is slow with 100,000 partitions.
-    let found =
-        tokio::task::spawn_blocking(move || overview(&image, leader, &unreachable, &viewer));
+    let found = spawn_blocking(move || overview(&image, leader, &unreachable, &viewer));
     found.await.map_err(|_| PageError::Internal)
 }
 

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 use crate::records::record::StoredRecord;
+use dohle_base::cold::{ColdSort, CollectMap};
 
 const MAX_WINDOWS: usize = 256;
 /// A window that has fetched more than this stops growing, because an interrupted window may have to be discarded.
@@ -165,7 +166,7 @@ impl Pager {
         let lanes = self.lanes.iter();
         let mut open: Vec<(&i32, &Lane)> =
             lanes.filter(|entry| self.can_contribute(entry.1)).collect();
-        open.sort_by_key(|entry| entry.1.windows_read);
+        open.cold_sort_by_key(|entry| entry.1.windows_read);
         open.truncate(self.max_windows);
         let max_bytes = self.max_bytes / open.len().max(1);
         let windows = open.into_iter().map(|(partition, lane)| {
@@ -187,7 +188,7 @@ impl Pager {
             };
             (*partition, window)
         });
-        windows.collect()
+        windows.collect_map()
     }
 
     /// Whether large records have overfilled the windows. If so, the caller must end the round, and later rounds have fewer windows.

@@ -23,6 +23,7 @@ use crate::topics::topic_pages::path;
 use crate::topics::topic_routes::require_topic;
 use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
+use dohle_host::task::spawn_blocking;
 use dohle_net::http_audit;
 use dohle_pages::response::{PageError, Params, json_response};
 use dohle_security::Operation;
@@ -176,7 +177,7 @@ async fn record_of_form(
     }
     let registry = Registry::open(state, viewer).await;
     let (topic, form) = (topic.to_owned(), form.clone());
-    let parsed = tokio::task::spawn_blocking(move || {
+    let parsed = spawn_blocking(move || {
         let like_original = |field, json: &str| match &original {
             Some(record) => registry.encode_like(&topic, record, field, json),
             None => Err("there is no original record to take the schema from".to_owned()),

@@ -13,6 +13,7 @@ use crate::records::record::{Encoding, Formats, ListedRecord, ShownField};
 use crate::records::record_query::{self, RecordQuery, param};
 use crate::records::record_source::{Page, PageRequest};
 use crate::topics::topic_pages::{Tab, ids, of_topic, path};
+use dohle_base::cold::CollectMap;
 use dohle_client::log_position;
 use dohle_client::record_filter::Column;
 use dohle_client::record_format::Format;
@@ -46,7 +47,7 @@ type Params = BTreeMap<String, String>;
 /// Appends a query string with the parameters named in `kept`, which `added` overrides. Empty parameters are omitted.
 pub(crate) fn link(path: &str, params: &Params, kept: &[&str], added: &[(&str, &str)]) -> String {
     let kept = kept.iter().map(|name| (*name, param(params, name)));
-    let all: BTreeMap<&str, &str> = kept.chain(added.iter().copied()).collect();
+    let all: BTreeMap<&str, &str> = kept.chain(added.iter().copied()).collect_map();
     let mut link = path.to_owned();
     let mut separator = '?';
     for (name, value) in all {

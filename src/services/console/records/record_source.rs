@@ -21,12 +21,14 @@ use crate::records::record_query::RecordQuery;
 use crate::state::ConsoleState;
 use crate::topics::log_offsets::{self, LogOffsets};
 use crate::topics::topic_routes::require_topic;
+use dohle_base::cold::CollectMap;
 use dohle_base::memory::Lease;
 use dohle_base::types::TopicPartition;
 use dohle_client::log_position::Moment;
 use dohle_client::{
     Client, ClientError, Fetched, MarkingReader, Outcome, Position, Read, each_marked_record,
 };
+use dohle_host::task::spawn_blocking;
 use dohle_net::http_audit;
 use dohle_pages::response::PageError;
 use dohle_security::Operation;
@@ -450,7 +452,7 @@ impl RecordSource {
         mut work: Vec<(Fetched, Window)>,
     ) -> Result<Vec<(Fetched, Window)>, PageError> {
         let source = Arc::clone(self);
-        let scanned = tokio::task::spawn_blocking(move || {
+        let scanned = spawn_blocking(move || {
             for (fetched, window) in &mut work {
                 source.scan(fetched, window)?;
             }
@@ -507,7 +509,7 @@ impl RecordSource {
             self.open_registry().await;
         }
         let source = Arc::clone(self);
-        let decoded = tokio::task::spawn_blocking(move || {
+        let decoded = spawn_blocking(move || {
             let (registry, formats) = (source.registry.get(), source.query.formats);
             decoding::show_page(registry, &source.topic, records, formats)
         });
@@ -527,5 +529,5 @@ fn spans(
         let end = before.map_or(log.end, |cursor| cursor.offset(*partition));
         (*partition, start..end.clamp(start, log.end))
     });
-    spans.collect()
+    spans.collect_map()
 }

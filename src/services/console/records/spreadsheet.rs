@@ -13,6 +13,7 @@ use crate::records::record_source::RecordSource;
 use crate::records::scan::Scan;
 use dohle_client::log_position;
 use dohle_client::record_filter::Column;
+use dohle_host::task::spawn_blocking;
 use dohle_pages::formats::visible;
 use dohle_pages::response::PageError;
 
@@ -129,9 +130,7 @@ impl Export {
                 page.lease.take(),
             ))
         };
-        tokio::task::spawn_blocking(chunk)
-            .await
-            .map_err(|_| PageError::Internal)
+        spawn_blocking(chunk).await.map_err(|_| PageError::Internal)
     }
 }
 

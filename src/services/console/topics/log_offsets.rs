@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
-
+use dohle_base::cold::join_all;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
 use dohle_client::{Client, ClientError, FoundOffsets, When};

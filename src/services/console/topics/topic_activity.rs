@@ -19,6 +19,7 @@ use crate::state::ConsoleState;
 use crate::topics::topic_pages::{Tab, of_topic};
 use crate::topics::topic_routes::require_topic;
 use crate::traffic::{self, LagFields, MissingBroker, Snapshot, TopicFigures, Visible};
+use dohle_base::cold::ColdSort;
 use dohle_pages::components::{Tone, bytes, empty, grouped, tile};
 use dohle_pages::response::{PageError, json_response};
 
@@ -83,7 +84,7 @@ fn producers(snapshot: &Snapshot, topic: &str) -> Vec<Producer> {
         }
     });
     let mut producers: Vec<Producer> = producers.collect();
-    producers.sort_by_key(|producer| Reverse(producer.bytes_in));
+    producers.cold_sort_by_key(|producer| Reverse(producer.bytes_in));
     producers
 }
 

@@ -18,10 +18,12 @@ use crate::render::plots::Unit;
 use crate::state::ConsoleState;
 use crate::topics::{tiers, topic_pages};
 use crate::traffic::{self, MissingBroker, Snapshot, TopicFigures, Visible};
+use dohle_base::cold::ColdSort;
 use dohle_base::internal_topics;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::Usage;
+use dohle_host::task::spawn_blocking;
 use dohle_pages::components::{Tone, badge, bytes, empty, grouped, or_dash, segment, trouble};
 use dohle_pages::response::{PageError, Params, json_response};
 
@@ -225,7 +227,7 @@ fn select(
         let keyed = matching.map(|topic| ((column.value)(&figures(topic)), topic));
         let mut keyed: Vec<(Option<f64>, &TopicImage)> = keyed.collect();
         // The sort is stable, so topics with equal values stay sorted by name.
-        keyed.sort_by(|a, b| compare(a.0, b.0, selection.is_ascending));
+        keyed.cold_sort_by(|a, b| compare(a.0, b.0, selection.is_ascending));
         topics = keyed
             .into_iter()
             .skip(selection.offset)
@@ -267,7 +269,7 @@ async fn list(
         None
     };
     let owned_viewer = viewer.clone();
-    let selected = tokio::task::spawn_blocking(move || {
+    let selected = spawn_blocking(move || {
         let listed = select(&image, &selection, snapshot.as_deref(), &owned_viewer);
         (selection, listed)
     });

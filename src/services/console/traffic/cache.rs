@@ -6,6 +6,8 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
+use dohle_host::task::boxed;
+
 /// If the cached value is older than this, a request starts a refresh.
 const FRESH_FOR: Duration = Duration::from_secs(2);
 /// A cached value that is older than this is not returned.
@@ -43,7 +45,7 @@ impl<T: Send + Sync + 'static> Cache<T> {
             .is_some_and(|(at, _)| at.elapsed() < FRESH_FOR);
         if !is_fresh && let Ok(permit) = Arc::clone(&self.refresh).try_acquire_owned() {
             let latest = Arc::clone(&self.latest);
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 if let Some(value) = collect.await {
                     latest.send_replace(Some((Instant::now(), Arc::new(value))));
                 }
@@ -54,7 +56,7 @@ impl<T: Send + Sync + 'static> Cache<T> {
                     entry.take_if(|(at, _)| at.elapsed() >= USABLE_FOR);
                     false
                 });
-            });
+            }));
         }
         if let Some((_, value)) = entry.filter(|(at, _)| at.elapsed() < USABLE_FOR) {
             return Some(value);

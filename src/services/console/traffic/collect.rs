@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use dohle_base::cold::join_all;
 use dohle_base::types::NodeId;
 use dohle_explain::traffic::{Query, TAG};
 use dohle_node::Node;

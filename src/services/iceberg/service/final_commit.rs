@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use crate::Tables;
 use crate::jobs::Leaders;
 use crate::topic::{TopicTable, committer_of};
+use dohle_base::cold::join_all;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::table_offsets::TableOffsets;
 use dohle_node::Node;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::engine::not_running;
 use crate::store::rejected;
 use dohle_base::config::table_options::WAREHOUSE_URL;
+use dohle_host::task::spawn_blocking;
 use dohle_iceberg_logic::Result;
 use dohle_node::Node;
 
@@ -46,7 +47,7 @@ pub(crate) async fn check(node: &Node, file: PathBuf, bytes: u64) -> Result<()> 
     if low.is_empty() {
         return Ok(());
     }
-    let shared = tokio::task::spawn_blocking(move || {
+    let shared = spawn_blocking(move || {
         low.into_iter()
             .find(|(dir, _)| device(dir) == device(&file))
     });

@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::TopicId;
+use dohle_host::task::boxed;
 use dohle_iceberg_logic::{Result, TableError};
 
 const LAST_LANE: u8 = 2;
@@ -213,11 +214,11 @@ impl Admission {
             waited += TICK;
         }
         let (admission, lease) = (Arc::clone(self), budget().charge(Purpose::Tables, bytes));
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let _ = request.await;
             drop(lease);
             admission.state.lock().abandoned -= 1;
-        });
+        }));
         Err(unresponsive())
     }
 

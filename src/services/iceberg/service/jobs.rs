@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::engine::{Engine, LazyEngine, not_running};
 use crate::topic::{TopicTable, committer_of};
 use dohle_base::types::{NodeId, TopicId};
+use dohle_host::task::boxed;
 use dohle_iceberg_logic::job::{self, Job, JobOutput};
 use dohle_iceberg_logic::rows::{SchemaId, SchemaLookup};
 use dohle_iceberg_logic::{Result, Source as _, TableError, Workers};
@@ -145,10 +146,10 @@ impl Handler {
         }
         let ticket = rand::random();
         self.parked.lock().insert(ticket, running);
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             sleep(ABANDON_TIMEOUT).await;
             self.parked.lock().remove(&ticket);
-        });
+        }));
         Ok(Response::Running { ticket })
     }
 }

@@ -16,6 +16,7 @@ use dohle_base::types::{NodeId, PartitionId};
 use dohle_base::warn;
 use dohle_controller::table_offsets::TableOffsets;
 use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_host::task::boxed;
 use dohle_iceberg_logic::status::{Gap, GapCause, TableStatus};
 use dohle_iceberg_logic::{Progress, Result};
 use dohle_node::Node;
@@ -131,7 +132,7 @@ impl Omissions {
             if let Some(engine) = engine.running() {
                 engine
                     .runtime
-                    .spawn(report(Arc::clone(&engine), table, omitted));
+                    .spawn(boxed(report(Arc::clone(&engine), table, omitted)));
             }
         }
     }

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use crate::options::TablesOptions;
 use crate::records::{self, TableRecord};
 use crate::{Tables, warehouse};
+use dohle_base::cold::CollectMap;
 use dohle_bucket::Endpoint;
 use dohle_controller::MetadataImage;
 use dohle_iceberg_logic::TableError;
@@ -190,7 +191,7 @@ fn config(endpoint: Endpoint) -> Value {
     let defaults: BTreeMap<&str, String> = defaults
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)))
-        .collect();
+        .collect_map();
     json!({"defaults": defaults, "overrides": {}, "endpoints": ENDPOINTS})
 }
 

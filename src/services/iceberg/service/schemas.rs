@@ -8,12 +8,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 use crate::options::TablesOptions;
 use dohle_base::config::{BrokerConfig, Password};
 use dohle_base::memory::{Lease, Purpose, budget};
+use dohle_host::task::spawn_blocking;
 use dohle_http_client::ClientTls;
 use dohle_iceberg_logic::rows::{SchemaId, SchemaLookup};
 use dohle_iceberg_logic::{ErrorKind, Result, TableError};

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::task::{JoinError, spawn_blocking};
+use tokio::task::JoinError;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::batches::LogBatches;
@@ -25,6 +25,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::table_offsets::TableOffsets;
+use dohle_host::task::spawn_blocking;
 use dohle_iceberg_logic::rows::{SchemaId, SchemaLookup};
 use dohle_iceberg_logic::{LogEpochs, Position, Read, Result, Source, TableError};
 use dohle_node::Node;

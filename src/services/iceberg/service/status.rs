@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 
 use crate::metrics;
 use crate::topic_options::TableOptions;
+use dohle_base::cold::CollectMap;
 use dohle_base::metrics::Samples;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -125,7 +126,7 @@ impl Statuses {
                 .report(&options_of(image, &topic), now_ms);
             Some((topic, status))
         });
-        reports.collect()
+        reports.collect_map()
     }
 }
 

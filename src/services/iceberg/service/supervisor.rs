@@ -16,6 +16,7 @@ use crate::topic::{TopicTable, committer_of};
 use crate::{Tables, retention};
 use dohle_base::types::TopicId;
 use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_host::task::boxed;
 use dohle_iceberg_logic::TableError;
 
 /// A slower pass over the records continues in the background, and the next one skips its table.
@@ -99,15 +100,15 @@ pub(crate) async fn run(tables: Tables) {
         while engine.ownership.refresh(false).await.is_err() {
             sleep(OWNER_INTERVAL).await;
         }
-        engine.runtime.spawn(keep_owner(Arc::clone(&engine)));
+        engine.runtime.spawn(boxed(keep_owner(Arc::clone(&engine))));
     }
-    engine.runtime.spawn(keep_records(
+    engine.runtime.spawn(boxed(keep_records(
         Arc::clone(&engine),
         Arc::clone(&tables.changes),
-    ));
+    )));
     engine
         .runtime
-        .spawn(keep_tasks(Arc::clone(&engine), tables));
+        .spawn(boxed(keep_tasks(Arc::clone(&engine), tables)));
 }
 
 async fn keep_owner(engine: Arc<Engine>) {
@@ -148,7 +149,7 @@ async fn keep_tasks(engine: Arc<Engine>, tables: Tables) {
             running.entry(table.topic.id).or_insert_with(|| {
                 let task = TableTask::new(&engine, &tables.statuses, &table);
                 let changed = Arc::<Notify>::default();
-                let task = tokio::spawn(task.run(Arc::clone(&changed)));
+                let task = tokio::spawn(boxed(task.run(Arc::clone(&changed))));
                 Running {
                     topic: Arc::clone(&table.topic.name),
                     table: table.name,
@@ -179,7 +180,10 @@ async fn keep_records(engine: Arc<Engine>, changes: Arc<Changes>) {
                 retention::remove_stale(&engine.node).await.err(),
                 &mut last_removal_error,
             );
-            let pass = tokio::spawn(update_records(Arc::clone(&engine), Arc::clone(&last_error)));
+            let pass = tokio::spawn(boxed(update_records(
+                Arc::clone(&engine),
+                Arc::clone(&last_error),
+            )));
             if timeout(SLOW_PASS, pass).await.is_err() {
                 continue;
             }

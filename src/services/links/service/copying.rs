@@ -24,6 +24,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{
     Link, LinkCommand, MirrorState, Note, PartitionTrouble, RaiseEpoch, Report, Trouble,
 };
+use dohle_host::task::spawn_blocking;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_links_logic::mirror_compaction::GapWatch;
 use dohle_links_logic::mirroring::{self, Allowance, Next, Offsets, Outside};
@@ -614,7 +615,7 @@ impl Copying {
         };
         let (partition, here) = (Arc::clone(&followed.partition), followed.here);
         let partitions = Arc::clone(&self.node.partitions);
-        let begun = tokio::task::spawn_blocking(move || {
+        let begun = spawn_blocking(move || {
             let beginning = Beginning {
                 partition: Arc::clone(&partition),
                 leader_epoch: here,

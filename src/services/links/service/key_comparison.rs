@@ -15,6 +15,7 @@ use dohle_client::{Client, ClientError, Position, Range, Read, Reader, each_reco
 use dohle_controller::links::compaction::{CompactedAhead, Tombstones, partitions_with};
 use dohle_controller::links::{Link, MirrorState, Note};
 use dohle_host::monotonic_clock;
+use dohle_host::task::spawn_blocking;
 use dohle_links_logic::link_lifecycle::is_coordinator;
 use dohle_links_logic::mirror_compaction::{Ends, KeyComparison, RecordKind, lacks_marker};
 use dohle_links_logic::mirroring::Allowance;
@@ -270,7 +271,7 @@ impl<'a> Scan<'a> {
         self.lease
             .resize(self.comparison.size_bytes() + fetched.records.len());
         let mut comparison = std::mem::take(&mut self.comparison);
-        let decoding = tokio::task::spawn_blocking(move || {
+        let decoding = spawn_blocking(move || {
             let next = each_record(&fetched, |header, record| {
                 let kind = match record.value {
                     Some(_) => RecordKind::Value,

@@ -61,6 +61,7 @@ use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, Note, Notes, Promote};
+use dohle_host::task::boxed;
 use dohle_links_logic::link_lifecycle::is_same_link;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
@@ -147,7 +148,7 @@ impl Service for ClusterLinks {
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let (node, shutdown) = (Arc::clone(&context.node), context.shutdown.clone());
-        tokio::spawn(self.clone().run(node, shutdown));
+        tokio::spawn(boxed(self.clone().run(node, shutdown)));
         Ok(Stop::default())
     }
 
@@ -299,8 +300,8 @@ async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::
     state.is_running.store(true, Ordering::Relaxed);
     let mut running: BTreeMap<String, Running> = BTreeMap::new();
     let mut always = JoinSet::new();
-    always.spawn(sealing::run(Arc::clone(&node)));
-    always.spawn(imported::run(Arc::clone(&node)));
+    always.spawn(boxed(sealing::run(Arc::clone(&node))));
+    always.spawn(boxed(imported::run(Arc::clone(&node))));
     loop {
         let image = node.metadata();
         let links = image.links();
@@ -319,18 +320,18 @@ async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::
                 state.clients.lock().remove(&link.name);
                 let mut tasks = JoinSet::new();
                 for part in Part::ALL {
-                    tasks.spawn(run_with_restarts(
+                    tasks.spawn(boxed(run_with_restarts(
                         service.clone(),
                         Arc::clone(&node),
                         Arc::clone(link),
                         part,
-                    ));
+                    )));
                 }
-                tasks.spawn(publish_notes(
+                tasks.spawn(boxed(publish_notes(
                     Arc::clone(state),
                     Arc::clone(&node),
                     link.name.clone(),
-                ));
+                )));
                 let link = Arc::clone(link);
                 let name = link.name.clone();
                 running.insert(name, Running { link, files, tasks });

@@ -13,6 +13,7 @@ use super::{
     LinkState, Part, access, epochs, offset_lookup, reverse_checkpoints, reverse_link, submit_all,
     topics,
 };
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
 use dohle_controller::links::Link;
@@ -117,7 +118,7 @@ impl Driver<'_> {
             };
             ((*name).to_owned(), ends)
         });
-        let mut ends: BTreeMap<String, TopicEnds> = ends.collect();
+        let mut ends: BTreeMap<String, TopicEnds> = ends.collect_map();
         // Report only the part of the source's log that the mirror shares, so that replaced records do not count as copied.
         let mut led = BTreeSet::new();
         for (name, topic) in &ends {
@@ -210,7 +211,7 @@ impl Driver<'_> {
             };
             (partition, progress)
         });
-        Ok(progress.collect())
+        Ok(progress.collect_map())
     }
 
     async fn next_records(

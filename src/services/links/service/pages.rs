@@ -12,6 +12,7 @@ use maud::{Markup, html};
 
 use crate::status::{LinkStatus, TopicStatus};
 use crate::{ClusterLinks, authorize_promotion, filter_status};
+use dohle_base::cold::ColdSort;
 use dohle_controller::command::Command;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote};
 use dohle_pages::actions::{Action, Actions, Change, Form};
@@ -177,7 +178,7 @@ fn state_badge(state: &str) -> Markup {
 fn topic_table(topics: &[&TopicStatus]) -> Markup {
     let mut topics = topics.to_vec();
     // Sort topics with problems first, so that they are not among the omitted rows.
-    topics.sort_by_key(|topic| topic.stopped.is_none() && topic.troubles.is_empty());
+    topics.cold_sort_by_key(|topic| topic.stopped.is_none() && topic.troubles.is_empty());
     html! {
         div.wide.scroll { table {
             thead { tr { th { "Topic" } th { "State" } th.number { "Partitions" } th.number { "Lag" } th { "Notes" } } }

@@ -9,6 +9,7 @@ use super::commits;
 use super::epochs::{self, EpochEnd, EpochEnds};
 use super::offset_lookup::{self, NOTES};
 use super::reverse_link::{LedPromotions, WrittenPositions, is_compacted};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{Client, ClientError};
@@ -115,5 +116,5 @@ pub(super) async fn truncated(
             (key, reason)
         })
     });
-    Ok(truncated.collect())
+    Ok(truncated.collect_map())
 }

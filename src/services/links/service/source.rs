@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{LeaderEpoch, PartitionId, TopicId};
 use dohle_client::{Client, ClientError};
 use dohle_controller::links::source::SourceTopic;
@@ -45,7 +46,7 @@ impl Source {
                 continue;
             };
             let mut partitions = topic.partitions;
-            partitions.sort_by_key(|partition| partition.partition_index);
+            partitions.cold_sort_by_key(|partition| partition.partition_index);
             let is_whole = partitions.iter().map(|partition| partition.partition_index);
             // A topic that is still being created may not list all its partitions.
             if topic.error_code != 0

@@ -12,6 +12,7 @@ use super::promotion::is_at_source;
 use super::reverse_checkpoints;
 use super::reverse_link::WrittenPositions;
 use super::source::Source;
+use dohle_base::cold::join_all;
 use dohle_base::types::{TopicPartition, Zxid};
 use dohle_client::ClientError;
 use dohle_controller::image::MetadataImage;
@@ -106,7 +107,7 @@ pub(super) async fn of(service: &ClusterLinks, node: &Node) -> Vec<LinkStatus> {
     for link in image.links().links() {
         queries.push(of_link(service, node, link));
     }
-    let all = futures_util::future::join_all(queries).await;
+    let all = join_all(queries).await;
     *shown = Some((Instant::now(), image.applied(), all.clone()));
     all
 }

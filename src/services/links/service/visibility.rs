@@ -4,6 +4,7 @@
 //! remains. Every field is copied explicitly, so a new field stays hidden until it is listed here.
 
 use crate::status::{GroupStatus, LinkStatus, TopicStatus};
+use dohle_base::cold::ColdSort;
 use dohle_net::http_caller::{Caller, HIDDEN_DETAILS, HIDDEN_NAME};
 
 pub fn filter(links: Vec<LinkStatus>, caller: &Caller) -> Vec<LinkStatus> {
@@ -52,7 +53,7 @@ fn hide_names(
         groups: groups.collect(),
     };
     // The command line expects topics in the order of their names.
-    shown.topics.sort_by(|a, b| a.name.cmp(&b.name));
+    shown.topics.cold_sort_by(|a, b| a.name.cmp(&b.name));
     shown
 }
 

@@ -23,6 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
+use dohle_host::task::spawn_blocking;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
@@ -74,7 +75,7 @@ fn starting() -> Error {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let outcome = tokio::task::spawn_blocking(work).await;
+    let outcome = spawn_blocking(work).await;
     outcome.unwrap_or_else(|error| Err(Error::new(500, format!("Internal error: {error}"))))
 }
 

@@ -14,6 +14,7 @@ use crate::{Registry, TOPIC, blocking, unavailable};
 use dohle_base::config::topic;
 use dohle_base::types::TopicId;
 use dohle_controller::records::ConfigResourceType;
+use dohle_host::task::boxed;
 use dohle_node::Node;
 use dohle_protocol::record::Records;
 use dohle_protocol::record_batch::{BatchError, Batches, ensure_crc};
@@ -210,12 +211,12 @@ impl Registry {
             return;
         }
         let (registry, node) = (Arc::clone(self), Arc::clone(node));
-        tokio::spawn(async move {
+        tokio::spawn(boxed(async move {
             let _ = registry.current(&node, SHORT_TIMEOUT).await;
             registry
                 .replica
                 .is_refreshing
                 .store(false, Ordering::SeqCst);
-        });
+        }));
     }
 }

@@ -9,6 +9,7 @@ use crate::layout::{self, INDEXES, ROOT};
 use crate::list::{self, Root, Segment};
 use crate::objects::Objects;
 use crate::{ObjectId, TierError, sealed};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::Offset;
 
 /// Sorts after `layout::LIST_PREFIX`, so a listing of the lists includes the kept ones.
@@ -30,7 +31,7 @@ fn kept_key(directory: &str, id: ObjectId, end: Offset) -> String {
 pub(crate) fn find(directory: &str, keys: &[String]) -> Vec<Version> {
     let found = keys.iter().filter_map(|key| Version::parse(directory, key));
     let mut versions: Vec<Version> = found.collect();
-    versions.sort_by_key(|version| Reverse(*version));
+    versions.cold_sort_by_key(|version| Reverse(*version));
     versions.dedup();
     versions
 }

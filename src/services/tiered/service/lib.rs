@@ -42,6 +42,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
 use dohle_bucket::Bucket;
 use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_host::task::boxed;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
@@ -126,7 +127,7 @@ impl Service for TieredStorage {
         let bucket = Bucket::open(&context.node.config()).map_err(io::Error::other)?;
         let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
         let Some(bucket) = bucket else {
-            tokio::spawn(supervisor.run());
+            tokio::spawn(boxed(supervisor.run()));
             ownership.start_without_tiers(context);
             return Ok(Stop::threads(move || ownership.stop()));
         };
@@ -137,14 +138,14 @@ impl Service for TieredStorage {
         dohle_base::info!(url = bucket.url(), "tiered storage is enabled");
         let runtime = build_runtime()?;
         let store = ownership.start(context, bucket, &runtime);
-        runtime.spawn(adopted::delete_expired(
+        runtime.spawn(boxed(adopted::delete_expired(
             Arc::clone(&context.node),
             Arc::clone(&store),
-        ));
-        runtime.spawn(location::watch(
+        )));
+        runtime.spawn(boxed(location::watch(
             Arc::clone(&context.node),
             Arc::clone(&store),
-        ));
+        )));
         let logs = context.node.partitions.logs().stores().iter();
         let log_dirs = logs.map(|store| Arc::clone(store.dir())).collect();
         let reader = self
@@ -153,9 +154,9 @@ impl Service for TieredStorage {
         dohle_base::memory::budget().register_cache(reader);
         context.serve_remote_reads(Arc::<Reader>::clone(reader));
         supervisor.reader = Some(Arc::clone(reader));
-        runtime.spawn(supervisor.run());
+        runtime.spawn(boxed(supervisor.run()));
         if let Some(backup) = Backup::new(&context.node, &reader.store, &self.backup) {
-            runtime.spawn(backup.run());
+            runtime.spawn(boxed(backup.run()));
         }
         Ok(Stop::threads(move || {
             ownership.stop();

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::monitor::Monitor;
+use dohle_base::cold::ColdSort;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::{Query, Subject, TAG, Usage, Usages};
@@ -56,7 +57,7 @@ impl QueryHandler for TierQueries {
                 problems.retain(|entry| {
                     entry.topic.is_empty() || is_allowed(ResourceType::Topic, &entry.topic)
                 });
-                problems.sort_by_key(|problem| problem.kind);
+                problems.cold_sort_by_key(|problem| problem.kind);
                 problems.truncate(MAX_PROBLEMS);
                 return to_raw_value(&problems).ok();
             }

@@ -17,6 +17,7 @@ pub use self::status::{Phase, Report, Status};
 pub use self::transfer::{Copies, Original};
 use crate::limiter::Limiter;
 use crate::store::Store;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::{PartitionId, TimestampMs};
 use dohle_bucket::Bucket;
@@ -404,7 +405,7 @@ impl Archive {
         selected.retain(|topic| {
             topics.is_empty() || topics.contains(&topic.name) || topic.name == CONSUMER_OFFSETS
         });
-        selected.sort_by_key(|topic| topic.name == CONSUMER_OFFSETS);
+        selected.cold_sort_by_key(|topic| topic.name == CONSUMER_OFFSETS);
         let owner = Owner::load(&self.store, &cluster, BTreeSet::new()).await;
         let claim = owner.map_err(|error| error.to_string())?.claim;
         let stop = claim.filter(|claim| claim.sequence == 0);

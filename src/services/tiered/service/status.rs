@@ -8,6 +8,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use crate::problem::DiskTrend;
+use dohle_base::cold::CollectMap;
 use dohle_base::disk::LogDir;
 use dohle_base::metrics::Samples;
 use dohle_base::types::{Offset, TimestampMs, TopicPartition};
@@ -143,7 +144,7 @@ impl Statuses {
         led.iter()
             .filter(|(_, status)| query.selects(&status.partition.topic))
             .map(|(key, status)| (*key, status.clone()))
-            .collect()
+            .collect_map()
     }
 
     pub(crate) fn collect(&self, samples: &mut Samples) {

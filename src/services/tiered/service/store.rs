@@ -19,6 +19,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
 use dohle_bucket::{Bucket, BucketError};
 use dohle_host::monotonic_clock;
+use dohle_host::task::spawn_blocking;
 use dohle_tiered_logic::backup::BackupStore;
 use dohle_tiered_logic::list::Segment;
 use dohle_tiered_logic::metrics;
@@ -72,7 +73,7 @@ pub(crate) struct Store {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, TierError> + Send + 'static,
 ) -> Result<T, TierError> {
-    let result = tokio::task::spawn_blocking(work).await;
+    let result = spawn_blocking(work).await;
     result.map_err(|error| TierError::new(ErrorKind::Local, error.to_string()))?
 }
 

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
@@ -19,8 +18,10 @@ use crate::reader::Reader;
 use crate::status::{Statuses, TierStatus};
 use crate::store::Store;
 use crate::uploader::{self, Uploader};
+use dohle_base::cold::{ColdSort, join_all};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::LeaderEpoch;
+use dohle_host::task::spawn_blocking;
 use dohle_host::{long_work, monotonic_clock};
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
@@ -134,7 +135,7 @@ async fn restart_logs(node: Arc<Node>, store: Option<Arc<Store>>, behind: Vec<La
         loads.push(load_producers(store.as_deref(), partition, head));
     }
     let snapshots = join_all(loads).await;
-    let restart = tokio::task::spawn_blocking(move || {
+    let restart = spawn_blocking(move || {
         let mut restarted = Vec::new();
         for ((partition, head), producers) in behind.into_iter().zip(snapshots) {
             if partition.restart_after_tier(head.end(), &producers) {
@@ -235,7 +236,7 @@ impl Supervisor {
             });
         let (mut led, mut behind) = match tiered.is_empty() {
             true => (Vec::new(), Vec::new()),
-            false => tokio::task::spawn_blocking(move || survey(&node, &tiered, &statuses))
+            false => spawn_blocking(move || survey(&node, &tiered, &statuses))
                 .await
                 .unwrap_or_default(),
         };
@@ -245,7 +246,7 @@ impl Supervisor {
             restart_logs(Arc::clone(&self.node), store, behind).await;
         }
         // The partitions that have waited longest get the free jobs.
-        led.sort_by_key(|(partition, _)| {
+        led.cold_sort_by_key(|(partition, _)| {
             self.terms
                 .get(&partition.tier_key())
                 .map(|term| term.last_round)
@@ -361,7 +362,7 @@ impl Supervisor {
         }
         term.rolled_at = Some(Instant::now());
         let (partition, wakeup) = (Arc::clone(partition), Arc::clone(&self.wakeup));
-        tokio::task::spawn_blocking(move || match partition.roll_for_upload() {
+        spawn_blocking(move || match partition.roll_for_upload() {
             Ok(()) => wakeup.notify.notify_one(),
             Err(error) => {
                 dohle_base::warn!(%partition, %error, "failed to roll a segment for upload")

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
+use dohle_base::cold::join_all;
 use dohle_client::facts::services::{Explainer, Inquiry, Target};
 use dohle_client::facts::soon;
 use dohle_client::{Client, ClientError, To};

@@ -11,6 +11,7 @@ use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::partitions::proxies;
 use dohle_controller::{MetadataImage, PartitionState, TopicImage};
 use dohle_host::monotonic_clock;
+use dohle_host::task::boxed;
 use dohle_node::hooks::leaders::{Exchange, LeaderHook, ProxyContext};
 use dohle_node::hooks::records::Client;
 use dohle_node::{Node, peer_requests};
@@ -81,7 +82,9 @@ impl Shared {
         {
             let (node, to, request) = (Arc::clone(node), broker.id, request.clone());
             // If this request is lost, the client reaches a proxy again, which repeats it.
-            tokio::spawn(async move { peer_requests::send(&node, to, &request).await });
+            tokio::spawn(boxed(async move {
+                peer_requests::send(&node, to, &request).await
+            }));
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `dohle brokers`: lists the brokers of a cluster, with the number of replicas and leaders on each.
 
 use clap::Args;
+use dohle_base::cold::ColdSort;
 use dohle_client::{Client, Refusal, To};
 use dohle_command::connect::{Cluster, Failure};
 use dohle_command::terminal::output::{OutputArgs, Rows};
@@ -35,7 +36,9 @@ async fn list(client: &Client, output: OutputArgs) -> Result<(), Failure> {
     if let Some(refusal) = Refusal::of(cluster.error_code, cluster.error_message.as_deref()) {
         return Err(refusal.about("listing the brokers").into());
     }
-    cluster.brokers.sort_by_key(|broker| broker.broker_id.0);
+    cluster
+        .brokers
+        .cold_sort_by_key(|broker| broker.broker_id.0);
     let mut rows = Rows::new(&[
         "broker", "host", "port", "rack", "state", "replicas", "leaders",
     ]);

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{TopicId, TopicPartition};
 use dohle_client::configs::is_topic_default;
 use dohle_client::{Client, FoundOffsets, Refusal, To, When, facts};
@@ -184,7 +185,7 @@ fn name_of(topic: &MetadataResponseTopic) -> &str {
 
 async fn list(client: &Client, pattern: Option<Regex>, output: OutputArgs) -> Result<(), Failure> {
     let mut topics = client.metadata(None, false).await?.topics;
-    topics.sort_by(|a, b| name_of(a).cmp(name_of(b)));
+    topics.cold_sort_by(|a, b| name_of(a).cmp(name_of(b)));
     let is_wanted = |topic: &&MetadataResponseTopic| {
         let mut pattern = pattern.iter();
         pattern.all(|pattern| pattern.is_match(name_of(topic)))
@@ -258,7 +259,7 @@ async fn describe(client: &Client, topics: &[String], output: OutputArgs) -> Res
             None => {
                 topic
                     .partitions
-                    .sort_by_key(|partition| partition.partition_index);
+                    .cold_sort_by_key(|partition| partition.partition_index);
                 found.push(topic);
             }
         }

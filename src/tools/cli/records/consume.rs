@@ -18,6 +18,7 @@ use dohle_command::terminal::progress::{Progress, records};
 use dohle_command::terminal::{
     DataOutput, Notation, note_lost_output, print_error, wait_until_read,
 };
+use dohle_host::task::spawn_blocking;
 use dohle_registry_commands::record_schemas::Decoding;
 use tokio::time::{sleep, timeout};
 
@@ -157,7 +158,7 @@ impl Session<'_> {
     /// Returns whether all bytes were printed.
     async fn write(&mut self, bytes: Vec<u8>) -> Result<bool, Failure> {
         let (notation, waits) = (self.notation, self.waits_for_reader);
-        let mut task = tokio::task::spawn_blocking(move || -> io::Result<()> {
+        let mut task = spawn_blocking(move || -> io::Result<()> {
             let mut out = DataOutput::new(notation);
             out.write_all(&bytes)?;
             out.flush()?;

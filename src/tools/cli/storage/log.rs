@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::stdin;
 
 use clap::{Args, Subcommand};
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -226,7 +227,7 @@ fn sizes(dirs: &[Dir]) -> Rows {
         *all = (all.0 + count, all.1 + bytes);
     }
     let mut topics: Vec<_> = topics.into_iter().collect();
-    topics.sort_by_key(|(_, (_, bytes))| -bytes);
+    topics.cold_sort_by_key(|(_, (_, bytes))| -bytes);
     let mut rows = Rows::new(&["topic", "replicas", "bytes"]);
     for (topic, (count, bytes)) in topics {
         rows.push(vec![json!(topic), json!(count), json!(bytes)]);

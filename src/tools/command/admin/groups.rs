@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, Group, GroupMember, When};
 
@@ -29,7 +30,7 @@ pub async fn ends(
     let ends = client.offsets(&leaders, When::End, false).await?;
     let known = ends.into_iter();
     let known = known.filter_map(|(partition, found)| Some((partition, found.ok()?.offset)));
-    Ok(known.collect())
+    Ok(known.collect_map())
 }
 
 pub fn owners(group: &Group) -> BTreeMap<&TopicPartition, &GroupMember> {

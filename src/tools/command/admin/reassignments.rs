@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::{BrokerId, ListPartitionReassignmentsRequest};
 
@@ -16,7 +17,7 @@ pub fn spread(partitions: &[i32], brokers: &[i32], count: usize) -> BTreeMap<i32
     let partitions = partitions.iter().enumerate();
     partitions
         .map(|(at, partition)| (*partition, of(at)))
-        .collect()
+        .collect_map()
 }
 
 pub struct Moving {
@@ -48,7 +49,7 @@ pub async fn moving(client: &Client) -> Result<Vec<Moving>, ClientError> {
             });
         }
     }
-    moving.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
+    moving.cold_sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
     Ok(moving)
 }
 

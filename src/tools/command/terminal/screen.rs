@@ -15,6 +15,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::{plain, write_control_codes};
+use dohle_host::task::boxed;
 
 /// Switches to the alternate screen, hides the cursor and disables line wrapping.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[?7l";
@@ -50,11 +51,11 @@ impl Screen {
         for number in QUIT_SIGNALS.into_iter().chain(others) {
             let mut signals = signal(SignalKind::from_raw(number.as_raw()))?;
             let sender = sender.clone();
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 while signals.recv().await.is_some() {
                     let _ = sender.send(Message::Signal(number)).await;
                 }
-            });
+            }));
         }
         let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {

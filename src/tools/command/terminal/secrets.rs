@@ -1,5 +1,6 @@
 //! Keeps the secrets on the command line out of errors. Errors quote arguments, and end up in the logs of scripts and in bug reports.
 
+use dohle_base::cold::ColdSort;
 use dohle_base::config::{ConfigType, broker_options};
 use dohle_base::url_credentials;
 
@@ -86,7 +87,7 @@ pub fn hide(text: &str, arguments: &[String]) -> String {
         }
     }
     // Replace longer secrets first, because one secret may be a prefix of another.
-    replacements.sort_by_key(|(secret, _)| std::cmp::Reverse(secret.len()));
+    replacements.cold_sort_by_key(|(secret, _)| std::cmp::Reverse(secret.len()));
     let replace = |text: String, (secret, shown): &(String, String)| text.replace(secret, shown);
     replacements.iter().fold(text.to_owned(), replace)
 }
@@ -94,7 +95,7 @@ pub fn hide(text: &str, arguments: &[String]) -> String {
 /// Hides each of `words` in `text`, except where it is only part of a longer word.
 pub fn hide_words(text: &str, mut words: Vec<String>) -> String {
     words.retain(|word| !word.is_empty());
-    words.sort_by_key(|word| std::cmp::Reverse(word.len()));
+    words.cold_sort_by_key(|word| std::cmp::Reverse(word.len()));
     let (mut shown, mut rest) = (String::new(), text);
     while let Some(next) = rest.chars().next() {
         let is_inside_word = shown.ends_with(char::is_alphanumeric);

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::{RealStorage, Storage as _};
 
@@ -101,7 +102,7 @@ impl Disks {
         }
         let mut order: Vec<(usize, u64)> =
             logs.iter().copied().map(size_on_disk).enumerate().collect();
-        order.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        order.cold_sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         let mut dirs: Vec<(usize, u64, u64)> = self
             .devices
             .iter()

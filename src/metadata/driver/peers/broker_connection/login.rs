@@ -18,6 +18,7 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, CipherSuite, ClientConfig, DigitallySignedStruct, SignatureScheme};
 
 use super::{ConnectionError, InterBrokerRequest, message};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::NodeId;
 use dohle_client::connection::Connection;
 use dohle_controller::image::{BrokerRegistration, MetadataImage};
@@ -87,7 +88,7 @@ impl ServerCertVerifier for HoldsKey {
 pub fn client_tls(known: Option<CertificateDer<'static>>) -> Result<ClientConfig, rustls::Error> {
     let mut provider = rustls::crypto::aws_lc_rs::default_provider();
     let suites = &mut provider.cipher_suites;
-    suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    suites.cold_sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
     let builder = ClientConfig::builder_with_provider(Arc::new(provider))
         .with_safe_default_protocol_versions()?
         .dangerous()

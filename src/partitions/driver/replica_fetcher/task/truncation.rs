@@ -13,6 +13,7 @@ use crate::partition::following::FollowError;
 use crate::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
 use crate::storage::checkpoints::Beginning;
 use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_host::task::spawn_blocking;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetcher::{FollowedPartition, Position};
@@ -29,7 +30,7 @@ impl Task {
     /// Restarts empty logs at the first batch of the response, and appends it.
     pub(super) async fn begin_within(&mut self, begins: Vec<BeginsWithin>) {
         let partitions = Arc::clone(&self.parts.partitions);
-        let taken = tokio::task::spawn_blocking(move || {
+        let taken = spawn_blocking(move || {
             let beginnings = begins.iter().map(|begins| Beginning {
                 partition: Arc::clone(&begins.partition),
                 leader_epoch: begins.leader_epoch,
@@ -61,7 +62,7 @@ impl Task {
         diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
     ) {
         let partitions = Arc::clone(&self.parts.partitions);
-        let cut = tokio::task::spawn_blocking(move || {
+        let cut = spawn_blocking(move || {
             let (mut cut, mut logs) = (Vec::new(), Vec::new());
             for (partition, epoch, leaders) in diverging {
                 let before = partition.position();
@@ -108,8 +109,7 @@ impl Task {
             logs.iter().map(|log| (log.topic_id, log.index)).collect();
         let (beginnings, producers) = self.find_beginnings(logs).await.unwrap_or_default();
         let partitions = Arc::clone(&self.parts.partitions);
-        let begun =
-            tokio::task::spawn_blocking(move || partitions.restart_logs(beginnings, &producers));
+        let begun = spawn_blocking(move || partitions.restart_logs(beginnings, &producers));
         let mut begun = begun.await.unwrap_or_default();
         for (key, _) in &begun {
             missing.remove(key);

@@ -14,6 +14,7 @@ use super::remote_tier::{self, REMOTE_TIER};
 use crate::Replicas;
 use crate::partition::Partition;
 use crate::storage::repair_signals::SUSPECTED_GAP;
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, ProducerId};
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
@@ -84,7 +85,7 @@ impl ReplicaSource for Peers<'_> {
             .copied()
             .filter(|node| *node != self.replicas.cluster.id)
             .collect();
-        others.sort_by_key(|node| (*node != state.leader, !state.isr.contains(node)));
+        others.cold_sort_by_key(|node| (*node != state.leader, !state.isr.contains(node)));
         others.extend(self.partition.tier_head().map(|_| REMOTE_TIER));
         others
     }

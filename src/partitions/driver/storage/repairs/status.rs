@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use crate::Replicas;
 use crate::partition::Partition;
+use dohle_base::cold::ColdSort;
 use dohle_base::metrics::{Samples, table};
 use dohle_explain::damage::{DamagedFile, DamagedReplica, OffsetRange, RepairState};
 use dohle_partition_logic::repair::RepairStatus;
@@ -35,7 +36,7 @@ pub fn damaged_replicas(replicas: &Replicas) -> Vec<DamagedReplica> {
             })
         });
     let mut damaged: Vec<DamagedReplica> = damaged.collect();
-    damaged.sort_by(|first, other| {
+    damaged.cold_sort_by(|first, other| {
         (&first.topic, first.partition).cmp(&(&other.topic, other.partition))
     });
     damaged

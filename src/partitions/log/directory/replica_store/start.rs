@@ -27,6 +27,7 @@ use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
 use crate::startup::recovery::{self, OpenLog};
 use crate::startup::recovery_progress::RecoveryProgress;
+use dohle_base::cold::ColdSort;
 use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
 use dohle_base::disk::storage::{FileSystem, write_atomically};
 use dohle_base::parallel;
@@ -382,7 +383,7 @@ impl ReplicaStore {
         let mut sized = sized.into_inner();
         let bytes = sized.iter().map(|(bytes, _)| bytes).sum();
         opening.progress.expect(sized.len(), bytes);
-        sized.sort_by_key(|(bytes, _)| *bytes);
+        sized.cold_sort_by_key(|(bytes, _)| *bytes);
         Ok(sized.into_iter().map(|(_, waiting)| waiting).collect())
     }
 

@@ -11,6 +11,7 @@ use crate::integrity::manifest::{Manifest, SegmentEntry};
 use crate::partition::partition_log::remove_files;
 use crate::segment::log_segment::{LogSegment, file_name};
 use crate::startup::recovery::OpenLog;
+use dohle_base::cold::ColdSort;
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{DirEntry, Storage};
 use dohle_base::types::Offset;
@@ -171,7 +172,7 @@ impl FolderContents<'_> {
                     break;
                 }
             }
-            self.segments.sort_by_key(LogSegment::base_offset);
+            self.segments.cold_sort_by_key(LogSegment::base_offset);
         }
         Ok(())
     }

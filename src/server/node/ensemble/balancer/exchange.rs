@@ -5,16 +5,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use crate::ensemble::balancer_state::{LastReport, Published};
 use crate::hooks::Hooks;
 use crate::node::Node;
 use crate::peer_requests::{self, PeerError, PeerHandler, PeerRequest, PeerResponse};
+use dohle_base::cold::join_all;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::load::Round;
 use dohle_controller::balance::overview::Overview;
 use dohle_controller::balance::reports::{LoadReport, NoReport, ReportRequest};
+use dohle_host::task::spawn_blocking;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,7 +72,7 @@ pub fn register_handlers(hooks: &mut Hooks) {
 }
 
 async fn local_report(node: Arc<Node>, request: ReportRequest) -> Option<LoadReport> {
-    let report = tokio::task::spawn_blocking(move || {
+    let report = spawn_blocking(move || {
         let mut last = node.balancing.last_report.try_lock()?;
         let elapsed_ms = last.at.elapsed().as_millis() as u64;
         let cluster_uptime_ms = last

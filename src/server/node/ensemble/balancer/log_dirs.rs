@@ -10,6 +10,7 @@ use dohle_base::disk::{LogDir, Refused};
 use dohle_controller::balance::directories::DirectoryBalancer;
 use dohle_controller::balance::rebalancer::report_interval_ms;
 use dohle_host::clock::monotonic_clock;
+use dohle_host::task::spawn_blocking;
 use dohle_partition_driver::partition::Partition;
 
 /// How often to check whether a move has ended.
@@ -46,7 +47,7 @@ pub(super) async fn run(node: Arc<Node>) {
             idle
         })
         .await;
-        let stepped = tokio::task::spawn_blocking(move || {
+        let stepped = spawn_blocking(move || {
             driver.step();
             driver
         });

@@ -17,6 +17,7 @@ use dohle_controller::cluster::controller_key::ControllerKey;
 use dohle_controller::command::{Command, MarkBrokers};
 use dohle_controller::image::MetadataImage;
 use dohle_host::clock::monotonic_clock;
+use dohle_host::task::spawn_blocking;
 
 /// Even after a slow plan, the next moves start within this time.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
@@ -125,7 +126,7 @@ impl Driver<'_> {
         };
         let (node, mut machine) = (Arc::clone(self.node), std::mem::take(&mut self.machine));
         // Planning 100,000 partitions is slow, so keep it off the threads that serve clients.
-        let stepped = tokio::task::spawn_blocking(move || {
+        let stepped = spawn_blocking(move || {
             let (started, image, config) = (Instant::now(), node.metadata(), node.config());
             let inputs = Inputs {
                 image: &image,

@@ -12,6 +12,7 @@ use crate::records::TableRecord;
 use crate::store::{Buckets, Owner, TableStore, rejected};
 use crate::warehouse;
 use dohle_bucket::Overrides;
+use dohle_host::task::boxed;
 use dohle_iceberg_format::{Commit, CommitError, NewTable, TableMetadata};
 use dohle_iceberg_logic::{ErrorKind, Loaded, Result, Store, TableError, metadata_path};
 use dohle_node::Node;
@@ -47,7 +48,7 @@ pub(super) fn delete_unlogged(base: &Loaded, next: &Loaded) {
             .map(|entry| entry.metadata_file)
             .collect();
         let store = Arc::clone(&next.store);
-        tokio::spawn(async move { store.delete(paths).await });
+        tokio::spawn(boxed(async move { store.delete(paths).await }));
     }
 }
 

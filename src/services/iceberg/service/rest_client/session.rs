@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 use super::settings::{Login, Settings};
 use crate::store::{from_bucket, rejected};
 use dohle_bucket::{Connector, Signer, redact};
+use dohle_host::task::spawn_blocking;
 use dohle_http_client::ClientPool;
 use dohle_iceberg_logic::{ErrorKind, Result, TableError};
 
@@ -192,7 +193,7 @@ impl Session {
         secrets: Vec<String>,
     ) -> Result<Reply> {
         let pool = Arc::clone(&self.pool);
-        let sent = tokio::task::spawn_blocking(move || pool.send(request, MAX_RESPONSE_BYTES));
+        let sent = spawn_blocking(move || pool.send(request, MAX_RESPONSE_BYTES));
         let cause = match sent.await {
             Ok(Ok(response)) => {
                 let (status, body) = (response.status().as_u16(), response.into_body());

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::{Statuses, options_of};
 use crate::committer_of;
 use crate::options::TablesOptions;
 use crate::records::{self, TableRecord};
+use dohle_base::cold::{ColdSort, CollectMap, join_all};
 use dohle_base::config::table_options::has_table;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
@@ -100,7 +101,7 @@ pub(crate) fn gather<'a>(
     let kept_tables = kept(&records::all(&image).into_iter().collect(), &statuses);
     statuses.extend(kept_tables);
     statuses.retain(is_selected);
-    statuses.sort_by(|a, b| a.table.cmp(&b.table));
+    statuses.cold_sort_by(|a, b| a.table.cmp(&b.table));
     let mut topics: BTreeMap<i32, Vec<String>> = BTreeMap::new();
     for status in statuses.iter().filter(|status| status.committer >= 0) {
         topics
@@ -112,7 +113,7 @@ pub(crate) fn gather<'a>(
         (id, query(local, node, NodeId(id), topics).await)
     }));
     Box::pin(async move {
-        let responses: BTreeMap<_, _> = requests.await.into_iter().collect();
+        let responses: BTreeMap<_, _> = requests.await.into_iter().collect_map();
         let namespace = TablesOptions::of(&node.config()).iceberg_namespace;
         for status in &mut statuses {
             let response = responses.get(&status.committer);

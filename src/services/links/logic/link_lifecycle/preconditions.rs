@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::blocker::Blocker;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::source::{SourceTopic, absent, name_conflict};
@@ -47,7 +48,7 @@ pub fn check_promotion(
     let ids: BTreeMap<&str, TopicId> = source
         .iter()
         .map(|source_topic| (&*source_topic.name, source_topic.id))
-        .collect();
+        .collect_map();
     for linked in image.links().topics_of(&link.name) {
         if is_requested(&&linked.name) && linked.state != MirrorState::Own {
             let id = ids.get(linked.name.as_str()).copied();

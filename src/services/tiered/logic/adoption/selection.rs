@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::ops::Range;
 
 use super::remote_metadata::{KafkaSegment, SegmentState};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{LeaderEpoch, Offset};
 
 /// The replica that is imported.
@@ -57,7 +58,7 @@ impl Replica {
             )
         });
         let mut parts: Vec<_> = parts.filter(|(valid, _)| !valid.is_empty()).collect();
-        parts.sort_by_key(|(valid, _)| (valid.start, Reverse(valid.end)));
+        parts.cold_sort_by_key(|(valid, _)| (valid.start, Reverse(valid.end)));
         parts
     }
 

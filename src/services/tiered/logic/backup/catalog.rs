@@ -14,6 +14,7 @@ use super::manifest::{self, Manifest};
 use super::{BackupStore, list_all, partition_directory};
 use crate::objects::Objects;
 use crate::{TierError, TierKey};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{NodeId, TimestampMs};
 
 #[derive(Debug)]
@@ -120,7 +121,7 @@ impl Catalog {
     /// Also finds the replaced manifests whose brokers have not noticed the truncation yet.
     fn sort(&mut self) {
         for (key, manifests) in &mut self.manifests {
-            manifests.sort_by_key(|(_, manifest)| Reverse(manifest.generation));
+            manifests.cold_sort_by_key(|(_, manifest)| Reverse(manifest.generation));
             manifests.dedup();
             for truncation in manifests
                 .iter()
@@ -137,7 +138,7 @@ impl Catalog {
             }
         }
         for kept in self.truncated.values_mut() {
-            kept.sort_by_key(|(truncation, _, manifest)| {
+            kept.cold_sort_by_key(|(truncation, _, manifest)| {
                 (truncation.time, Reverse(manifest.generation))
             });
             kept.dedup_by_key(|(truncation, ..)| truncation.time);

@@ -9,6 +9,7 @@ use minicbor::{Decode, Encode};
 use super::{Generation, KEPT_GENERATIONS, list_all};
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError, sealed};
+use dohle_base::cold::CollectMap;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigType, broker_options};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_controller::configs::defaults::{self, TopicDefaults};
@@ -94,7 +95,7 @@ fn defaults_of(config: &BrokerConfig) -> BTreeMap<String, String> {
     let of_files = FILE_OPTIONS.map(|name| (name, config.get(name)));
     let all = of_topics.into_iter().chain(of_files);
     all.map(|(name, value)| (name.to_owned(), value.unwrap_or_default()))
-        .collect()
+        .collect_map()
 }
 
 /// `wanted` is the replication factor that a restored or imported topic has yet to regain.
@@ -130,7 +131,7 @@ impl SavedMetadata {
         let topics = image
             .topics()
             .filter(|topic| &*topic.name != TRANSACTION_STATE);
-        let wanted: BTreeMap<&str, i16> = image.links().wanted_copies().collect();
+        let wanted: BTreeMap<&str, i16> = image.links().wanted_copies().collect_map();
         let mut saved = Self {
             cluster_id: image.cluster_id().to_owned(),
             topics: topics
@@ -199,7 +200,7 @@ impl SavedMetadata {
         let of = |kind, name: &str| configs.get(&(kind, name.to_owned())).unwrap_or(&none);
         let current = defaults_of(&config.with_dynamic(of(ConfigResourceType::Broker, ""), &none));
         let saved = self.records.iter().filter_map(TopicDefaults::from_record);
-        let mut defaults: BTreeMap<TopicId, TopicDefaults> = saved.collect();
+        let mut defaults: BTreeMap<TopicId, TopicDefaults> = saved.collect_map();
         // An earlier release did not record which configs a cluster link had inherited.
         let lacks_records =
             defaults.is_empty() && self.omitted.iter().any(|name| name == OMITTED_LINKS);

@@ -9,6 +9,7 @@ use super::heartbeat::Heartbeat;
 use super::{BackupStore, list_all, metadata};
 use crate::objects::Objects;
 use crate::{ErrorKind, TierError};
+use dohle_base::cold::ColdSort;
 
 const PREFIX: &str = "before-takeover-";
 /// Each copy holds one pack of about 8 MiB.
@@ -32,7 +33,7 @@ pub fn era_of(directory: &str) -> Option<u32> {
 pub async fn find(store: &impl BackupStore, cluster: &str) -> Result<Vec<String>, TierError> {
     let mut directories = store.directories(cluster).await?;
     directories.retain(|directory| era_of(directory).is_some());
-    directories.sort_by_key(|directory| std::cmp::Reverse(era_of(directory)));
+    directories.cold_sort_by_key(|directory| std::cmp::Reverse(era_of(directory)));
     Ok(directories)
 }
 
@@ -55,7 +56,7 @@ async fn remaining(
     let moved = |key: &str| key.replacen(cluster, target, 1);
     let mut directories = store.directories(&super::directory(cluster)).await?;
     // The indexes are listed before their packs.
-    directories.sort_by_key(|candidate| {
+    directories.cold_sort_by_key(|candidate| {
         (
             *candidate == metadata::directory(cluster),
             candidate.clone(),

@@ -1,6 +1,7 @@
 //! Turns the problems that the brokers report into findings.
 
 use crate::problem::{DiskTrend, Problem, ProblemKind};
+use dohle_base::cold::ColdSort;
 use dohle_explain::tiers::Query;
 use dohle_explain::{Finding, bytes, listed, span};
 
@@ -138,7 +139,7 @@ pub(super) fn backup_problems(responses: Vec<Vec<Problem>>, query: &Query) -> Ve
 
 /// One finding for each broker and kind of problem.
 pub(super) fn explain(mut problems: Vec<Problem>) -> Vec<Finding> {
-    problems.sort_by_key(|problem| (problem.kind, problem.broker));
+    problems.cold_sort_by_key(|problem| (problem.kind, problem.broker));
     let groups = problems.chunk_by(|a, b| (a.kind, a.broker) == (b.kind, b.broker));
     groups.filter_map(finding).collect()
 }

@@ -7,6 +7,7 @@ use super::losses::{offsets, saved_topics, topic_of};
 use super::offline::logs_of;
 use crate::restore::age;
 use crate::store::Store;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{Offset, PartitionId};
 use dohle_controller::MetadataImage;
 use dohle_controller::tiers::cluster_directory;
@@ -57,7 +58,7 @@ pub(super) async fn describe_strays(
     let logs: BTreeMap<_, _> = strays
         .iter()
         .map(|stray| ((stray.topic_id, stray.name.partition.to_string()), *stray))
-        .collect();
+        .collect_map();
     let mut lines = Vec::new();
     for (directory, (topic, id)) in topics() {
         // A deleted topic keeps its tier heads until its objects are purged.

@@ -13,6 +13,7 @@ use crate::location;
 use crate::options::TieredOptions;
 use crate::restore::RestorePlan;
 use crate::store::{Store, blocking};
+use dohle_base::cold::CollectMap;
 use dohle_base::config::BrokerConfig;
 use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::disk::storage::RealStorage;
@@ -206,7 +207,7 @@ pub(super) fn logs_of<'a>(
         let is_current = [id, TopicId::ZERO].contains(&folder.topic_id);
         is_current.then_some(((id, folder.name.partition), folder))
     })
-    .collect()
+    .collect_map()
 }
 
 /// The heads of all partitions that may have a tier in the bucket.

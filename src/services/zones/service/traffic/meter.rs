@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::StoreRequest::{self, Get, List, Put};
 use super::classify::Transfer;
+use dohle_base::cold::ColdSort;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TopicId;
 use dohle_controller::MetadataImage;
@@ -163,7 +164,7 @@ impl Meter {
     /// Keeps the topics of only the largest sources.
     pub(super) fn limit_sources(&mut self) {
         let mut sources = Vec::from_iter(std::mem::take(&mut self.sources));
-        sources.sort_by_key(|(_, source)| source.bytes.recent());
+        sources.cold_sort_by_key(|(_, source)| source.bytes.recent());
         for (rank, (mut key, source)) in sources.into_iter().rev().enumerate() {
             key.1 = key.1.filter(|_| rank < MAX_SOURCES);
             self.sources

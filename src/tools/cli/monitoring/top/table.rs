@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 
 use clap::ValueEnum;
+use dohle_base::cold::ColdSort;
 use dohle_client::record_json::object;
 use dohle_command::terminal::plain;
 use dohle_command::terminal::progress::grouped;
@@ -203,7 +204,7 @@ impl Table {
             (Some(a), Some(b)) => a.compare(b),
             _ => Ordering::Equal,
         };
-        self.rows.sort_by(|a, b| {
+        self.rows.cold_sort_by(|a, b| {
             let order = match is_reversed && chosen.is_some() {
                 true => compare(b, a, index),
                 false => compare(a, b, index),
