@@ -1,6 +1,7 @@
 //! The foundation of all other crates: identifiers, error codes, options, logging, metrics and file access.
 
 pub mod backoff;
+pub mod cold;
 pub mod config;
 pub mod disk;
 pub mod error;

@@ -27,6 +27,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use crate::external_url::ExternalUrls;
@@ -38,6 +39,7 @@ use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
 use dohle_base::disk::private;
 use dohle_host::log_limit::Repeated;
 use dohle_host::sharing::{Application, Permits};
+use dohle_host::task::spawn_blocking;
 use dohle_log::ZAB_DIR;
 use dohle_node::hooks::Hooks;
 use dohle_security::authorizer::configured as authorizer;
@@ -282,18 +284,20 @@ impl Access {
     }
 
     /// With `knows_users`, a user login is accepted in place of a token.
-    async fn log_in(
+    fn log_in(
         &self,
         shown: Presented,
         from: IpAddr,
         knows_users: bool,
-    ) -> Result<Visitor, Refused> {
-        let outcome = self.check_credentials(shown, from, knows_users).await;
-        match &outcome {
-            Ok(visitor) => http_audit::note_visitor(visitor),
-            Err(refused) => http_audit::note_failed_login(refused.why()),
-        }
-        outcome
+    ) -> BoxFuture<'_, Result<Visitor, Refused>> {
+        Box::pin(async move {
+            let outcome = self.check_credentials(shown, from, knows_users).await;
+            match &outcome {
+                Ok(visitor) => http_audit::note_visitor(visitor),
+                Err(refused) => http_audit::note_failed_login(refused.why()),
+            }
+            outcome
+        })
     }
 
     async fn check_credentials(
@@ -341,7 +345,7 @@ impl Access {
         let place = Arc::clone(&self.password_checks).acquire_owned().await;
         drop(turns);
         let (users, name) = (Arc::clone(&known.users), user.clone());
-        let knows = tokio::task::spawn_blocking(move || {
+        let knows = spawn_blocking(move || {
             let knows = match users.know(&name, &password) {
                 true => Ok(()),
                 false if users.take_passwords() => Err(Refused::WrongPassword),

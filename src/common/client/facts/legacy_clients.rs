@@ -1,9 +1,8 @@
 //! Asks the brokers which clients use request versions that Apache Kafka 4.0 removed.
 
-use futures_util::future::join_all;
-
 use super::query_report;
 use crate::{Client, To};
+use dohle_base::cold::join_all;
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::legacy_clients::{TAG, Usage, explain};

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::join_all;
-
 use super::query_report;
 use super::services::{Inquiry, Target};
 use crate::{Client, To};
+use dohle_base::cold::join_all;
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::disk::DirFacts;

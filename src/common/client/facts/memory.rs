@@ -1,9 +1,10 @@
 //! Requests the brokers' memory reports.
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::query_report;
 use crate::{Client, ClientError, To};
+use dohle_base::cold::join_all;
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::capacity::correct_outages;

@@ -1,9 +1,10 @@
 //! Asks the brokers for log directories that hang or are very slow.
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 
 use super::query_report;
 use crate::{Client, To};
+use dohle_base::cold::join_all;
 use dohle_explain::Finding;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::stalled_disk::{StalledDisk, TAG, explain};
