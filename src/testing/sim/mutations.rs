@@ -2,7 +2,7 @@
 
 use super::founding;
 use crate::run::Run;
-use crate::runner::{Simulation, from_environment};
+use crate::runner::{ANY_FAILURE, Simulation, from_environment};
 use dohle_zab::mutation::Mutation;
 
 /// Mutations that require a run with `founds` are listed in `founding`.
@@ -45,7 +45,7 @@ pub(crate) fn find_all(listed: &[(Mutation, i32, u64)], run_of: fn(u64, i32) -> 
         Simulation::searching(SEEDS, &|seed, mutation: Mutation| {
             run(seed, mutation).play()
         })
-        .detect(&[(mutation, first, "")]);
+        .detect(&[(mutation, first, ANY_FAILURE)]);
     }
 }
 

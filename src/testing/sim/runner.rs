@@ -14,6 +14,8 @@ use parking_lot::Mutex;
 
 pub(crate) type Check<T = ()> = Result<T, String>;
 
+/// As an expected error, matches every error and every panic. Other texts match no panic.
+pub(crate) const ANY_FAILURE: &str = "*";
 const PANIC: &str = "panic: ";
 const FAILURE_TRACE_LINES: usize = 120;
 const MAX_SOAK_FAILURES: usize = 10;
@@ -171,10 +173,11 @@ impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
         first.trace.len()
     }
 
-    /// An assertion in the production code may detect a mutation before the expected check does.
+    /// A panic does not show that the expected check works.
     fn detection(&self, seed: u64, mutation: M, expected: &str) -> Option<String> {
         let error = self.execute(seed, mutation, false).result.err()?;
-        (error.contains(expected) || error.contains(PANIC)).then_some(error)
+        let is_expected = error.contains(expected) && !error.contains(PANIC);
+        (is_expected || expected == ANY_FAILURE).then_some(error)
     }
 
     /// Finds a seed that fails with each mutation, and passes without it. An entry has the first seed to try, and a part of the expected error.
@@ -296,6 +299,15 @@ mod tests {
     #[test]
     #[should_panic(expected = "DOHLE_SIM_SEED=3 panic: broken")]
     fn a_detecting_seed_must_pass_without_the_mutation() {
-        Simulation::new(&|_, _: bool| panic!("broken")).detect(&[(true, 3, "lost")]);
+        Simulation::new(&|_, _: bool| panic!("broken")).detect(&[(true, 3, ANY_FAILURE)]);
+    }
+
+    #[test]
+    #[should_panic(expected = "not detected")]
+    fn an_unexpected_panic_detects_no_mutation() {
+        check_script(true, "", |is_mutated: bool| {
+            assert!(!is_mutated);
+            Ok(())
+        });
     }
 }

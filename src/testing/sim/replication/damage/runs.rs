@@ -3,7 +3,7 @@
 use super::harm::overwrite;
 use super::{DamageWorld, InjectedBug};
 use crate::disk::CrashOutcome;
-use crate::runner::{Check, Simulation, count, soak_and_replay};
+use crate::runner::{ANY_FAILURE, Check, Simulation, count, soak_and_replay};
 use dohle_protocol::record_batch::Batches;
 
 const STEPS: u64 = 6_000;
@@ -44,11 +44,11 @@ fn a_lost_manifest_hides_no_damage() {
 #[test]
 fn the_faults_of_earlier_releases_are_found() {
     SIMULATION.detect(&[
-        (InjectedBug::LogStartFollowsFiles, 6, ""),
-        (InjectedBug::UncheckedLogStart, 2, ""),
-        (InjectedBug::UnverifiedReads, 12, ""),
-        (InjectedBug::FollowersObey, 9, ""),
-        (InjectedBug::NoRepair, 1, ""),
+        (InjectedBug::LogStartFollowsFiles, 6, ANY_FAILURE),
+        (InjectedBug::UncheckedLogStart, 2, ANY_FAILURE),
+        (InjectedBug::UnverifiedReads, 12, ANY_FAILURE),
+        (InjectedBug::FollowersObey, 9, ANY_FAILURE),
+        (InjectedBug::NoRepair, 1, ANY_FAILURE),
     ]);
 }
 
