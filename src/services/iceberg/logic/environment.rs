@@ -73,8 +73,8 @@ pub trait KeyIndex: Send + Sync {
 /// Permission to do work that needs much memory or CPU time. Dropping it admits the next task.
 pub type Permit = Box<dyn Send + Sync>;
 
-/// Maps a key and a partition count to a Kafka partition.
-pub type KeyPartitioner = fn(&[u8], i32) -> i32;
+/// Maps a key and a partition count to a Kafka partition. Returns `None` for a key that is placed at random.
+pub type KeyPartitioner = fn(&[u8], i32) -> Option<i32>;
 
 pub trait Host: Send + Sync {
     /// The default partitioners of Kafka's clients, in the same order in all releases.

@@ -28,7 +28,7 @@ impl KeySurvey {
                 && !counts
                     .iter()
                     .rev()
-                    .any(|count| partitioner(key, *count) == partition)
+                    .any(|count| partitioner(key, *count).is_none_or(|found| found == partition))
             {
                 self.ruled_out |= 1 << bit;
             }
@@ -52,5 +52,20 @@ impl KeySurvey {
     /// Whether one partitioner accounts for all keys. A key then changes its partition only with the partition count.
     pub(crate) fn is_hashed(self, partitioners: &[KeyPartitioner]) -> bool {
         (self.ruled_out.count_ones() as usize) < partitioners.len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_randomly_placed_key_rules_out_no_partitioner() {
+        let partitioners: [KeyPartitioner; 1] = [|key, _| (!key.is_empty()).then_some(0)];
+        let mut survey = KeySurvey::default();
+        for (key, is_hashed) in [("", true), ("k", false)] {
+            survey.add_placement(&partitioners, &[3], key.as_bytes(), 2);
+            assert_eq!(survey.is_hashed(&partitioners), is_hashed);
+        }
     }
 }

@@ -14,9 +14,10 @@ use dohle_node::Node;
 /// A permit has a sixteenth of the memory budget within these limits, so three of them leave room for the tables' state.
 const PERMIT_BYTES: (usize, usize) = (16 << 20, 192 << 20);
 const PARTITIONERS: [KeyPartitioner; 3] = [
-    |key, count| Partitioner::Murmur2.partition(key, count),
-    |key, count| Partitioner::Crc32.partition(key, count),
-    |key, count| Partitioner::Fnv1a.partition(key, count),
+    |key, count| Some(Partitioner::Murmur2.partition(key, count)),
+    // librdkafka places an empty key at random.
+    |key, count| (!key.is_empty()).then(|| Partitioner::Crc32.partition(key, count)),
+    |key, count| Some(Partitioner::Fnv1a.partition(key, count)),
 ];
 
 pub(crate) struct BrokerHost {
