@@ -6,13 +6,14 @@ use futures_util::future::BoxFuture;
 
 use crate::{Client, ClientError, Refusal, To};
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::TRANSACTION_STATE;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::describe_producers_response::ProducerState;
 use dohle_protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use dohle_protocol::messages::{
-    ListTransactionsRequest, ProducerId, TopicName, WriteTxnMarkersRequest, text,
+    ListTransactionsRequest, MetadataResponse, ProducerId, TopicName, WriteTxnMarkersRequest, text,
 };
 
 pub type OpenTransaction = (TopicPartition, ProducerState);
@@ -55,7 +56,10 @@ pub fn find<'a>(
         if candidates.is_empty() {
             return Ok(Vec::new());
         }
+        // A coordinator can stop or return during the listing.
+        require_coordinators(client).await?;
         let coordinated = coordinated(client, ids).await?;
+        require_coordinators(client).await?;
         let mut hanging = Vec::new();
         // Read the producers again, because a transaction may have ended just before its coordinator responded.
         for (partition, states) in client.producers(partitions, broker).await? {
@@ -69,6 +73,29 @@ pub fn find<'a>(
         }
         Ok(hanging)
     })
+}
+
+/// An offline coordinator lists no transactions, but may still have to commit some. The check needs permission to describe the coordinators' topic.
+async fn require_coordinators(client: &Client) -> Result<(), ClientError> {
+    let mut metadata = client.metadata(Some(&[TRANSACTION_STATE]), false).await?;
+    metadata.brokers = client.live_brokers().await?;
+    match leaderless_partition(&metadata) {
+        None => Ok(()),
+        Some(index) => Err(ClientError::Other(format!(
+            "cannot identify hanging transactions, because {TRANSACTION_STATE}-{index} has no leader; start its brokers first"
+        ))),
+    }
+}
+
+fn leaderless_partition(metadata: &MetadataResponse) -> Option<i32> {
+    let mut partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
+    let found = partitions.find(|partition| {
+        metadata
+            .brokers
+            .iter()
+            .all(|broker| broker.node_id != partition.leader_id)
+    });
+    found.map(|partition| partition.partition_index)
 }
 
 /// The pairs of a partition and a producer id for which a coordinator will write a marker.
@@ -128,4 +155,22 @@ pub fn abort<'a>(
         let mut results = topics.flat_map(|topic| &topic.partitions);
         Ok(results.find_map(|result| Refusal::of(result.error_code, None)))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_coordinator_needs_a_live_leader() {
+        let mut metadata = MetadataResponse::default();
+        metadata.brokers.push(Default::default());
+        metadata.topics.push(Default::default());
+        assert_eq!(leaderless_partition(&metadata), None);
+        metadata.topics[0].partitions.push(Default::default());
+        for (leader, expected) in [(0, None), (-1, Some(0)), (2, Some(0))] {
+            metadata.topics[0].partitions[0].leader_id.0 = leader;
+            assert_eq!(leaderless_partition(&metadata), expected);
+        }
+    }
 }
