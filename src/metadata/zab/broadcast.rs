@@ -23,6 +23,11 @@ impl Peer {
         if leading.stage != LeadingStage::Broadcast {
             return Err(NotLeading);
         }
+        let counts_stale_acks = mutated!(self, StaleAckSent);
+        debug_assert!(
+            [self.epochs.accepted, self.epochs.current] == [leading.epoch; 2] || counts_stale_acks,
+            "a leader must propose in its accepted and current epoch"
+        );
         let last = self.history.last().max(Zxid::new(leading.epoch, 0));
         let mut zxid = Zxid(last.0.wrapping_add(1));
         if last.counter() >= self.settings.last_counter {

@@ -472,6 +472,11 @@ impl Peer {
             self.history.delivered() <= before.max(self.committed),
             "an uncommitted proposal was delivered"
         );
+        let delivers_early = mutated!(self, DeliverBeforeDurable);
+        assert!(
+            self.history.delivered() <= before.max(self.disk.durable()) || delivers_early,
+            "an unflushed proposal was delivered"
+        );
         let keep_from = match &self.role {
             Role::Leading(leading) => leading.needed_from(),
             _ => Zxid(u64::MAX),

@@ -129,6 +129,14 @@ impl BatchFilter {
             };
             found.header = Some(self.rewrite(header, records, horizon, out)?);
         }
+        assert!(
+            found
+                .header
+                .is_none_or(|kept| (kept.base_offset, kept.last_offset_delta)
+                    == (header.base_offset, header.last_offset_delta)),
+            "compaction changed the offsets of the batch at offset {}",
+            header.base_offset
+        );
         self.plain = plain;
         Ok(found)
     }

@@ -96,6 +96,7 @@ impl LeaderEpochCache {
             *begin = start;
             changed = true;
         }
+        debug_assert!(self.entries.is_sorted_by(|a, b| a.0 < b.0 && a.1 < b.1));
         changed
     }
 

@@ -500,6 +500,13 @@ impl PartitionLog {
 
     /// Makes a new, empty segment the active one.
     pub(crate) fn start_segment(&mut self, base_offset: Offset) -> io::Result<()> {
+        debug_assert!(
+            self.segments
+                .last()
+                .is_none_or(|last| last.base_offset() < base_offset),
+            "{}: the segment at offset {base_offset} overlaps the log",
+            self.topic_partition
+        );
         let mut segment = LogSegment::new(Arc::clone(&self.dir), base_offset, 0);
         // Create the file now, or the log end would be lost when older segments are deleted. Discard anything that a failed attempt left in it.
         segment.file(&*self.storage)?.truncate(0)?;

@@ -315,6 +315,14 @@ impl Replicas {
             second = second.min(flushed.max(lowest));
             lowest = lowest.min(flushed);
         }
+        debug_assert!(
+            rule.nodes
+                .iter()
+                .filter(|node| self.flushed_by(**node, inputs) < second)
+                .count()
+                <= 1,
+            "two members of a quorum set lack a record below offset {second}"
+        );
         match rule.is_set && self.has_spare(&rule.nodes, inputs) {
             true => second,
             false => lowest,
