@@ -5,19 +5,23 @@ Needs a JDK and the package confluent-kafka. Each fault gets a new cluster of th
 """
 
 import argparse
-import os
 import signal
 import subprocess
-import tempfile
+import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from functools import partial
 from itertools import pairwise
 from pathlib import Path
 
+from clusters import DohleCluster
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+from fetch import Failed
+from results import Figures
+from runner import Session, Step, execute_sessions
 
 TOPIC = "gap"
 FAULTS = {"killed": signal.SIGKILL, "paused": signal.SIGSTOP}
@@ -33,7 +37,7 @@ def wait_until(what: str, condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + 180
     while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"timed out waiting until {what}")
+            raise Failed(f"timed out waiting until {what}")
         time.sleep(0.1)
 
 
@@ -74,44 +78,34 @@ def start_librdkafka(stack: ExitStack, options: dict[str, str]) -> list[float]:
     return times
 
 
-def measure(stack: ExitStack, args: argparse.Namespace, fault: str) -> None:
-    home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    command = [args.binary, "cluster", "--dir", home / "cluster", "--port", str(args.port)]
-    command += [f"--set={option}" for option in ["min.insync.replicas=2", *args.set]]
-    log = stack.enter_context((home / "log").open("w"))
-    cluster = stack.enter_context(subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log))
-    stack.callback(cluster.terminate)
-    wait_until("the cluster is ready", lambda: "bootstrap.servers=" in (home / "log").read_text())
-    common = {"bootstrap.servers": ",".join(f"localhost:{args.port + node}" for node in range(3))}
+def measure(jars: Path, fault: str, cluster: DohleCluster) -> Iterator[tuple[str, Figures]]:
+    common = {"bootstrap.servers": cluster.bootstrap}
     admin = AdminClient({**common, "log_level": 0})
     admin.create_topics([NewTopic(TOPIC, 1, replica_assignment=[[1, 2, 3]])])[TOPIC].result()
-    acks = [
-        start_java(stack, args.jars, common | options) if name == "Java" else start_librdkafka(stack, common | options)
-        for name, options in CLIENTS
-    ]
-    wait_until("all producers run", lambda: all(len(times) > 60 for times in acks))
-    leader = admin.list_topics(TOPIC, 30).topics[TOPIC].partitions[0].leader
-    pid = int((home / "cluster" / f"node-{leader}" / "pid").read_text())
-    failed = time.monotonic()
-    os.kill(pid, FAULTS[fault])
-    if fault == "paused":
-        stack.callback(os.kill, pid, signal.SIGKILL)
-    wait_until("all producers resume", lambda: all(times[-1] > failed + 2 for times in acks))
+    with ExitStack() as stack:
+        acks = [
+            start_java(stack, jars, common | options) if name == "Java" else start_librdkafka(stack, common | options)
+            for name, options in CLIENTS
+        ]
+        wait_until("all producers run", lambda: all(len(times) > 60 for times in acks))
+        leader = cluster.members[admin.list_topics(TOPIC, 30).topics[TOPIC].partitions[0].leader - 1]
+        failed = time.monotonic()
+        leader.signal(FAULTS[fault])
+        wait_until("all producers resume", lambda: all(times[-1] > failed + 2 for times in acks))
     for (name, options), times in zip(CLIENTS, acks, strict=True):
         gap = max(after - before for before, after in pairwise(times) if after > failed and before < failed + 2)
-        print(f"leader {fault}: {gap:5.1f} s  {name} {options or 'with defaults'}", flush=True)
+        yield f"{name} {options or 'with defaults'}", {"gap s": gap}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", help="the dohle binary")
+    parser.add_argument("binary", type=Path, help="the dohle binary")
     parser.add_argument("jars", type=Path, help="a directory with kafka-clients and its dependencies")
-    parser.add_argument("--port", type=int, default=19092, help="the first broker's port")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker option")
     args = parser.parse_args()
-    for fault in FAULTS:
-        with ExitStack() as stack:
-            measure(stack, args, fault)
+    start = partial(DohleCluster, ["min.insync.replicas=2", *args.set], binary=args.binary.resolve())
+    sessions = [Session(start, [Step(f"leader {fault}", "", 0, partial(measure, args.jars, fault))]) for fault in FAULTS]
+    sys.exit(execute_sessions("failover-gap", list, sessions, 1))
 
 
 if __name__ == "__main__":

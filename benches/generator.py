@@ -21,6 +21,7 @@ SIZE = 1024
 RESERVED_BYTES = 3e9
 DISCARDS_WITHIN_S = 15
 WARM_UP_PASS_S = 5
+WARM_UP_RETRIES = 5
 FLUSH_EACH = "flush.messages=1"
 FIGURES = {"MB/s": "mb_per_s", "requests/s": "per_s", "p50 ms": "p50_ms", "p99 ms": "p99_ms", "p99.9 ms": "p999_ms", "longest ms": "max_ms",
            "CPU s/GB": "cpu_s_per_gb", "CPU µs/request": "cpu_us_per_request", "measured s": "seconds",
@@ -160,19 +161,28 @@ class Contender:
                 raise Failed(f"the load generator failed: {errors}")
         return named(self.count(output)) | figures
 
-    def warm_up_jvm(self) -> None:
-        """Small requests reach the compilers' thresholds soonest, and need little space.
+    def warm_up_pass(self, load: Load, seconds: float) -> Figures:
+        """A slow producer adds large batches, flushes and segment rolls. Code that was compiled without them would be discarded later."""
+        self.make_room(self.capacity / 2)
+        topic, flushed = self.topic(load.partitions), self.topic(3, "flushed", FLUSH_EACH, f"segment.bytes={4 << 20}")
+        with self.background(flushed, Load(3, 256, connections=3, every_ms=200), {}):
+            return self.flood(topic, load, self.limits(seconds) | {"warm-up": "0s"})
 
-        A slow producer adds large batches, flushes and segment rolls. Code that was compiled without them would be discarded later.
-        """
-        began = time.monotonic()
+    def warm_up_jvm(self) -> None:
+        """Small requests reach the compilers' thresholds soonest, and need little space."""
+        began, failures = time.monotonic(), 0
         for load in itertools.cycle([Load(96, 1, connections=96, pipelined=1), Load(96, 2, batches=8, connections=48)]):
             if (remaining := began + self.plan.kafka_warm_up - time.monotonic()) <= 0:
                 return
-            self.make_room(self.capacity / 2)
-            topic, flushed = self.topic(load.partitions), self.topic(3, "flushed", FLUSH_EACH, f"segment.bytes={4 << 20}")
-            with self.background(flushed, Load(3, 256, connections=3, every_ms=200), {}):
-                seen = self.flood(topic, load, self.limits(min(remaining, WARM_UP_PASS_S)) | {"warm-up": "0s"})
+            try:
+                seen = self.warm_up_pass(load, min(remaining, WARM_UP_PASS_S))
+            except Failed as failure:
+                # Cold, overloaded brokers can lose leadership. A restart would discard their compiled code.
+                failures += 1
+                if failures > WARM_UP_RETRIES or not self.cluster.is_running():
+                    raise
+                print(f"         warm-up pass failed; retrying: {failure}", file=sys.stderr)
+                continue
             if "compiler_percent" not in seen:
                 raise Failed("the JVM has no C1 or C2 compiler threads; run Kafka on HotSpot")
             print(f"         warm-up, {time.monotonic() - began:.0f} s: requests/s = {seen['per_s']:.0f}, "

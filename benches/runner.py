@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from brokers import sweep
 from fetch import WORK, Failed
 from report import machine
-from results import Figures, Recorded, Results
+from results import Figures, Recorded, Results, cell, markdown
 
 T = TypeVar("T")
 # The machine, the versions and the options of a run.
@@ -173,3 +173,15 @@ def execute(benchmark: Benchmark, plan: Namespace) -> int:
             clean()
     print(run.text(), flush=True)
     return int(bool(run.recorded.failures))
+
+
+def execute_sessions(name: str, prepare: Callable[[], list[str]], sessions: list[Session], rounds: int) -> int:
+    """For scripts without the options of versus.py. The report has a column for each figure."""
+    def render(_: Head, results: Results) -> str:
+        lines = [(row, side, figures) for row, sides in results.items() for side, figures in sides.items()]
+        columns = list(dict.fromkeys(column for *_, figures in lines for column in figures))
+        return markdown(["benchmark", "system", *columns],
+                        [[row, side, *(cell(figures.get(column, [])) for column in columns)] for row, side, figures in lines])
+
+    plan = Namespace(result=name, rounds=rounds, scale=1, quick=False, delay_ms=0, report=False, resume=False, redo=False)
+    return execute(Benchmark(name, prepare, lambda _: sessions, render), plan)

@@ -136,7 +136,9 @@ def sessions(plan: Namespace, rows: list[str], _: Results) -> Iterator[Session]:
     for number in range(plan.rounds):
         for names in alternating(groups, number):
             first = names[0]
-            steps = [Step(row, name, number, partial(measure, row, name)) for name in names for row in rows if row not in fresh]
+            # The wrapper intercepts every flush, which would lower the throughput of a Kafka that flushes each batch.
+            steps = [Step(row, name, number, partial(measure, row, name)) for name in names for row in rows
+                     if row not in fresh and (name, row) != (FLUSHING, FULL_SPEED)]
             yield Session(partial(started, first, plan), steps, lambda side: side.cluster.has_jit and side.cluster.is_running())
             for row in (row for row in rows if row in fresh):
                 yield Session(partial(cluster_of, first, plan), [Step(row, first, number, partial(fresh[row], configs=TOPIC_OPTIONS[first]))])
@@ -161,6 +163,7 @@ def render(_: Head, results: Results) -> str:
     lines = [[row, figure, *(marked(sides[name], [figure]) if figure in sides.get(name, {}) else "" for name in TOPIC_OPTIONS)]
              for row, sides in results.items() for figure in SHOWN if any(figure in figures for figures in sides.values())]
     return (f"{with_legend(markdown(['workload', 'figure', *TOPIC_OPTIONS], lines))}\n"
+            "A fault is repaired at the end of its row, so the row's length limits the latencies. A slow disk delays only flushes.\n"
             f"Failover and idle partitions are measured on new processes, so Kafka is not warm for them.\n\n{goals_table(results)}")
 
 

@@ -4,20 +4,21 @@
 import argparse
 import importlib
 import re
-import statistics
 import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from brokers import START_S, sweep
+from brokers import START_S
 from clusters import KafkaCluster
 from confluent_kafka import Consumer, Producer
-from fetch import KAFKA, ROOT, WORK, prepare_kafka
+from fetch import KAFKA, ROOT, prepare_kafka
+from results import Figures
+from runner import Session, Step, alternating, execute_sessions
 
 sys.path.insert(0, str(ROOT / "packages" / "python"))
 dohle = importlib.import_module("dohle")
@@ -73,13 +74,11 @@ def start_kafka(brokers: int) -> Iterator[Running]:
     """Kafka gets the same test defaults. Formatting its directories is not timed."""
     options = ["group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1", f"min.insync.replicas={min(brokers, 2)}"]
     options += [f"{prefix}.replication.factor={brokers}" for prefix in ("default", "offsets.topic")]
-    with ExitStack() as stack:
-        stack.callback(sweep)
-        kafka = stack.enter_context(KafkaCluster(options, brokers))
+    with KafkaCluster(options, brokers) as kafka:
         yield Running(kafka.bootstrap, kafka.started, [each.process.pid for each in kafka.members], [each.dir / "data" for each in kafka.members])
 
 
-def measure(start: Start, count: int) -> tuple[float, ...]:
+def measure(start: Start, count: int, _: None) -> Figures:
     """Starts `count` clusters at once. Returns the slowest one's times, and the total memory and disk space."""
     with ExitStack() as stack, ThreadPoolExecutor(count) as pool:
 
@@ -88,7 +87,8 @@ def measure(start: Start, count: int) -> tuple[float, ...]:
             return cluster, time.monotonic() - cluster.started, cluster.first_record_s()
 
         clusters, ready, first = zip(*pool.map(run, range(count)), strict=True)
-        return max(ready), max(first), sum(map(Running.memory_mb, clusters)), sum(map(Running.disk_mb, clusters))
+        return {"ready s": max(ready), "first record s": max(first),
+                "memory MB": sum(map(Running.memory_mb, clusters)), "disk MB": sum(map(Running.disk_mb, clusters))}
 
 
 def main() -> None:
@@ -97,18 +97,14 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--no-kafka", action="store_true")
     args = parser.parse_args()
-    if not args.no_kafka:
-        WORK.mkdir(parents=True, exist_ok=True)
-        prepare_kafka()
-    print("| system | brokers | clusters | ready s | first record s | memory MB | disk MB |\n" + "| --- " * 7 + "|")
+    steps = []
     for brokers in (1, 3):
         rows: list[tuple[str, Start, int]] = [("dohle", partial(start_dohle, args.binary.resolve(), brokers), n) for n in (1, PARALLEL)]
         if not args.no_kafka:
             rows.insert(1, (f"Kafka {KAFKA}", partial(start_kafka, brokers), 1))
-        for name, start, count in rows:
-            rounds = [measure(start, count) for _ in range(args.rounds)]
-            ready, first, memory, disk = map(statistics.median, zip(*rounds, strict=True))
-            print(f"| {name} | {brokers} | {count} | {ready:.2f} | {first:.2f} | {memory:,.0f} | {disk:.1f} |", flush=True)
+        steps += [Step(f"brokers: {brokers}, clusters: {count}", name, number, partial(measure, start, count))
+                  for number in range(args.rounds) for name, start, count in alternating(rows, number)]
+    sys.exit(execute_sessions("startup", lambda: [] if args.no_kafka else [prepare_kafka()], [Session(nullcontext, steps)], args.rounds))
 
 
 if __name__ == "__main__":

@@ -11,8 +11,8 @@ from unittest.mock import Mock, patch
 
 import versus
 from fetch import Failed
-from generator import until_warm
-from runner import Benchmark, Session, Step, execute, select
+from generator import Contender, until_warm
+from runner import Benchmark, Session, Step, execute, execute_sessions, select
 from write_path_report import DISK, goals_table, key, marks, summary
 from write_path_work import MANY, at_half_rate
 
@@ -53,6 +53,11 @@ class Benches(unittest.TestCase):
         self.execute({"b": lambda _: {"x": 2}}, redo=True)
         self.assertEqual(self.saved(), {"a": [1], "b": [2]})
 
+    def test_plain_sessions_are_reported(self):
+        with patch("runner.sweep"):
+            execute_sessions("r", list, [Session(self.start, [Step("a", "dohle", 0, lambda _: {"x": 1})])], 1)
+        self.assertIn("| a | dohle | 1 |", (self.directory / "r.md").read_text())
+
     def test_complete_name_selects_one_row(self):
         self.assertEqual(select(["× 96", "× 960"], Namespace(only=["× 96"], skip=[], list=False)), ["× 96"])
 
@@ -81,3 +86,15 @@ class Benches(unittest.TestCase):
         self.assertIn("| 300 | not warm |", summary(results))
         self.assertIn("| 3† | ≥ 1 | unknown |", goals_table(results))
         self.assertIn("| 0.75 | ≥ 0.9 | no |", goals_table(results))
+
+    def test_loss_to_cold_kafka_is_shown(self):
+        results = {key(1, MANY.name): {"dohle": {"MB/s": [100]}, "kafka": {"MB/s": [200], "compiler %": [20]}}}
+        self.assertIn("| 100 | 200† |", summary(results))
+        self.assertIn("| 0.5† | ≥ 1 | no |", goals_table(results))
+
+    def test_warm_up_retries_a_limited_number_of_failures(self):
+        side = Mock(plan=Namespace(kafka_warm_up=3600))
+        side.warm_up_pass.side_effect = [Failed(), {"per_s": 1, "compiler_percent": 1}]
+        Contender.warm_up_jvm(side)
+        side.warm_up_pass.side_effect = Failed
+        self.assertRaises(Failed, Contender.warm_up_jvm, side)

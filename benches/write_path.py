@@ -81,7 +81,8 @@ def started(name: str, size: int, plan: Namespace) -> Iterator[Contender]:
     options = [*secured.TLS, "auto.leader.rebalance.enable=false", f"min.insync.replicas={min(size, 2)}"]
     cluster: Cluster
     if name in KAFKAS:
-        cluster = TunedKafkaCluster([*options, *plan.kafka_set], size)
+        # The controllers share the saturated disk and cores. A late heartbeat must not fence a broker.
+        cluster = TunedKafkaCluster([*options, "broker.session.timeout.ms=60000", *plan.kafka_set], size)
     else:
         own = {"dohle": plan.set, "relaxed": [*plan.set, *PAGE_CACHE], "old": []}[name]
         binary = Path(plan.old).resolve() if name == "old" else fetch.binary_of(plan)

@@ -20,11 +20,12 @@ LATENCY = ["MB/s", "p50 ms", "p99.9 ms"]
 # By kind of row. The first figure of a throughput row is its rate, and the second its CPU time.
 SHOWN = {"bytes": ["MB/s", "CPU s/GB", "disk B/B"], "requests": ["requests/s", "CPU µs/request", "disk B/B"],
          "client": ["MB/s", "CPU s/GB"], "half": LATENCY, "paced": LATENCY,
-         "bystander": ["usual p99 ms", "p99 ms", "longest ms"], "recovery": ["writable s", "in sync s"]}
+         "bystander": ["usual p99 ms", "p99 ms", "p99.9 ms", "longest ms"], "recovery": ["writable s", "in sync s"]}
 SHARE_OF_LIMIT = {MANY: 0.9, MANY_WIDE: 0.8, FEW: 0.7, FEW_WIDE: 0.55}
 # Fixed in advance, so that the summary shows losses as well as wins.
 SUMMARY = [
     (1, FEW, "MB/s", "16 KiB batches, 96 partitions, 6 producers"), (1, MANY, "MB/s", "16 KiB batches, 96 partitions, 48 producers"),
+    (1, MANY, "CPU s/GB", "the same"), (1, FEW_WIDE, "MB/s", "16 KiB batches, 960 partitions, 6 producers"),
     (1, MANY_WIDE, "MB/s", "16 KiB batches, 960 partitions, 48 producers"), (1, LARGE, "MB/s", "256 KiB batches"),
     (1, REQUESTS, "requests/s", "single 1 KiB records"), (1, HALF, "p99.9 ms", "half of dohle's highest rate"),
     (3, MANY, "MB/s", "16 KiB batches, 96 partitions, 48 producers"), (3, MANY, "CPU s/GB", "the same"),
@@ -55,14 +56,17 @@ def contenders(rows: list[Sides]) -> list[str]:
 
 
 def summary(results: Results) -> str:
-    """Omits the figures of a Kafka that was not warm."""
-    def shown(figures: dict[str, Values], figure: str) -> str:
-        return "not warm" if "†" in marks(figures) else marked(figures, [figure])
+    """Omits the figures of a Kafka that was not warm, unless it won anyway."""
+    def shown(sides: Sides, name: str, figure: str) -> str:
+        figures = sides.get(name, {})
+        relative = ratios(figures.get(figure, []), sides.get("dohle", {}).get(figure, []))
+        has_won = relative and meets(relative, "≥" if figure.endswith("/s") else "≤", 1)
+        return "not warm" if "†" in marks(figures) and not has_won else marked(figures, [figure])
 
     rows = [(size, label, figure, sides) for size, row, figure, label in SUMMARY if (sides := results.get(key(size, row.name)))]
     names = contenders([sides for *_, sides in rows])
     return markdown(["brokers", "workload", *(TITLES[name] for name in names)],
-                    [[str(size), f"{label}: {figure}", *(shown(sides.get(name, {}), figure) for name in names)]
+                    [[str(size), f"{label}: {figure}", *(shown(sides, name, figure) for name in names)]
                      for size, label, figure, sides in rows])
 
 
@@ -116,7 +120,7 @@ def goals_table(results: Results) -> str:
                 divisor = f" / {base_figure if base == name else TITLES[base]}" if base else ""
                 flags = "".join(dict.fromkeys(marks(above) + marks(below)))
                 lines.append([key(size, row.name), f"{TITLES[name]}: {figure}{divisor}", cell(values) + flags, f"{sign} {bound:.2g}",
-                              "unknown" if "†" in flags else "yes" if meets(values, sign, bound) else "no"])
+                              "no" if not meets(values, sign, bound) else "unknown" if "†" in flags else "yes"])
     return markdown(["workload", "comparison", "result", "goal", "met"], lines)
 
 
