@@ -9,7 +9,8 @@ mod audit_file;
 pub mod connection_check;
 #[cfg(feature = "full")]
 pub mod released;
-#[cfg(all(test, feature = "full"))]
+#[cfg(test)]
+#[cfg(feature = "full")]
 mod tests;
 
 use std::pin::Pin;
