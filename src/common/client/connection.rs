@@ -345,7 +345,6 @@ impl Connection {
     }
 
     /// Assigns the next correlation ID, so the request must be sent before another is encoded.
-    #[doc(hidden)]
     pub fn encode<R: Request>(
         &mut self,
         request: &R,
@@ -387,7 +386,6 @@ impl Connection {
     }
 
     /// Sends the request and returns the validated body of its response.
-    #[doc(hidden)]
     pub fn exchange(
         &mut self,
         request: EncodedRequest,
