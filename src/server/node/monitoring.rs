@@ -7,4 +7,3 @@ pub mod rates;
 pub mod readiness;
 pub mod slow_replicas;
 mod topic_rates;
-pub mod traffic;

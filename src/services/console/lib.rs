@@ -33,8 +33,10 @@ use axum::routing::get;
 pub use admission::password::LoginOptions;
 use admission::{listings, login, password, quota, read_only, viewer};
 use cluster::{access, balance, brokers, clients, findings, overview};
+use dohle_base::config::BrokerConfig;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::{Authorization, Routes};
+use dohle_node::hooks::Hooks;
 use dohle_pages::Pages;
 use dohle_registry::SchemaRegistry;
 use dohle_service::Service;
@@ -51,6 +53,10 @@ pub struct Console {
 }
 
 impl Service for Console {
+    fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
+        hooks.on_query(traffic::report::TrafficReports);
+    }
+
     fn routes(&self, http: &HttpState) -> Routes {
         self.http_routes(http)
     }

@@ -5,6 +5,7 @@
 mod cache;
 mod collect;
 mod history;
+pub(crate) mod report;
 mod snapshot;
 mod view;
 

@@ -15,7 +15,7 @@ use dohle_explain::damage;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_explain::internal_topics;
 use dohle_explain::legacy_clients;
-use dohle_explain::{low_space, memory, slow_replicas, stalled_disk, traffic};
+use dohle_explain::{low_space, memory, slow_replicas, stalled_disk};
 use dohle_node::monitoring::memory_report;
 use dohle_partition_driver::storage::disk_monitor;
 use dohle_partition_driver::storage::repairs::status::damaged_replicas;
@@ -86,19 +86,7 @@ pub fn answer(ctx: &RequestContext, tagged_fields: &BTreeMap<i32, Bytes>) -> BTr
     if tagged_fields.contains_key(&damage::TAG) {
         fields.extend(damaged(ctx).map(|replicas| (damage::TAG, replicas.into())));
     }
-    if let Some(query) = tagged_fields.get(&traffic::TAG) {
-        fields.extend(traffic_report(ctx, query).map(|report| (traffic::TAG, report.into())));
-    }
     fields
-}
-
-/// The report is not filtered by ACLs. The console that requests it filters it for each viewer.
-fn traffic_report(ctx: &RequestContext, query: &[u8]) -> Option<Vec<u8>> {
-    let query: traffic::Query = serde_json::from_slice(query).ok()?;
-    if !ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER) {
-        return None;
-    }
-    dohle_node::monitoring::traffic::respond(&ctx.node, &query)
 }
 
 fn damaged(ctx: &RequestContext) -> Option<Vec<u8>> {

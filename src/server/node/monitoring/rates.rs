@@ -88,7 +88,7 @@ impl Rates {
         past
     }
 
-    pub(super) fn intervals(&self, now_ms: i64) -> Vec<Interval> {
+    pub fn intervals(&self, now_ms: i64) -> Vec<Interval> {
         let samples = self.samples.lock();
         let intervals = samples
             .iter()
@@ -118,7 +118,7 @@ impl Rates {
 }
 
 /// The throughput of the last 10 to 20 seconds. Idle topics are omitted.
-pub(super) fn of_topics(node: &Node) -> BTreeMap<Arc<str>, Throughput> {
+pub fn of_topics(node: &Node) -> BTreeMap<Arc<str>, Throughput> {
     let baseline = node.rates.topics.lock().baseline();
     baseline.map_or_else(BTreeMap::new, |baseline| {
         baseline.rates_until(&Sample::take(&node.partitions))
