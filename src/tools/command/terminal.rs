@@ -5,6 +5,7 @@
 //! `kafka-*` tools are read by programs, so they are written unchanged to pipes and files. Standard error never shows the secrets
 //! that are on the command line.
 
+pub mod findings;
 pub mod output;
 pub mod progress;
 

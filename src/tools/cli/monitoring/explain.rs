@@ -5,13 +5,13 @@ use clap::{Args, Subcommand};
 use dohle_client::facts::services::{Inquiry, Target};
 use dohle_client::{Client, facts};
 use dohle_command::connect::{Cluster, Failure};
+use dohle_command::terminal::findings::print;
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_command::terminal::{plain, print_error, print_text, println_line, stderr_is_terminal};
+use dohle_command::terminal::{plain, print_error, println_line, stderr_is_terminal};
 use dohle_explain::diagnostics::ClientActivity;
 use dohle_explain::{
     Answer, Finding, broker, client, cluster, damage, disk, group, memory, partition, retention,
 };
-use dohle_zones_logic::report as zones;
 use serde_json::json;
 
 /// The maximum number of unhealthy topics to inspect.
@@ -136,7 +136,7 @@ fn run_one(what: ExplainTarget, context: &ExplainContext<'_>) -> Result<(), Stri
         }),
         ExplainTarget::Disk => disks(context),
         ExplainTarget::Memory => memory_use(context),
-        ExplainTarget::Zones => zone_costs(context),
+        ExplainTarget::Zones => dohle_zones_commands::explain(context.cluster, context.output),
         ExplainTarget::Retention { topic } => report(context, async |client| {
             let found = facts::retention(client, &topic).await?;
             let mut findings = facts::with_retention_hold(client, Vec::new()).await;
@@ -217,37 +217,6 @@ fn memory_use(context: &ExplainContext<'_>) -> Result<(), String> {
     Ok(())
 }
 
-fn zone_costs(context: &ExplainContext<'_>) -> Result<(), String> {
-    let summary = context
-        .cluster
-        .run(async |client| Ok(dohle_zones::findings::summary(client, &|_| true).await?))?;
-    if context.output.json {
-        println_line(&json!(summary).to_string());
-        return Ok(());
-    }
-    let mut rows = Rows::new(&["purpose", "from", "to", "bytes_per_second", "monthly_cost"]);
-    for flow in &summary.flows {
-        rows.push(vec![
-            json!(flow.purpose),
-            json!(flow.from),
-            json!(flow.to),
-            json!(flow.bytes_per_second),
-            json!(zones::dollars(flow.dollars_per_month)),
-        ]);
-    }
-    if !rows.is_empty() {
-        rows.print(context.output);
-    }
-    for note in &summary.notes {
-        println_line(&plain(note));
-    }
-    print(
-        &Answer::of(summary.findings, zones::HEALTHY_SUMMARY.to_owned()),
-        context.output,
-    );
-    Ok(())
-}
-
 fn all(context: &ExplainContext<'_>) -> Result<(), String> {
     report(context, whole_cluster)
 }
@@ -309,40 +278,6 @@ fn report(
 ) -> Result<(), String> {
     print(&context.cluster.run(explain)?, context.output);
     Ok(())
-}
-
-fn print(
-    Answer {
-        findings,
-        well: all_clear,
-    }: &Answer,
-    output: OutputArgs,
-) {
-    if output.json {
-        let mut rows = Rows::new(&["cause", "evidence", "next"]);
-        for finding in findings {
-            rows.push(vec![
-                json!(finding.cause),
-                json!(finding.evidence),
-                json!(finding.next),
-            ]);
-        }
-        return rows.print(output);
-    }
-    print_text(&findings.iter().map(shown).collect::<String>());
-    if let Some(all_clear) = all_clear {
-        println_line(all_clear);
-    }
-}
-
-/// A finding quotes clients' ids, which may contain newlines.
-fn shown(finding: &Finding) -> String {
-    let mut finding = finding.clone();
-    let lines = finding.evidence.iter_mut();
-    for line in lines.chain([&mut finding.cause, &mut finding.next]) {
-        *line = plain(line);
-    }
-    finding.to_string()
 }
 
 async fn clients(client: &Client) -> Result<Vec<ClientActivity>, Failure> {
