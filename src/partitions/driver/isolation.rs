@@ -2,7 +2,7 @@
 //! ensemble and the followers have stopped fetching, or when a slow disk keeps the node from applying a committed election. Clients of these
 //! partitions are told to look for the current leader.
 //!
-//! One task runs the checks, and is idle while the lease is valid and the disks are fast. `replication::admission` makes the decisions. Requests read
+//! One task runs the checks, and is idle while the lease is valid and the disks are fast. `dohle_partition_logic::admission` makes the decisions. Requests read
 //! the result without taking a partition's lock.
 
 use std::collections::BTreeMap;

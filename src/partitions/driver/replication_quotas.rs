@@ -1,4 +1,4 @@
-//! Applies the decisions of `replication::quota` to the tasks on this node that send and fetch replica data.
+//! Applies the decisions of `dohle_partition_logic::quota` to the tasks on this node that send and fetch replica data.
 //!
 //! One quota covers all follower fetches that this node serves, and one covers all of its fetchers. `/metrics` exposes the throttled
 //! traffic.

@@ -10,7 +10,7 @@
 //! Locks are not stored, so they are valid under only one leader. A leader that has not learned that its replica was reassigned still has a valid
 //! lease, and may deliver records that were already accepted at its successor.
 //!
-//! The group coordinator, sessions, transactions and the tasks of `runtime/share_partitions` are not simulated. `leader` has a minimal driver.
+//! The group coordinator, sessions, transactions and the tasks of `coordinators/driver/share_partitions` are not simulated. `leader` has a minimal driver.
 
 mod coordinator;
 mod history;

@@ -1,5 +1,5 @@
 //! Stops a partition from accepting writes: on a leader that is being handed over or is isolated, and on a follower that lacks disk space.
-//! `replication::admission` and `controller::disk_health` make the decisions.
+//! `dohle_partition_logic::admission` and `controller::disk_health` make the decisions.
 //!
 //! Owned by the partition and protected by its lock. On a leader, only producers are rejected, because a coordinator would interpret the error as the
 //! end of the leadership term.

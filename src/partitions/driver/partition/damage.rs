@@ -1,4 +1,4 @@
-//! A partition's part in finding and repairing damage in its log. `replication::repair` decides, and `storage::repairs` drives it.
+//! A partition's part in finding and repairing damage in its log. `dohle_partition_logic::repair` decides, and `storage::repairs` drives it.
 //!
 //! Owned by the partition, under its lock. The lock is not held while a segment is rewritten.
 

@@ -1,6 +1,6 @@
 //! A partition as the leader of several replicas: follower progress, the ISR, and the resulting high watermark.
 //!
-//! Owned by the partition and protected by its lock. `replication::replicas` decides. An ISR change is sent to the controller through
+//! Owned by the partition and protected by its lock. `dohle_partition_logic::replicas` decides. An ISR change is sent to the controller through
 //! `IsrChanges` and takes effect when it comes back as committed metadata.
 
 use std::collections::VecDeque;

@@ -1,4 +1,4 @@
-//! A partition's part in quorum acknowledgments. `replication::replicas` decides.
+//! A partition's part in quorum acknowledgments. `dohle_partition_logic::replicas` decides.
 //!
 //! Owned by the partition and protected by its lock. An unconfirmed leader may lack committed records, so it serves only its followers.
 

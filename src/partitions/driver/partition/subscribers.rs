@@ -3,7 +3,7 @@
 //! Nothing polls a partition, so a missed notification would stall a reader forever. The lock therefore does the work, and no other code can forget it:
 //!
 //! * Acquiring the lock applies the heartbeats of the followers' sessions, so the followers' fetch times are always current.
-//! * Releasing the lock notifies the subscribers if the `Visible` state has changed. `replication::partition_changes` decides.
+//! * Releasing the lock notifies the subscribers if the `Visible` state has changed. `dohle_partition_logic::partition_changes` decides.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;

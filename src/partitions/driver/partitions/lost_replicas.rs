@@ -2,7 +2,7 @@
 //! replicated and nothing is lost. If the local replica becomes the leader instead, the records are lost without clients noticing, so a
 //! warning is logged.
 //!
-//! A log can also lose records without a disk replacement. Evidence of that found at startup is passed to `replication::trust`.
+//! A log can also lose records without a disk replacement. Evidence of that found at startup is passed to `dohle_partition_logic::trust`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,8 +1,8 @@
 //! One fetcher task: a connection to a leader, its fetch session, and the partitions replicated over it.
 //!
 //! The task continues to fetch while earlier records are being flushed, and reports each flush to the leader
-//! (`replication::flush_pipeline`). `replication::fetcher` builds the requests, and the partitions append the records. Adding a partition
-//! interrupts a waiting fetch (`replication::fetch_interrupt`), because that partition's producers are waiting for this replica.
+//! (`dohle_partition_logic::flush_pipeline`). `dohle_partition_logic::fetcher` builds the requests, and the partitions append the records. Adding a partition
+//! interrupts a waiting fetch (`dohle_partition_logic::fetch_interrupt`), because that partition's producers are waiting for this replica.
 
 mod truncation;
 

@@ -1,6 +1,6 @@
 //! Rejects produced batches whose producer id was also issued by a cluster link's source cluster, or by the cluster of an adopted log. The error is one from which clients recover.
 //!
-//! `replication::copied_producers` identifies those batches.
+//! `dohle_partition_logic::copied_producers` identifies those batches.
 
 use std::sync::Arc;
 

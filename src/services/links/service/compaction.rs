@@ -1,4 +1,4 @@
-//! The driver of `replication::mirror_compaction`: finds compacted offsets in fetch responses, and describes their consequences in the status.
+//! The driver of `dohle_links_logic::mirror_compaction`: finds compacted offsets in fetch responses, and describes their consequences in the status.
 
 use crate::status::WARNING;
 use dohle_base::config::topic;

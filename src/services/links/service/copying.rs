@@ -1,6 +1,6 @@
 //! Mirrors the link's partitions that this node leads, with one fetch session per source leader and one request in flight per session.
 //!
-//! `replication::mirroring` interprets the responses, and the partitions append the records. Fetches start at the local log end offset, so
+//! `dohle_links_logic::mirroring` interprets the responses, and the partitions append the records. Fetches start at the local log end offset, so
 //! either side can restart safely.
 
 mod progress;

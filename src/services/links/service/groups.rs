@@ -2,7 +2,7 @@
 //! would set them. Deletions observed on the source cluster are applied here too.
 //!
 //! A group that has local members, or whose local offsets another client changes, is marked in the metadata and is never rewound after
-//! that. `replication::mirrored_commits` decides the rest.
+//! that. `dohle_links_logic::mirrored_commits` decides the rest.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::slice;

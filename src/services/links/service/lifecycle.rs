@@ -1,4 +1,4 @@
-//! The driver of `replication::link_lifecycle`: performs its queries on both clusters, submits its commands, and publishes its
+//! The driver of `dohle_links_logic::link_lifecycle`: performs its queries on both clusters, submits its commands, and publishes its
 //! blockers. It makes no decisions.
 
 use std::collections::{BTreeMap, BTreeSet};

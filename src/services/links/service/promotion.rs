@@ -1,4 +1,4 @@
-//! Checks a promotion request against the source cluster before it is stored. `replication::link_lifecycle` decides, and completes the
+//! Checks a promotion request against the source cluster before it is stored. `dohle_links_logic::link_lifecycle` decides, and completes the
 //! promotion afterward.
 
 use std::collections::BTreeMap;

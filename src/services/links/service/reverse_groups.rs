@@ -1,6 +1,6 @@
-//! Copies the offsets of local groups back to the source cluster, when `replication::link_lifecycle` asks for it.
+//! Copies the offsets of local groups back to the source cluster, when `dohle_links_logic::link_lifecycle` asks for it.
 //!
-//! `replication::reverse_link` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
+//! `dohle_links_logic::reverse_link` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
 
 use std::collections::{BTreeMap, BTreeSet};
 

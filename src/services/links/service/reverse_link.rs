@@ -1,7 +1,7 @@
 //! The reverse link (`dohle link reverse`): copies new records of promoted topics back to the source cluster, to allow failback.
 //!
 //! Each partition's leader writes them as a producer. Progress is stored on the source cluster as group offsets, and
-//! `replication::reverse_link` determines how to resume from them. Two leaders may briefly write at the same time; the source cluster accepts
+//! `dohle_links_logic::reverse_link` determines how to resume from them. Two leaders may briefly write at the same time; the source cluster accepts
 //! each record from only one. If another producer has written to a source partition, that partition is stopped and reported while the
 //! others continue.
 

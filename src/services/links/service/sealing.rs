@@ -1,4 +1,4 @@
-//! The driver of `replication::link_lifecycle::sealing`. It runs on every node, with or without a link.
+//! The driver of `dohle_links_logic::link_lifecycle::sealing`. It runs on every node, with or without a link.
 
 use std::sync::Arc;
 use std::time::Duration;

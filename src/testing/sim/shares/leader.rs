@@ -1,5 +1,5 @@
 //! The share partition on its leader, from loading until the leadership term ends. This driver replaces the tasks of
-//! `runtime/share_partitions`. It has one write in flight at a time, and responds to workers once their acknowledgements are stored.
+//! `coordinators/driver/share_partitions`. It has one write in flight at a time, and responds to workers once their acknowledgements are stored.
 
 use std::sync::Arc;
 
