@@ -59,6 +59,7 @@ fn create(config: &BrokerConfig) -> Result<ServiceList, BrokerError> {
     list.register(dohle_console::Console::new(
         (*registry).clone(),
         vec![
+            registry,
             #[cfg(feature = "tiered")]
             tiered,
             #[cfg(feature = "zones")]

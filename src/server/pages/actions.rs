@@ -1,6 +1,6 @@
-//! Changes to the metadata that a service offers in the console.
+//! Changes that a service offers in the console.
 //!
-//! The service renders and validates the form. The console requires `Alter` on the cluster, and then submits, logs and audits the change.
+//! The service renders and validates the form. The console checks the permissions, and then executes, logs and audits the change.
 
 use futures_util::future::BoxFuture;
 use maud::Markup;
@@ -17,23 +17,60 @@ pub struct Action {
     pub label: &'static str,
     /// Shown after a success, with the object's name in place of `NAME`.
     pub notice: &'static str,
-    /// The path of the section that offers the action and shows its result.
+    /// The path of the section that contains the form.
     pub section: &'static str,
     /// The object's type in the audit log.
     pub resource_type: &'static str,
-    /// Whether the action creates its object. The form's title then has no name, and the audit log hides credentials in the object's URLs.
-    pub creates: bool,
+    pub kind: Kind,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// The form's title has no name, and the audit log hides credentials in the object's URLs.
+    Create,
+    Update,
+    /// The user enters the object's name and a document. The object need not exist, and the preview is a POST request.
+    Upload,
+    /// The buttons are red.
+    Delete,
+}
+
+pub enum Effect {
+    /// Submitted in order, up to the first failure.
+    Metadata(Vec<Command>),
+    /// A change that the service applies itself. It must not start before the console polls the future.
+    Custom(BoxFuture<'static, Result<(), PageError>>),
 }
 
 /// A validated change.
 pub struct Change {
-    pub command: Command,
+    pub effect: Effect,
     /// For the log. Must contain no secret.
     pub details: String,
 }
 
 pub trait Actions: Sync {
     fn list(&self) -> &'static [Action];
+
+    /// With `None`, the console requires `Alter` on the cluster, and `http.token` where cluster settings need it. An empty `name` stands for any object.
+    fn authorize(
+        &self,
+        _action: &Action,
+        _viewer: &dyn Viewer,
+        _name: &str,
+    ) -> Option<Result<(), PageError>> {
+        None
+    }
+
+    /// The page that offers the action.
+    fn path_before(&self, action: &Action, _name: &str) -> String {
+        action.section.to_owned()
+    }
+
+    /// The page that shows the action's result.
+    fn path_after(&self, action: &Action, fields: &Fields) -> String {
+        self.path_before(action, fields.name())
+    }
 
     fn render<'a>(
         &'a self,
@@ -54,6 +91,9 @@ pub trait Form: Sync {
     fn viewer(&self) -> &dyn Viewer;
 
     fn fields(&self) -> &Fields;
+
+    /// Authorizes the name that the user entered. The preview of a `Kind::Upload` must call this, because its form opens for any name.
+    fn authorize_name(&self) -> Result<(), PageError>;
 
     fn input(&self, field: &str, label: &str, hint: &str) -> Markup {
         self.input_with(field, label, hint, "")

@@ -6,6 +6,7 @@ pub mod actions;
 pub mod components;
 pub mod fields;
 pub mod findings;
+pub mod form;
 pub mod formats;
 pub mod response;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use maud::Markup;
 
 use actions::{Action, Actions};
@@ -21,17 +23,25 @@ use dohle_explain::Finding;
 use dohle_net::http_access::Access;
 use dohle_net::http_caller::Caller;
 use dohle_node::Node;
+use dohle_security::Operation;
 use response::PageError;
 
 /// The paths of the console's own sections in which services have pages.
 pub const TOPICS: &str = "/console/topics";
 pub const BROKERS: &str = "/console/brokers";
 
+pub type Render = Box<dyn FnOnce() -> Result<Markup, PageError> + Send>;
+
 /// A service's part of the console.
 pub trait Pages: Send + Sync {
     /// The console authenticates these routes, and passes the user as `Extension<Arc<dyn Viewer>>`. Each handler must apply that user's ACLs.
     fn page_routes(&self) -> Router {
         Router::new()
+    }
+
+    /// Whether a POST request for this path changes nothing, so that a read-only console accepts it.
+    fn is_read_only_post(&self, _path: &str) -> bool {
+        false
     }
 
     fn navigation(&self) -> &'static [Entry] {
@@ -71,6 +81,11 @@ pub trait Viewer: Send + Sync {
     /// Fails unless the user may describe the cluster.
     fn needs_cluster(&self) -> Result<(), PageError>;
 
+    fn may_on_any_topic(&self, node: &Node, operation: Operation) -> bool;
+
+    /// Runs `render` on a blocking thread, within the console's limit on concurrent reads.
+    fn render_blocking(&self, render: Render) -> BoxFuture<'_, Result<Markup, PageError>>;
+
     fn page(&self, section: &'static str, title: &str, body: Markup) -> Markup;
 
     /// Fails unless the topic exists and the user may describe it.
@@ -81,5 +96,16 @@ pub trait Viewer: Send + Sync {
     fn respond(&self, section: &'static str, page: Result<Markup, PageError>) -> Response;
 
     /// A link to the action's form for the object `name`. Empty unless the user may apply the action.
-    fn button(&self, action: &'static Action, name: &str) -> Markup;
+    fn button(&self, action: &'static Action, name: &str) -> Markup {
+        self.button_with(action, action.label, name, &[])
+    }
+
+    /// Like `button`, with another label and with initial values for the form.
+    fn button_with(
+        &self,
+        action: &'static Action,
+        label: &str,
+        name: &str,
+        fields: &[(&str, &str)],
+    ) -> Markup;
 }

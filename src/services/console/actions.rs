@@ -24,7 +24,6 @@ mod permissions;
 mod picker;
 mod quotas;
 mod replicas;
-mod schemas;
 mod services;
 mod topic_options;
 mod topic_removal;
@@ -47,12 +46,13 @@ use crate::state::ConsoleState;
 use action::Action;
 pub(crate) use buttons::{
     access_buttons, acl_buttons, balance_button, broker_buttons, copy_button, group_buttons,
-    group_list_buttons, hanging_finder, quota_buttons, schema_list_buttons, service_button,
-    subject_buttons, topic_buttons, topic_list_buttons, transaction_button, user_buttons,
+    group_list_buttons, hanging_finder, quota_buttons, service_button, topic_buttons,
+    topic_list_buttons, transaction_button, user_buttons,
 };
 use dohle_pages::fields::Fields;
 use dohle_pages::response::{PageError, Params};
 use forms::Form;
+pub(crate) use permissions::may_on_any;
 pub(crate) use picker::Picker;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
@@ -80,7 +80,7 @@ async fn show(
 /// Like `show`, for the actions whose inputs must stay out of the URL.
 async fn show_posted(viewer: Extension<Viewer>, slug: Path<String>, body: Bytes) -> Response {
     dohle_net::http_audit::declare_no_change();
-    show(viewer, slug, Query(crate::form::fields(&body))).await
+    show(viewer, slug, Query(dohle_pages::form::fields(&body))).await
 }
 
 async fn submit(
@@ -91,7 +91,7 @@ async fn submit(
     let Some(action) = Action::from_slug(&viewer, &slug) else {
         return unknown_action(&viewer, &slug);
     };
-    let fields = Fields::new(crate::form::fields(&body));
+    let fields = Fields::new(dohle_pages::form::fields(&body));
     // Use a separate task, so that the change completes and is logged even if the browser disconnects.
     let applied = apply::apply(viewer.clone(), action, fields.clone());
     let task = tokio::spawn(dohle_net::http_audit::in_current_request(applied));
@@ -147,9 +147,6 @@ async fn page(form: Form<'_>) -> Result<Markup, PageError> {
         Action::EmptyTopic | Action::DeleteTopic => topic_removal::page(form).await,
         Action::TrimTopic => Box::pin(trim::page(form)).await,
         Action::CancelReassignment => replicas::cancellation_page(form),
-        Action::RegisterSchema | Action::SetCompatibility | Action::DeleteSchema => {
-            Box::pin(schemas::page(form)).await
-        }
         Action::AbortHanging => hanging::page(form).await,
         Action::AbortTransaction => transactions::page(form).await,
         Action::CreateGroup | Action::CopyOffsets => Ok(offset_copy::page(form).await),

@@ -4,17 +4,15 @@
 //! without scripts and load nothing from other sites; `live.js` refreshes their figures through the public JSON routes. The cluster's users
 //! and ACLs control access (`admission`): a resource that a user may not describe appears not to exist.
 //!
-//! Each area has a `routes()` function, listed in `router`. Shared by all: `admission`, `render`, `form`, `assets` and `state`.
+//! Each area has a `routes()` function, listed in `router`. Shared by all: `admission`, `render`, `assets` and `state`.
 
 mod actions;
 mod admission;
 mod assets;
 mod cluster;
-mod form;
 mod groups;
 mod records;
 mod render;
-mod schemas;
 mod service_pages;
 mod state;
 mod topics;
@@ -47,7 +45,7 @@ use topics::{topic_activity, topic_list, topic_routes};
 /// The web console service, with the other services that its pages show.
 #[derive(Clone)]
 pub struct Console {
-    /// Decodes records, and serves the Schemas section.
+    /// Decodes records.
     registry: SchemaRegistry,
     pages: Arc<[Arc<dyn Pages>]>,
 }
@@ -88,7 +86,6 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(topic_activity::routes())
         .merge(record_routes::routes())
         .merge(produce::routes())
-        .merge(schemas::routes())
         .merge(groups::routes())
         .merge(transactions::routes())
         .merge(brokers::routes())

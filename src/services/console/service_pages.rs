@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::response::Response;
+use futures_util::future::BoxFuture;
 use maud::Markup;
 
 use crate::admission::viewer::Viewer;
@@ -11,12 +12,14 @@ use crate::topics::topic_pages::{Tab, of_topic};
 use crate::topics::topic_routes::require_topic;
 use crate::{Console, actions};
 use dohle_client::Client;
+use dohle_host::task::spawn_blocking;
 use dohle_net::http_access::Access;
 use dohle_net::http_caller::Caller;
 use dohle_node::Node;
-use dohle_pages::Entry;
 use dohle_pages::actions::Action;
 use dohle_pages::response::PageError;
+use dohle_pages::{Entry, Render};
+use dohle_security::{Operation, ResourceType};
 
 impl Console {
     pub(crate) fn entries_after(&self, path: &str) -> Vec<&'static Entry> {
@@ -46,6 +49,21 @@ impl dohle_pages::Viewer for Viewer {
         Viewer::needs_cluster(self)
     }
 
+    fn may_on_any_topic(&self, node: &Node, operation: Operation) -> bool {
+        actions::may_on_any(self, node, operation, ResourceType::Topic)
+    }
+
+    fn render_blocking(&self, render: Render) -> BoxFuture<'_, Result<Markup, PageError>> {
+        Box::pin(async move {
+            let permit = Arc::clone(&self.state().readers).acquire_owned().await;
+            let task = spawn_blocking(move || {
+                let _permit = permit;
+                render()
+            });
+            task.await.unwrap_or(Err(PageError::Internal))
+        })
+    }
+
     fn page(&self, section: &'static str, title: &str, body: Markup) -> Markup {
         page(self, Section::At(section), title, body)
     }
@@ -64,7 +82,13 @@ impl dohle_pages::Viewer for Viewer {
         html_response(self, Section::At(section), page)
     }
 
-    fn button(&self, action: &'static Action, name: &str) -> Markup {
-        actions::service_button(self, action, name)
+    fn button_with(
+        &self,
+        action: &'static Action,
+        label: &str,
+        name: &str,
+        fields: &[(&str, &str)],
+    ) -> Markup {
+        actions::service_button(self, action, label, name, fields)
     }
 }

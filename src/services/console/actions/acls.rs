@@ -256,7 +256,8 @@ mod tests {
     #[test]
     fn a_grant_has_the_acls_that_the_client_needs() {
         let granted = |body: &str| {
-            let acls = granted_acls(&Fields::new(crate::form::fields(body.as_bytes()))).ok()?;
+            let acls =
+                granted_acls(&Fields::new(dohle_pages::form::fields(body.as_bytes()))).ok()?;
             let described: Vec<String> = acls.iter().map(ToString::to_string).collect();
             Some(described.join("; "))
         };

@@ -2,6 +2,7 @@
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::Section;
+use dohle_pages::actions::{Actions, Kind};
 use dohle_pages::components::segment;
 use dohle_pages::fields::Fields;
 
@@ -50,9 +51,6 @@ actions! {
     ConfigureTopics "configure-topics" "Change options" Topics;
     EmptyTopics "empty-topics" "Empty topics" Topics;
     DeleteTopics "delete-topics" "Delete topics" Topics;
-    RegisterSchema "register-schema" "Register schema" Schemas;
-    SetCompatibility "set-compatibility" "Set compatibility" Schemas;
-    DeleteSchema "delete-schema" "Delete versions" Schemas;
     AbortTransaction "abort-transaction" "Abort transaction" Transactions;
     AbortHanging "abort-hanging" "Abort hanging transactions" Transactions;
     CreateGroup "create-group" "Create group" Groups;
@@ -82,6 +80,22 @@ impl Action {
         format!("/console/actions/{}", self.slug())
     }
 
+    /// The service that offers the action, and its declaration. `None` for the console's own actions.
+    pub(super) fn service(
+        self,
+        viewer: &Viewer,
+    ) -> Option<(&dyn Actions, &'static dohle_pages::actions::Action)> {
+        match self {
+            Self::Service(action) => super::services::find(viewer, action.slug),
+            _ => None,
+        }
+    }
+
+    /// Only the actions of services have a kind.
+    pub(super) fn has_kind(self, kind: Kind) -> bool {
+        matches!(self, Self::Service(action) if action.kind == kind)
+    }
+
     /// The action that a bulk action applies to each selected object. Any other action returns itself.
     pub(super) fn single(self) -> Self {
         match self {
@@ -100,40 +114,37 @@ impl Action {
 
     /// Whether the user enters the object's name before the preview. The object need not exist.
     pub(super) fn asks_for_name(self) -> bool {
-        matches!(
-            self,
-            Self::RegisterSchema | Self::CreateGroup | Self::CopyOffsets
-        )
+        self.has_kind(Kind::Upload) || matches!(self, Self::CreateGroup | Self::CopyOffsets)
     }
 
     /// Whether the inputs must stay out of the URL, because they can be large or secret.
     pub(super) fn posts_preview(self) -> bool {
-        matches!(self, Self::RegisterSchema | Self::ConfigureBroker)
+        self.has_kind(Kind::Upload) || matches!(self, Self::ConfigureBroker)
     }
 
     /// Whether the action removes something, and is shown in red.
     pub(super) fn is_removal(self) -> bool {
-        matches!(
-            self.single(),
-            Self::EmptyTopic
-                | Self::DeleteOffsets
-                | Self::TrimTopic
-                | Self::DeleteSchema
-                | Self::AbortHanging
-                | Self::AbortTransaction
-                | Self::DeleteTopic
-                | Self::DeleteGroup
-                | Self::DeleteAcl
-                | Self::DeleteUser
-                | Self::DeleteQuota
-        )
+        self.has_kind(Kind::Delete)
+            || matches!(
+                self.single(),
+                Self::EmptyTopic
+                    | Self::DeleteOffsets
+                    | Self::TrimTopic
+                    | Self::AbortHanging
+                    | Self::AbortTransaction
+                    | Self::DeleteTopic
+                    | Self::DeleteGroup
+                    | Self::DeleteAcl
+                    | Self::DeleteUser
+                    | Self::DeleteQuota
+            )
     }
 
     pub(super) fn title(self, name: &str) -> String {
         match self {
             Self::SetUser => "Add a user or change a password".to_owned(),
             Self::CreateTopic => self.label().to_owned(),
-            Self::Service(action) if action.creates => self.label().to_owned(),
+            _ if self.has_kind(Kind::Create) => self.label().to_owned(),
             Self::ConfigureBroker if name.is_empty() => "Change options of all brokers".to_owned(),
             Self::ConfigureBroker => format!("Change options of broker {name}"),
             _ if self.asks_for_name() => self.label().to_owned(),
@@ -152,9 +163,6 @@ impl Action {
             Self::DeleteTopic => "Topic NAME was deleted.",
             Self::TrimTopic => "The old records of topic NAME were deleted.",
             Self::CancelReassignment => "The reassignment of topic NAME was cancelled.",
-            Self::RegisterSchema => "The schema was registered under subject NAME.",
-            Self::SetCompatibility => "The compatibility level of subject NAME was set.",
-            Self::DeleteSchema => "The versions of subject NAME were deleted.",
             Self::AbortHanging => "The hanging transactions of topic NAME were aborted.",
             Self::AbortTransaction => "The transaction of NAME was aborted.",
             Self::CreateGroup => "Group NAME was created.",
@@ -186,7 +194,10 @@ impl Action {
     }
 
     /// The page that offers the action.
-    pub(super) fn path_before(self, name: &str) -> String {
+    pub(super) fn path_before(self, viewer: &Viewer, name: &str) -> String {
+        if let Some((owner, action)) = self.service(viewer) {
+            return owner.path_before(action, name);
+        }
         let (unencoded, name) = (name, segment(name));
         match (self, self.section()) {
             (Self::CreateTopic, _) => "/console/topics".to_owned(),
@@ -199,35 +210,31 @@ impl Action {
             (Self::ConfigureTopic, _) => format!("/console/topics/{name}/options"),
             (_, Section::Topics) => format!("/console/topics/{name}/partitions"),
             (_, Section::Groups) => crate::groups::path(unencoded),
-            (Self::RegisterSchema, _) => "/console/schemas".to_owned(),
-            (_, Section::Schemas) => crate::schemas::path(unencoded),
             (_, Section::Transactions) => crate::transactions::PATH.to_owned(),
             (_, Section::Brokers) => "/console/brokers".to_owned(),
-            (_, Section::At(path)) => path.to_owned(),
             _ => "/console/access".to_owned(),
         }
     }
 
     /// The page that shows the action's result.
     pub(super) fn path_after(self, viewer: &Viewer, fields: &Fields) -> String {
+        if let Some((owner, action)) = self.service(viewer) {
+            return owner.path_after(action, fields);
+        }
         let (name, target) = (fields.name(), fields.trimmed("target"));
         match self {
-            Self::CopyRecords if viewer.may_read(target) => self.path_before(target),
+            Self::CopyRecords if viewer.may_read(target) => self.path_before(viewer, target),
             Self::CreateTopic if viewer.may_describe(name) => {
                 format!("/console/topics/{}/partitions", segment(name))
             }
             Self::DeleteTopic => "/console/topics".to_owned(),
-            Self::RegisterSchema => crate::schemas::path(name),
-            Self::DeleteSchema if fields.exact("permanent") == "true" => {
-                "/console/schemas".to_owned()
-            }
             Self::CreateGroup | Self::CopyOffsets => crate::groups::path(name),
             Self::ConfigureGroup | Self::ConfigureBroker => {
                 format!("{}?name={}", self.path(), segment(name))
             }
             // A group may disappear with its last offsets.
             Self::DeleteGroup | Self::DeleteOffsets => "/console/groups".to_owned(),
-            _ => self.path_before(name),
+            _ => self.path_before(viewer, name),
         }
     }
 }

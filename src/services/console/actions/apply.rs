@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use axum::http::StatusCode;
+use futures_util::future::BoxFuture;
 
 use super::action::Action;
 use super::forms::Form;
 use super::{
     acls, audit, brokers, bulk, copy, groups, hanging, offset_copy, offset_removal, options,
-    permissions, quotas, replicas, schemas, services, topic_options, topic_removal, topics,
-    transactions, trim, users,
+    permissions, quotas, replicas, services, topic_options, topic_removal, topics, transactions,
+    trim, users,
 };
 use crate::admission::viewer::Viewer;
 use dohle_base::error::ErrorCode;
@@ -53,7 +54,7 @@ pub(super) enum Effect {
     TopicOptions(Vec<(String, Option<String>)>),
     /// The same for a group or a broker.
     Options(Vec<(String, Option<String>)>),
-    Registry(dohle_registry::ChangeRequest),
+    Service(BoxFuture<'static, Result<(), PageError>>),
     AbortHanging(Vec<OpenTransaction>),
     AbortTransaction(Box<TransactionState>),
     /// The new start offsets.
@@ -153,9 +154,6 @@ async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
         Action::DeleteTopic => topic_removal::prepare_delete(form),
         Action::TrimTopic => trim::prepare(form),
         Action::CancelReassignment => replicas::prepare_cancellation(form),
-        Action::RegisterSchema | Action::SetCompatibility | Action::DeleteSchema => {
-            Box::pin(schemas::prepare(form)).await
-        }
         Action::AbortHanging => hanging::prepare(form).await,
         Action::AbortTransaction => transactions::prepare(form).await,
         Action::ConfigureGroup | Action::ConfigureBroker => options::prepare(form),
@@ -257,7 +255,7 @@ async fn execute(form: Form<'_>, name: &str, effect: Effect) -> Result<(), PageE
         }
         Effect::TopicOptions(options) => topic_options::alter(&client, name, &options, false).await,
         Effect::Options(edits) => options::alter(form, &edits, false).await,
-        Effect::Registry(request) => Box::pin(schemas::execute(form, request)).await,
+        Effect::Service(change) => change.await,
         Effect::AbortHanging(found) => hanging::execute(form, &found).await,
         Effect::AbortTransaction(open) => transactions::execute(form, &open).await,
         Effect::DeleteRecords(offsets) => delete_records(&client, &offsets).await,

@@ -17,6 +17,7 @@ use dohle_controller::command::{AlterResourceConfigs, Command, IncrementalAlterC
 use dohle_controller::delta::ConfigResource;
 use dohle_net::http_audit;
 use dohle_node::clients::audit_trail::{Trail, Watch};
+use dohle_pages::actions::Kind;
 use dohle_pages::response::PageError;
 
 /// After this time, an action continues without its old or new offsets.
@@ -217,7 +218,6 @@ fn resource_type(action: Action) -> &'static str {
         | Action::CopyOffsets
         | Action::ConfigureGroup
         | Action::DeleteGroups => "GROUP",
-        Action::RegisterSchema | Action::SetCompatibility | Action::DeleteSchema => "SUBJECT",
         Action::AbortTransaction => "TRANSACTIONAL_ID",
         Action::ConfigureBroker => "BROKER",
         Action::PauseBalancing | Action::ResumeBalancing => "CLUSTER",
@@ -240,9 +240,9 @@ fn request(action: Action, change: &Change) -> Value {
         });
         return Value::Object(vec![("configs", Value::List(configs.collect()))]);
     }
-    let summary = match action {
-        Action::Service(action) if action.creates => url_credentials::hide(&change.details),
-        _ => change.details.clone(),
+    let summary = match action.has_kind(Kind::Create) {
+        true => url_credentials::hide(&change.details),
+        false => change.details.clone(),
     };
     Value::Object(vec![("summary", Value::Text(summary))])
 }

@@ -53,9 +53,11 @@ pub(super) fn bar(viewer: &Viewer, actions: &[Action], name: &str) -> Markup {
 pub(crate) fn service_button(
     viewer: &Viewer,
     action: &'static dohle_pages::actions::Action,
+    label: &str,
     name: &str,
+    more: &[(&str, &str)],
 ) -> Markup {
-    button(viewer, Action::Service(action), action.label, name, &[])
+    button(viewer, Action::Service(action), label, name, more)
 }
 
 pub(crate) fn topic_list_buttons(viewer: &Viewer) -> Markup {
@@ -88,18 +90,6 @@ pub(crate) fn group_buttons(viewer: &Viewer, group: &str) -> Markup {
         (own(Action::ResetOffsets))
         (button(viewer, Action::CopyOffsets, Action::CopyOffsets.label(), "", &[("source", group)]))
         (own(Action::ConfigureGroup)) (own(Action::DeleteOffsets)) (own(Action::DeleteGroup))
-    } }
-}
-
-pub(crate) fn schema_list_buttons(viewer: &Viewer) -> Markup {
-    bar(viewer, &[Action::RegisterSchema], "")
-}
-
-pub(crate) fn subject_buttons(viewer: &Viewer, subject: &str, level: &str) -> Markup {
-    html! { div.buttons {
-        (button(viewer, Action::RegisterSchema, "Register a new version", subject, &[]))
-        (button(viewer, Action::SetCompatibility, Action::SetCompatibility.label(), subject, &[("level", level)]))
-        (button(viewer, Action::DeleteSchema, Action::DeleteSchema.label(), subject, &[]))
     } }
 }
 

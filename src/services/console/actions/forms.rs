@@ -112,7 +112,7 @@ impl<'a> Form<'a> {
     }
 
     fn cancel_link(self) -> Markup {
-        html! { a href=(self.action.path_before(self.name())) { "Cancel" } }
+        html! { a href=(self.action.path_before(self.viewer, self.name())) { "Cancel" } }
     }
 
     /// A form that applies the action.

@@ -12,7 +12,6 @@ use crate::topics::topic_routes::require_topic;
 use dohle_controller::topics::is_internal;
 use dohle_node::Node;
 use dohle_pages::response::PageError;
-use dohle_registry::SchemaRegistry;
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::{Operation, ResourceType};
 
@@ -61,6 +60,11 @@ pub(super) fn enforce_named(form: Form<'_>) -> Result<(), PageError> {
 pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(), PageError> {
     read_only::check(viewer)?;
     let node = viewer.state().node()?;
+    if let Some((owner, action)) = action.service(viewer)
+        && let Some(outcome) = owner.authorize(action, viewer, name)
+    {
+        return outcome;
+    }
     // A permission on the cluster must not override the protection of the audit topic.
     let forbids = |operation| {
         node.hooks
@@ -86,9 +90,6 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
         | Action::EmptyTopic
         | Action::TrimTopic
         | Action::DeleteTopic => authorize_topic(viewer, node, action, name),
-        Action::RegisterSchema | Action::SetCompatibility | Action::DeleteSchema => {
-            authorize_subject(viewer, node, action, name)
-        }
         Action::AbortHanging if name.is_empty() => alter_cluster(),
         Action::AbortHanging => {
             require_topic(viewer.state(), viewer, name)?;
@@ -192,41 +193,6 @@ fn authorize_cluster_configs(viewer: &Viewer) -> Result<(), PageError> {
     )
 }
 
-/// The registry authorizes the complete request again, including its references.
-fn authorize_subject(
-    viewer: &Viewer,
-    node: &Node,
-    action: Action,
-    name: &str,
-) -> Result<(), PageError> {
-    let (operation, permission) = match action {
-        Action::RegisterSchema => (Operation::Write, "Write on the subject or its topic"),
-        Action::DeleteSchema => (Operation::Delete, "Delete on the subject or its topic"),
-        _ => (
-            Operation::AlterConfigs,
-            "AlterConfigs on the subject or its topic",
-        ),
-    };
-    if name.is_empty() {
-        return require(
-            may_on_any(viewer, node, operation, ResourceType::Topic),
-            permission,
-        );
-    }
-    let subject = crate::schemas::subject_of(name);
-    if subject.is_empty() {
-        return Err(PageError::BadRequest(
-            "enter a subject after the context".to_owned(),
-        ));
-    }
-    let allows = |operation| SchemaRegistry::allows(node, viewer.caller(), operation, &subject);
-    require(allows(operation), permission)?;
-    require(
-        allows(Operation::Describe),
-        "Describe on the subject or its topic",
-    )
-}
-
 fn authorize_abort(viewer: &Viewer, id: &str) -> Result<(), PageError> {
     require(
         viewer.may(Operation::Write, ResourceType::TransactionalId, id),
@@ -238,7 +204,12 @@ fn authorize_abort(viewer: &Viewer, id: &str) -> Result<(), PageError> {
     )
 }
 
-fn may_on_any(viewer: &Viewer, node: &Node, operation: Operation, resource: ResourceType) -> bool {
+pub(crate) fn may_on_any(
+    viewer: &Viewer,
+    node: &Node,
+    operation: Operation,
+    resource: ResourceType,
+) -> bool {
     viewer.user().is_none_or(|principal| {
         let requester = Requester {
             principal,

@@ -29,7 +29,10 @@ pub(super) async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
     let (owner, action) = find(form.viewer, form.action.slug()).ok_or(PageError::Internal)?;
     let change = owner.prepare(action, &form).await?;
     Ok(Change {
-        effect: Effect::Metadata(vec![change.command]),
+        effect: match change.effect {
+            actions::Effect::Metadata(commands) => Effect::Metadata(commands),
+            actions::Effect::Custom(apply) => Effect::Service(apply),
+        },
         details: change.details,
     })
 }
@@ -41,6 +44,10 @@ impl actions::Form for Form<'_> {
 
     fn fields(&self) -> &Fields {
         self.fields
+    }
+
+    fn authorize_name(&self) -> Result<(), PageError> {
+        super::permissions::enforce_named(*self)
     }
 
     fn input_with(&self, field: &str, label: &str, hint: &str, initial: &str) -> Markup {

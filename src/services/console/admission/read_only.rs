@@ -10,9 +10,6 @@ use crate::render::layout::{Section, html_response};
 use dohle_net::http_access::Visitor;
 use dohle_pages::response::{PageError, json_response};
 
-/// The routes that take a POST request without changing the cluster.
-const HARMLESS_PREFIXES: [&str; 1] = ["/console/schemas/"];
-
 /// Fails if the console is read-only.
 pub(crate) fn check(viewer: &Viewer) -> Result<(), PageError> {
     let config = viewer.state().node()?.config();
@@ -39,10 +36,9 @@ pub(crate) async fn enforce(
 ) -> Response {
     let path = request.uri().path();
     let is_page = path.starts_with("/console/");
-    let is_harmless = request.method().is_safe()
-        || HARMLESS_PREFIXES
-            .iter()
-            .any(|prefix| path.starts_with(prefix));
+    let services = &viewer.state().services.pages;
+    let is_harmless =
+        request.method().is_safe() || services.iter().any(|pages| pages.is_read_only_post(path));
     match (is_harmless, check(&viewer)) {
         (true, _) | (_, Ok(())) => next.run(request).await,
         (false, Err(error)) if is_page => html_response(&viewer, Section::Overview, Err(error)),

@@ -199,7 +199,7 @@ async fn submit_form(
     if let Err(error) = require_write(&state, &viewer, &topic) {
         return html_response(&viewer, Section::Topics, Err(error));
     }
-    let mut form = crate::form::fields(&body);
+    let mut form = dohle_pages::form::fields(&body);
     let mut progress = Progress::default();
     let result = match record_of_form(&state, &viewer, &topic, &form).await {
         Ok(record) => match key_check::for_form(&viewer, &topic, &record).await {

@@ -11,7 +11,6 @@ use dohle_pages::response::PageError;
 pub(crate) enum Section {
     Overview,
     Topics,
-    Schemas,
     Groups,
     Transactions,
     Brokers,
@@ -21,10 +20,9 @@ pub(crate) enum Section {
     At(&'static str),
 }
 
-const SECTIONS: [(Section, &str, &str); 8] = [
+const SECTIONS: [(Section, &str, &str); 7] = [
     (Section::Overview, "Overview", "/console"),
     (Section::Topics, "Topics", "/console/topics"),
-    (Section::Schemas, "Schemas", "/console/schemas"),
     (Section::Groups, "Groups", "/console/groups"),
     (
         Section::Transactions,

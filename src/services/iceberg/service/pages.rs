@@ -32,7 +32,7 @@ impl Pages for Tables {
     fn navigation(&self) -> &'static [Entry] {
         &[
             Entry {
-                after: "/console/schemas",
+                after: TOPICS,
                 label: "Tables",
                 path: SECTION,
             },

@@ -15,7 +15,7 @@ use crate::{ClusterLinks, authorize_promotion, filter_status};
 use dohle_base::cold::ColdSort;
 use dohle_controller::command::Command;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote};
-use dohle_pages::actions::{Action, Actions, Change, Form};
+use dohle_pages::actions::{Action, Actions, Change, Effect, Form, Kind};
 use dohle_pages::components::{Tone, badge, empty, grouped, preview_or_error, tile, warning};
 use dohle_pages::fields::{VERSION, version_of};
 use dohle_pages::response::PageError;
@@ -34,7 +34,7 @@ const CREATE: Action = Action {
     notice: "Cluster link NAME was created.",
     section: SECTION,
     resource_type: "LINK",
-    creates: true,
+    kind: Kind::Create,
 };
 const PROMOTE: Action = Action {
     slug: "promote-link",
@@ -42,7 +42,7 @@ const PROMOTE: Action = Action {
     notice: "Promotion was requested on cluster link NAME.",
     section: SECTION,
     resource_type: "LINK",
-    creates: false,
+    kind: Kind::Update,
 };
 const CANCEL: Action = Action {
     slug: "cancel-promotion",
@@ -50,7 +50,7 @@ const CANCEL: Action = Action {
     notice: "Promotion was cancelled on cluster link NAME.",
     section: SECTION,
     resource_type: "LINK",
-    creates: false,
+    kind: Kind::Update,
 };
 
 impl Pages for ClusterLinks {
@@ -235,7 +235,7 @@ async fn prepare_create(links: &ClusterLinks, form: &dyn Form) -> Result<Change,
     }
     Ok(Change {
         details: format!("from={:?} topics={:?}", link.bootstrap, link.topics),
-        command: Command::Link(LinkCommand::Create(link)),
+        effect: Effect::Metadata(vec![Command::Link(LinkCommand::Create(link))]),
     })
 }
 
@@ -346,6 +346,6 @@ async fn prepare_promotion(
     checked.map_err(|reason| form.conceal(reason))?;
     Ok(Change {
         details: format!("topics={:?} as_it_is={}", promote.topics, promote.as_it_is),
-        command: Command::Link(LinkCommand::Promote(promote)),
+        effect: Effect::Metadata(vec![Command::Link(LinkCommand::Promote(promote))]),
     })
 }

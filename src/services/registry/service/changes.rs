@@ -12,11 +12,11 @@ use dohle_security::Operation;
 
 /// A request of the HTTP API that changes the registry.
 #[derive(Clone)]
-pub struct ChangeRequest(Box<Request>);
+pub(crate) struct ChangeRequest(Box<Request>);
 
 impl ChangeRequest {
     /// `target` is a percent-encoded path with an optional query.
-    pub fn parse(method: &str, target: &str, body: &str) -> Result<Self, Error> {
+    pub(crate) fn parse(method: &str, target: &str, body: &str) -> Result<Self, Error> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         route(method, path, query, body.as_bytes()).map(|request| Self(Box::new(request)))
     }
@@ -24,7 +24,12 @@ impl ChangeRequest {
 
 impl SchemaRegistry {
     /// Whether the ACLs allow `operation` on the subject.
-    pub fn allows(node: &Node, caller: &Caller, operation: Operation, subject: &str) -> bool {
+    pub(crate) fn allows(
+        node: &Node,
+        caller: &Caller,
+        operation: Operation,
+        subject: &str,
+    ) -> bool {
         let is_allowed = Rights::new(node, caller.clone()).may(operation, subject);
         if !is_allowed {
             dohle_net::http_audit::note_refusal(operation, "SUBJECT", subject);
@@ -33,7 +38,7 @@ impl SchemaRegistry {
     }
 
     /// Decides the change without writing it. Returns whether it would have an effect.
-    pub async fn dry_run(
+    pub(crate) async fn dry_run(
         &self,
         node: &Arc<Node>,
         caller: &Caller,
@@ -67,7 +72,7 @@ impl SchemaRegistry {
         .await
     }
 
-    pub async fn apply(
+    pub(crate) async fn apply(
         &self,
         node: &Arc<Node>,
         caller: &Caller,

@@ -11,6 +11,7 @@ mod memory;
 pub mod metrics;
 pub mod options;
 mod owner;
+mod pages;
 mod peer;
 mod replica;
 mod topic_options;
@@ -31,7 +32,6 @@ use dohle_node::hooks::Hooks;
 use dohle_registry_logic::SchemaCache;
 use dohle_service::Service;
 
-pub use changes::ChangeRequest;
 pub use dohle_base::internal_topics::SCHEMAS as TOPIC;
 pub use dohle_registry_logic::{Error, Reference, has_encryption_rule};
 pub use topic_schemas::TopicSchemas;

@@ -1,5 +1,7 @@
 //! The schema pages: the list of subjects, and one subject's versions, differences and compatibility check.
 
+mod actions;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -10,27 +12,45 @@ use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
 use dohle_client::ClientError;
-use dohle_registry::{VersionSummary, View};
 use dohle_registry_client::{Reference, StoredSchema, diff, encode, readable};
 use dohle_registry_formats::Format;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use crate::ConsoleState;
-use crate::actions;
-use crate::admission::viewer::Viewer;
-use crate::render::layout::{Section, html_response, page};
-use dohle_host::task::spawn_blocking;
+use crate::{SchemaRegistry, VersionSummary, View};
+use actions::{DELETE, REGISTER, SET_COMPATIBILITY};
+use dohle_pages::actions::Actions;
 use dohle_pages::components::{Tone, badge, empty, finder, grouped, is_found, more, segment};
 use dohle_pages::formats::visible;
 use dohle_pages::response::PageError;
+use dohle_pages::{Entry, Pages, TOPICS, Viewer};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/schemas", get(all))
-        .route("/console/schemas/{subject}", get(schema_page).post(check))
+impl Pages for SchemaRegistry {
+    fn page_routes(&self) -> Router {
+        Router::new()
+            .route("/console/schemas", get(all))
+            .route("/console/schemas/{subject}", get(schema_page).post(check))
+            .with_state(self.clone())
+    }
+
+    fn is_read_only_post(&self, path: &str) -> bool {
+        path.starts_with("/console/schemas/")
+    }
+
+    fn navigation(&self) -> &'static [Entry] {
+        &[Entry {
+            after: TOPICS,
+            label: "Schemas",
+            path: SECTION,
+        }]
+    }
+
+    fn actions(&self) -> Option<&dyn Actions> {
+        Some(self)
+    }
 }
 
+const SECTION: &str = "/console/schemas";
 const PAGE_SIZE: usize = 200;
 /// The prefix of the default context. No subject is stored with this prefix.
 const DEFAULT_CONTEXT: &str = ":.:";
@@ -43,7 +63,7 @@ fn parameter<'a>(parameters: &'a Parameters, name: &str) -> &'a str {
 
 /// The URL path of a subject. Browsers resolve the path segments `.` and `..` even if they are percent-encoded, so subjects with these names get the
 /// prefix of the default context.
-pub(crate) fn path(subject: &str) -> String {
+fn path(subject: &str) -> String {
     let prefix = if matches!(subject, "." | "..") {
         DEFAULT_CONTEXT
     } else {
@@ -55,7 +75,7 @@ pub(crate) fn path(subject: &str) -> String {
     )
 }
 
-pub(crate) fn subject_of(name: &str) -> String {
+fn subject_of(name: &str) -> String {
     name.strip_prefix(DEFAULT_CONTEXT)
         .unwrap_or(name)
         .to_owned()
@@ -63,60 +83,57 @@ pub(crate) fn subject_of(name: &str) -> String {
 
 /// Renders on a blocking thread, because parsing and comparing schemas takes time.
 async fn respond(
-    state: &ConsoleState,
-    viewer: Viewer,
-    render: impl FnOnce(&Viewer, &View) -> Result<Markup, PageError> + Send + 'static,
+    registry: &SchemaRegistry,
+    viewer: Arc<dyn Viewer>,
+    render: impl FnOnce(&dyn Viewer, &View) -> Result<Markup, PageError> + Send + 'static,
 ) -> Response {
-    let node = match state.node() {
+    let node = match viewer.node() {
         Ok(node) => node,
-        Err(error) => return html_response(&viewer, Section::Schemas, Err(error)),
+        Err(error) => return viewer.respond(SECTION, Err(error)),
     };
-    let view = state.services.registry.view(node, viewer.caller()).await;
+    let view = registry.view(node, viewer.caller()).await;
     let view = view.map_err(|error| PageError::Cluster(ClientError::Other(error.message)));
-    let permit = Arc::clone(&state.readers).acquire_owned().await;
-    let own = viewer.clone();
-    let rendered = spawn_blocking(move || {
-        let _permit = permit;
-        render(&own, &view?)
-    });
-    let rendered = rendered.await.unwrap_or(Err(PageError::Internal));
-    html_response(&viewer, Section::Schemas, rendered)
+    let own = Arc::clone(&viewer);
+    let work = move || render(own.as_ref(), &view?);
+    let rendered = viewer.render_blocking(Box::new(work)).await;
+    viewer.respond(SECTION, rendered)
 }
 
 async fn all(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
+    State(registry): State<SchemaRegistry>,
+    Extension(viewer): Extension<Arc<dyn Viewer>>,
     Query(query): Query<Parameters>,
 ) -> Response {
-    let render = move |viewer: &Viewer, view: &View| Ok(list(viewer, view, &query));
-    respond(&state, viewer, render).await
+    let render = move |viewer: &dyn Viewer, view: &View| Ok(list(viewer, view, &query));
+    respond(&registry, viewer, render).await
 }
 
 async fn schema_page(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
+    State(registry): State<SchemaRegistry>,
+    Extension(viewer): Extension<Arc<dyn Viewer>>,
     Path(subject): Path<String>,
     Query(query): Query<Parameters>,
 ) -> Response {
     let subject = subject_of(&subject);
-    let render = move |viewer: &Viewer, view: &View| subject_page(viewer, view, &subject, &query);
-    respond(&state, viewer, render).await
+    let render =
+        move |viewer: &dyn Viewer, view: &View| subject_page(viewer, view, &subject, &query);
+    respond(&registry, viewer, render).await
 }
 
 async fn check(
-    State(state): State<ConsoleState>,
-    Extension(viewer): Extension<Viewer>,
+    State(registry): State<SchemaRegistry>,
+    Extension(viewer): Extension<Arc<dyn Viewer>>,
     Path(subject): Path<String>,
     body: Bytes,
 ) -> Response {
     dohle_net::http_audit::declare_no_change();
     let subject = subject_of(&subject);
-    let form = crate::form::fields(&body);
-    let render = move |viewer: &Viewer, view: &View| check_page(viewer, view, &subject, &form);
-    respond(&state, viewer, render).await
+    let form = dohle_pages::form::fields(&body);
+    let render = move |viewer: &dyn Viewer, view: &View| check_page(viewer, view, &subject, &form);
+    respond(&registry, viewer, render).await
 }
 
-fn list(viewer: &Viewer, view: &View, query: &Parameters) -> Markup {
+fn list(viewer: &dyn Viewer, view: &View, query: &Parameters) -> Markup {
     let (find, from) = (parameter(query, "find").trim(), parameter(query, "from"));
     let mut subjects = view.subjects();
     subjects.retain(|subject| is_found(&subject.name, find) && subject.name.as_str() >= from);
@@ -124,7 +141,7 @@ fn list(viewer: &Viewer, view: &View, query: &Parameters) -> Markup {
     let mut deleted = view.deleted_subjects();
     deleted.retain(|subject| is_found(subject, find));
     let body = html! {
-        (actions::schema_list_buttons(viewer))
+        div.buttons { (viewer.button(&REGISTER, "")) }
         @if view.exists() && !view.is_writable() {
             p.quiet { "The registry is read-only, because another registry created its topic. Stop that registry, then run: " code { "dohle schemas take-over" } }
         }
@@ -154,10 +171,10 @@ fn list(viewer: &Viewer, view: &View, query: &Parameters) -> Markup {
             ul { @for subject in deleted.iter().take(PAGE_SIZE) { li { a href=(path(subject)) { (visible(subject)) } } } }
         } }
     };
-    page(viewer, Section::Schemas, "Schemas", body)
+    viewer.page(SECTION, "Schemas", body)
 }
 
-pub(crate) fn stored(subject: &str, version: &VersionSummary) -> StoredSchema {
+fn stored(subject: &str, version: &VersionSummary) -> StoredSchema {
     let references = version.references.iter().map(|reference| Reference {
         name: reference.name.clone(),
         subject: reference.subject.clone(),
@@ -174,7 +191,7 @@ pub(crate) fn stored(subject: &str, version: &VersionSummary) -> StoredSchema {
 
 /// `version` selects the version to show, and `against` the one to compare it with.
 fn subject_page(
-    viewer: &Viewer,
+    viewer: &dyn Viewer,
     view: &View,
     subject: &str,
     query: &Parameters,
@@ -206,7 +223,11 @@ fn subject_page(
         ("references".to_owned(), reference_lines(&schema)),
     ]);
     let body = html! {
-        (actions::subject_buttons(viewer, subject, view.compatibility(subject)))
+        div.buttons {
+            (viewer.button_with(&REGISTER, "Register a new version", subject, &[]))
+            (viewer.button_with(&SET_COMPATIBILITY, SET_COMPATIBILITY.label, subject, &[("level", view.compatibility(subject))]))
+            (viewer.button(&DELETE, subject))
+        }
         p { "Compatibility level: " (badge(Tone::Plain, view.compatibility(subject))) }
         (version_table(&versions))
         h2 { "Version " (shown.version) }
@@ -226,7 +247,7 @@ fn subject_page(
         h2 { "Check a new schema" }
         (check_form(subject, &form))
     };
-    Ok(page(viewer, Section::Schemas, &visible(subject), body))
+    Ok(viewer.page(SECTION, &visible(subject), body))
 }
 
 fn version_table(versions: &[VersionSummary]) -> Markup {
@@ -247,7 +268,7 @@ fn version_table(versions: &[VersionSummary]) -> Markup {
     }
 }
 
-pub(crate) fn differences(lines: &str) -> Markup {
+fn differences(lines: &str) -> Markup {
     html! {
         @if lines.is_empty() { p.quiet { "The texts and references are equal." } } @else {
             pre.diff { @for line in lines.lines() {
@@ -279,13 +300,13 @@ struct Verdict {
 }
 
 #[derive(Deserialize)]
-pub(crate) struct Problem {
+struct Problem {
     version: i32,
     path: String,
     explanation: String,
 }
 
-pub(crate) fn reference_lines(schema: &StoredSchema) -> String {
+fn reference_lines(schema: &StoredSchema) -> String {
     let references = schema.references.iter().flatten();
     let lines =
         references.map(|entry| format!("{}={}:{}\n", entry.name, entry.subject, entry.version));
@@ -293,7 +314,7 @@ pub(crate) fn reference_lines(schema: &StoredSchema) -> String {
 }
 
 /// The schema in a form's fields.
-pub(crate) fn submitted(form: &Parameters) -> Result<StoredSchema, String> {
+fn submitted(form: &Parameters) -> Result<StoredSchema, String> {
     let lines = parameter(form, "references").lines().map(str::trim);
     let references = lines.filter(|line| !line.is_empty()).map(Reference::parse);
     Ok(StoredSchema {
@@ -306,7 +327,7 @@ pub(crate) fn submitted(form: &Parameters) -> Result<StoredSchema, String> {
     })
 }
 
-pub(crate) fn problem_list(level: &str, problems: &[Problem]) -> Markup {
+fn problem_list(level: &str, problems: &[Problem]) -> Markup {
     html! {
         p.problem { "The schema is incompatible under the level " (level) "." }
         ul { @for problem in problems { li {
@@ -315,11 +336,7 @@ pub(crate) fn problem_list(level: &str, problems: &[Problem]) -> Markup {
     }
 }
 
-pub(crate) fn find_problems(
-    view: &View,
-    subject: &str,
-    form: &Parameters,
-) -> Result<Vec<Problem>, String> {
+fn find_problems(view: &View, subject: &str, form: &Parameters) -> Result<Vec<Problem>, String> {
     let schema = submitted(form)?;
     let body = serde_json::to_vec(&schema).map_err(|error| error.to_string())?;
     let response = view
@@ -330,7 +347,7 @@ pub(crate) fn find_problems(
 }
 
 fn check_page(
-    viewer: &Viewer,
+    viewer: &dyn Viewer,
     view: &View,
     subject: &str,
     form: &Parameters,
@@ -354,7 +371,7 @@ fn check_page(
         (check_form(subject, form))
         p { a href=(path(subject)) { "Back to the versions" } }
     };
-    Ok(page(viewer, Section::Schemas, &visible(subject), body))
+    Ok(viewer.page(SECTION, &visible(subject), body))
 }
 
 #[cfg(test)]

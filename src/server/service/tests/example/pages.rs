@@ -16,7 +16,7 @@ use dohle_base::logging::LogLevels;
 use dohle_console::Console;
 use dohle_net::http::{HttpState, serve_routes};
 use dohle_net::http_access::{Access, Users};
-use dohle_pages::actions::{Action, Actions, Change, Form};
+use dohle_pages::actions::{Action, Actions, Change, Effect, Form, Kind};
 use dohle_pages::response::PageError;
 use dohle_pages::{Entry, Pages, TOPICS, Viewer};
 use dohle_security::{Operation, Principal};
@@ -28,7 +28,7 @@ const FREEZE: Action = Action {
     notice: "Topic NAME was frozen.",
     section: SECTION,
     resource_type: "TOPIC",
-    creates: false,
+    kind: Kind::Update,
 };
 
 impl Pages for Freezer {
@@ -78,7 +78,7 @@ impl Actions for Freezer {
             };
             let image = form.viewer().node()?.metadata();
             Ok(Change {
-                command: image.replace_service_record(&topic, Some(&frozen)),
+                effect: Effect::Metadata(vec![image.replace_service_record(&topic, Some(&frozen))]),
                 details: String::new(),
             })
         })

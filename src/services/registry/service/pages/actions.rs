@@ -3,24 +3,25 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 use serde_json::json;
 
-use super::action::Action;
-use super::apply::{Change, Effect};
-use super::forms::Form;
-use super::permissions;
-use crate::schemas::{
-    differences, find_problems, problem_list, reference_lines, stored, subject_of, submitted,
+use super::{
+    SECTION, differences, find_problems, path, problem_list, reference_lines, stored, subject_of,
+    submitted,
 };
+use crate::changes::ChangeRequest;
+use crate::{Error, SchemaRegistry, VersionSummary, View};
 use dohle_client::ClientError;
-use dohle_host::task::spawn_blocking;
+use dohle_pages::Viewer;
+use dohle_pages::actions::{Action, Actions, Change, Effect, Form, Kind};
 use dohle_pages::components::{preview_or_error, warning};
-use dohle_pages::fields::{VERSION, version_of};
+use dohle_pages::fields::{Fields, VERSION, version_of};
 use dohle_pages::response::PageError;
-use dohle_registry::{ChangeRequest, Error, VersionSummary, View};
 use dohle_registry_client::{diff, encode, readable};
 use dohle_registry_formats::Format;
+use dohle_security::Operation;
 
 const LEVELS: [&str; 7] = [
     "BACKWARD",
@@ -31,6 +32,105 @@ const LEVELS: [&str; 7] = [
     "FULL_TRANSITIVE",
     "NONE",
 ];
+
+pub(super) const REGISTER: Action = Action {
+    slug: "register-schema",
+    label: "Register schema",
+    notice: "The schema was registered under subject NAME.",
+    section: SECTION,
+    resource_type: "SUBJECT",
+    kind: Kind::Upload,
+};
+pub(super) const SET_COMPATIBILITY: Action = Action {
+    slug: "set-compatibility",
+    label: "Set compatibility",
+    notice: "The compatibility level of subject NAME was set.",
+    section: SECTION,
+    resource_type: "SUBJECT",
+    kind: Kind::Update,
+};
+pub(super) const DELETE: Action = Action {
+    slug: "delete-schema",
+    label: "Delete versions",
+    notice: "The versions of subject NAME were deleted.",
+    section: SECTION,
+    resource_type: "SUBJECT",
+    kind: Kind::Delete,
+};
+
+impl Actions for SchemaRegistry {
+    fn list(&self) -> &'static [Action] {
+        &[REGISTER, SET_COMPATIBILITY, DELETE]
+    }
+
+    fn authorize(
+        &self,
+        action: &Action,
+        viewer: &dyn Viewer,
+        name: &str,
+    ) -> Option<Result<(), PageError>> {
+        Some(authorize(action, viewer, name))
+    }
+
+    fn path_before(&self, action: &Action, name: &str) -> String {
+        match *action {
+            REGISTER => SECTION.to_owned(),
+            _ => path(name),
+        }
+    }
+
+    fn path_after(&self, action: &Action, fields: &Fields) -> String {
+        match *action {
+            DELETE if is_permanent(fields) => SECTION.to_owned(),
+            _ => path(fields.name()),
+        }
+    }
+
+    fn render<'a>(
+        &'a self,
+        action: &'a Action,
+        form: &'a dyn Form,
+    ) -> BoxFuture<'a, Result<Markup, PageError>> {
+        Box::pin(page(self, action, form))
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        action: &'a Action,
+        form: &'a dyn Form,
+    ) -> BoxFuture<'a, Result<Change, PageError>> {
+        Box::pin(prepare(self, action, form))
+    }
+}
+
+/// The registry authorizes the complete request again, including its references.
+fn authorize(action: &Action, viewer: &dyn Viewer, name: &str) -> Result<(), PageError> {
+    let (operation, permission) = match *action {
+        REGISTER => (Operation::Write, "Write on the subject or its topic"),
+        DELETE => (Operation::Delete, "Delete on the subject or its topic"),
+        _ => (
+            Operation::AlterConfigs,
+            "AlterConfigs on the subject or its topic",
+        ),
+    };
+    let (node, subject) = (viewer.node()?, subject_of(name));
+    if name.is_empty() {
+        let allowed = viewer.may_on_any_topic(node, operation).then_some(());
+        return allowed.ok_or(PageError::Forbidden(permission));
+    }
+    if subject.is_empty() {
+        return Err(PageError::BadRequest(
+            "enter a subject after the context".to_owned(),
+        ));
+    }
+    let require = |operation, permission| {
+        let allowed =
+            SchemaRegistry::allows(node, viewer.caller(), operation, &subject).then_some(());
+        allowed.ok_or(PageError::Forbidden(permission))
+    };
+    require(operation, permission)?;
+    require(Operation::Describe, "Describe on the subject or its topic")
+}
 
 fn page_error(error: Error) -> PageError {
     match error.status() {
@@ -50,22 +150,24 @@ struct Subject {
 }
 
 impl Subject {
-    async fn load(form: Form<'_>) -> Result<Self, PageError> {
-        let (state, name) = (form.viewer.state(), subject_of(form.name()));
-        let view = state
-            .services
-            .registry
-            .view(state.node()?, form.viewer.caller())
+    async fn load(
+        registry: &SchemaRegistry,
+        action: &Action,
+        form: &dyn Form,
+    ) -> Result<Self, PageError> {
+        let (viewer, name) = (form.viewer(), subject_of(form.fields().name()));
+        let view = registry
+            .view(viewer.node()?, viewer.caller())
             .await
             .map_err(page_error)?;
         // The registry would change another subject than the previewed one.
-        if form.action != Action::SetCompatibility && view.is_alias(&name) {
+        if *action != SET_COMPATIBILITY && view.is_alias(&name) {
             return Err(PageError::Conflict(format!(
                 "subject {name} is an alias; use the subject that it refers to"
             )));
         }
         let versions = view.versions(&name);
-        if versions.is_empty() && form.action != Action::RegisterSchema {
+        if versions.is_empty() && *action != REGISTER {
             return Err(PageError::NotFound(format!("subject {name}")));
         }
         Ok(Self {
@@ -93,15 +195,19 @@ impl Subject {
     }
 }
 
-fn is_permanent(form: Form<'_>) -> bool {
-    form.action == Action::DeleteSchema && form.fields.exact("permanent") == "true"
+fn is_permanent(fields: &Fields) -> bool {
+    fields.exact("permanent") == "true"
 }
 
 /// The request, and its description for the logs.
-fn request(form: Form<'_>, subject: &Subject) -> Result<(ChangeRequest, String), PageError> {
-    let (fields, name) = (form.fields, encode(&subject.name));
-    let (method, target, body) = match (form.action, fields.trimmed("level")) {
-        (Action::RegisterSchema, _) => {
+fn request(
+    action: &Action,
+    fields: &Fields,
+    subject: &Subject,
+) -> Result<(ChangeRequest, String), PageError> {
+    let name = encode(&subject.name);
+    let (method, target, body) = match (action, fields.trimmed("level")) {
+        (&REGISTER, _) => {
             let schema = submitted(&fields.values).map_err(PageError::BadRequest)?;
             let normalize = fields.exact("normalize") == "true";
             (
@@ -110,12 +216,15 @@ fn request(form: Form<'_>, subject: &Subject) -> Result<(ChangeRequest, String),
                 json!(schema),
             )
         }
-        (Action::DeleteSchema, _) => {
+        (&DELETE, _) => {
             let version = fields.number::<u32>("number", "version")?;
             let suffix = version.map_or_else(String::new, |number| format!("/versions/{number}"));
             (
                 "DELETE",
-                format!("/subjects/{name}{suffix}?permanent={}", is_permanent(form)),
+                format!(
+                    "/subjects/{name}{suffix}?permanent={}",
+                    is_permanent(fields)
+                ),
                 json!({}),
             )
         }
@@ -129,18 +238,18 @@ fn request(form: Form<'_>, subject: &Subject) -> Result<(ChangeRequest, String),
     Ok((request, format!("{method} {target}")))
 }
 
-fn registration_inputs(form: Form<'_>, subject: &Subject) -> Markup {
+fn registration_inputs(form: &dyn Form, subject: &Subject) -> Markup {
     let latest = subject
         .latest()
         .map(|version| stored(&subject.name, version))
         .unwrap_or_default();
-    let format = form.fields.get("format").unwrap_or(latest.format_name());
+    let format = form.fields().get("format").unwrap_or(latest.format_name());
     let text = form
-        .fields
+        .fields()
         .get("schema")
         .map_or_else(|| readable(&latest), str::to_owned);
     let references = form
-        .fields
+        .fields()
         .get("references")
         .map_or_else(|| reference_lines(&latest), str::to_owned);
     html! {
@@ -152,11 +261,15 @@ fn registration_inputs(form: Form<'_>, subject: &Subject) -> Markup {
     }
 }
 
-pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
-    let subject = Subject::load(form).await?;
-    let inputs = match form.action {
-        Action::RegisterSchema => registration_inputs(form, &subject),
-        Action::DeleteSchema => html! {
+async fn page(
+    registry: &SchemaRegistry,
+    action: &Action,
+    form: &dyn Form,
+) -> Result<Markup, PageError> {
+    let subject = Subject::load(registry, action, form).await?;
+    let inputs = match *action {
+        REGISTER => registration_inputs(form, &subject),
+        DELETE => html! {
             (form.input("number", "Version", "Default: all versions"))
             (form.select("permanent", "Deletion", &[("false", "Soft"), ("true", "Permanent, after a soft deletion")]))
         },
@@ -166,60 +279,45 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
             &LEVELS.map(|level| (level, level)),
         ),
     };
-    let preview = match form.wants_preview() {
-        true => preview_or_error(Box::pin(preview(form, subject)).await),
+    let preview = match form.fields().get("preview").is_some() {
+        true => preview_or_error(Box::pin(preview(registry, action, form, subject)).await),
         false => html! {},
     };
     Ok(html! { (form.preview_form(inputs)) (preview) })
 }
 
-/// Renders on a blocking thread, because comparing schemas takes time.
-async fn render(
-    form: Form<'_>,
-    work: impl FnOnce() -> Result<Markup, String> + Send + 'static,
+async fn preview(
+    registry: &SchemaRegistry,
+    action: &Action,
+    form: &dyn Form,
+    subject: Subject,
 ) -> Result<Markup, PageError> {
-    let permit = Arc::clone(&form.viewer.state().readers)
-        .acquire_owned()
+    form.authorize_name()?;
+    let (viewer, (request, _)) = (form.viewer(), request(action, form.fields(), &subject)?);
+    let (pin, level, values) = (subject.pin(), subject.level(), form.fields().values.clone());
+    let outcome = registry
+        .dry_run(viewer.node()?, viewer.caller(), request)
         .await;
-    let task = spawn_blocking(move || {
-        let _permit = permit;
-        work()
-    });
-    task.await
-        .map_err(|_| PageError::Internal)?
-        .map_err(PageError::BadRequest)
-}
-
-async fn preview(form: Form<'_>, subject: Subject) -> Result<Markup, PageError> {
-    permissions::enforce_named(form)?;
-    let (state, (request, _)) = (form.viewer.state(), request(form, &subject)?);
-    let (pin, level, values) = (subject.pin(), subject.level(), form.fields.values.clone());
-    let outcome = state
-        .services
-        .registry
-        .dry_run(state.node()?, form.viewer.caller(), request)
-        .await;
-    let content = match (form.action, outcome) {
-        (Action::RegisterSchema, Err(error)) if error.status() == 409 => {
-            let explain = move || {
-                Ok(problem_list(
-                    level,
-                    &find_problems(&subject.view, &subject.name, &values)?,
-                ))
+    let content = match (action, outcome) {
+        (&REGISTER, Err(error)) if error.status() == 409 => {
+            let explain = move || -> Result<Markup, PageError> {
+                let problems = find_problems(&subject.view, &subject.name, &values)
+                    .map_err(PageError::BadRequest)?;
+                Ok(problem_list(level, &problems))
             };
-            let problems = render(form, explain).await?;
+            let problems = viewer.render_blocking(Box::new(explain)).await?;
             return Ok(html! { div id="preview" role="alert" { (problems) } });
         }
         (_, Err(error)) => return Err(page_error(error)),
-        (Action::RegisterSchema, Ok(false)) => {
+        (&REGISTER, Ok(false)) => {
             return Err(PageError::Conflict(format!(
                 "subject {} already has this schema",
                 subject.name
             )));
         }
-        (Action::RegisterSchema, Ok(true)) => {
-            let describe = move || {
-                let new = submitted(&values)?;
+        (&REGISTER, Ok(true)) => {
+            let describe = move || -> Result<Markup, PageError> {
+                let new = submitted(&values).map_err(PageError::BadRequest)?;
                 Ok(html! { @if let Some(latest) = subject.latest() {
                     p { "The schema satisfies the level " (level) ". It differs from version " (latest.version) " as follows." }
                     (differences(&diff(&stored(&subject.name, latest), &new)))
@@ -227,20 +325,20 @@ async fn preview(form: Form<'_>, subject: Subject) -> Result<Markup, PageError> 
                     p { "The schema is valid. Subject " strong { (subject.name) } " is created in the built-in registry." }
                 } })
             };
-            render(form, describe).await?
+            viewer.render_blocking(Box::new(describe)).await?
         }
-        (Action::DeleteSchema, Ok(_)) => deletion(form, &subject)?,
+        (&DELETE, Ok(_)) => deletion(form, &subject)?,
         (_, Ok(_)) => html! {
-            p { "The level changes from " (level) " to " strong { (form.fields.trimmed("level")) } ". Existing versions are not checked again." }
+            p { "The level changes from " (level) " to " strong { (form.fields().trimmed("level")) } ". Existing versions are not checked again." }
         },
     };
     Ok(form.confirmation(&[(VERSION, &pin)], content))
 }
 
-fn deletion(form: Form<'_>, subject: &Subject) -> Result<Markup, PageError> {
-    let number = form.fields.number::<i32>("number", "version")?;
+fn deletion(form: &dyn Form, subject: &Subject) -> Result<Markup, PageError> {
+    let number = form.fields().number::<i32>("number", "version")?;
     let is_selected = |version: &&VersionSummary| {
-        version.deleted == is_permanent(form)
+        version.deleted == is_permanent(form.fields())
             && number.is_none_or(|number| number == version.version)
     };
     Ok(html! {
@@ -248,7 +346,7 @@ fn deletion(form: Form<'_>, subject: &Subject) -> Result<Markup, PageError> {
             thead { tr { th { "Version to delete" } th { "Schema id" } } }
             tbody { @for version in subject.versions.iter().filter(is_selected) { tr { td { (version.version) } td { (version.id) } } } }
         } }
-        @if is_permanent(form) {
+        @if is_permanent(form.fields()) {
             (warning("Records with these schema ids can no longer be decoded, unless another subject has the same schema."))
             (form.typed_name())
         } @else {
@@ -257,25 +355,25 @@ fn deletion(form: Form<'_>, subject: &Subject) -> Result<Markup, PageError> {
     })
 }
 
-pub(super) async fn prepare(form: Form<'_>) -> Result<Change, PageError> {
-    let subject = Subject::load(form).await?;
-    form.fields.require_version(&subject.pin())?;
-    if is_permanent(form) {
-        form.fields.require_typed_name()?;
+async fn prepare(
+    registry: &SchemaRegistry,
+    action: &Action,
+    form: &dyn Form,
+) -> Result<Change, PageError> {
+    let subject = Subject::load(registry, action, form).await?;
+    form.fields().require_version(&subject.pin())?;
+    if *action == DELETE && is_permanent(form.fields()) {
+        form.fields().require_typed_name()?;
     }
-    let (request, details) = request(form, &subject)?;
+    let (request, details) = request(action, form.fields(), &subject)?;
+    let (registry, viewer) = (registry.clone(), form.viewer());
+    let (node, caller) = (Arc::clone(viewer.node()?), viewer.caller().clone());
+    let apply = async move {
+        let outcome = registry.apply(&node, &caller, request).await;
+        outcome.map_err(page_error)
+    };
     Ok(Change {
-        effect: Effect::Registry(request),
+        effect: Effect::Custom(Box::pin(apply)),
         details,
     })
-}
-
-pub(super) async fn execute(form: Form<'_>, request: ChangeRequest) -> Result<(), PageError> {
-    let state = form.viewer.state();
-    let outcome = state
-        .services
-        .registry
-        .apply(state.node()?, form.viewer.caller(), request)
-        .await;
-    outcome.map_err(page_error)
 }
