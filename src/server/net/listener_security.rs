@@ -523,13 +523,9 @@ mod tests {
 
     #[test]
     fn a_certificate_makes_a_user() {
-        let key = rcgen::KeyPair::generate().unwrap();
         let certificate = |name: &str| {
-            let mut shown = rcgen::CertificateParams::new(Vec::new()).unwrap();
-            shown.distinguished_name = rcgen::DistinguishedName::new();
-            let common = rcgen::DnType::CommonName;
-            shown.distinguished_name.push(common, name);
-            shown.self_signed(&key).unwrap().der().clone()
+            let identity = dohle_testkit::certificates::Identity::self_signed(name, "localhost");
+            identity.certificate.der().clone()
         };
         let is = |rules: &str, protocol, shown: Option<&str>| {
             let mut config = BrokerConfig::default();

@@ -222,6 +222,7 @@ mod tests {
     use dohle_controller::security_changes::SecurityCommand;
     use dohle_controller::testing::{cluster_of, registration, run};
     use dohle_security::acl::{Acl, PatternType, Permission};
+    use dohle_testkit::certificates::Identity;
     use dohle_zab::{PROTOCOL_VERSION, Voter};
 
     const AUTHORIZER: &str =
@@ -229,13 +230,8 @@ mod tests {
     const FROM: &str = "10.0.0.9";
 
     fn signed(subject: &str, host: &str) -> CertificateDer<'static> {
-        let mut params = rcgen::CertificateParams::new([host.to_owned()]).unwrap();
-        params.distinguished_name = rcgen::DistinguishedName::new();
-        params
-            .distinguished_name
-            .push(rcgen::DnType::CommonName, subject);
-        let key = rcgen::KeyPair::generate().unwrap();
-        params.self_signed(&key).unwrap().der().clone()
+        let identity = Identity::self_signed(subject, host);
+        identity.certificate.der().clone()
     }
 
     fn may(principal: &str, host: &str, permission: Permission) -> Command {

@@ -734,12 +734,9 @@ async fn a_user_with_a_certificate_of_the_authority_is_no_server_and_both_sides_
     };
     let mut one = Server::with(hello(1, 1), strict).await;
     let connect_as = |node, subject: &str| {
-        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
-        let common = rcgen::DnType::CommonName;
-        params.distinguished_name.push(common, subject);
         let options = LinkOptions {
             secret: None,
-            tls: Some(Tls::load(&authority.sign(params)).unwrap()),
+            tls: Some(Tls::load(&authority.sign(named(subject))).unwrap()),
             ..options()
         };
         Server::with(hello(node, 1), options)
