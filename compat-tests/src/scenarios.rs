@@ -95,7 +95,15 @@ pub struct Run<'a> {
     pub address: &'a str,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    pub fn new(client: &'static Client, driver: &'a mut Driver, address: &'a str) -> Self {
+        Self {
+            client,
+            driver,
+            address,
+        }
+    }
+
     pub fn create_topic(&mut self, what: &str, partitions: i32) -> Result<String> {
         let topic = paths::unique(what);
         self.driver.call(
@@ -280,11 +288,7 @@ fn of_client(
 ) -> Test {
     let mut test = Test::new(format!("{}::{name}", client.name), move |address| {
         let mut guard = client.driver(address)?;
-        let mut run = Run {
-            client,
-            driver: guard.get()?,
-            address,
-        };
+        let mut run = Run::new(client, guard.get()?, address);
         let outcome = scenario(&mut run);
         drop(guard);
         if outcome.is_err() {

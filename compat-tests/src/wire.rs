@@ -55,6 +55,18 @@ pub struct Outgoing {
     pub timestamp: Option<i64>,
 }
 
+impl Outgoing {
+    pub fn without_key(partition: i32, value: Option<Blob>) -> Self {
+        Self {
+            partition: Some(partition),
+            key: None,
+            value,
+            headers: Vec::new(),
+            timestamp: None,
+        }
+    }
+}
+
 /// A record as a consumer saw it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incoming {

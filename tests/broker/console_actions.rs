@@ -7,7 +7,7 @@ use dohle_base::types::TopicPartition;
 use dohle_broker::Broker;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
-use dohle_security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
+use dohle_security::acl::{Acl, AclFilter, PatternType, Permission};
 use dohle_security::{Operation, ResourceType};
 
 use crate::TestNode;
@@ -147,13 +147,8 @@ pub(crate) async fn await_state(broker: &Broker, path: &str, expected: &str) {
 /// Replaces bob's ACLs with `rights`, and with `Describe` on everything.
 async fn set_rights(broker: &Broker, rights: &[Right]) {
     let filter = AclFilter {
-        resource: None,
-        pattern: PatternFilter::Any,
-        name: None,
         principal: Some("User:bob".to_owned()),
-        host: None,
-        operation: None,
-        permission: None,
+        ..AclFilter::ANY
     };
     let kinds = [
         ResourceType::Topic,
@@ -344,15 +339,7 @@ async fn one_denied_topic_blocks_the_whole_action(broker: &Broker) {
     ] {
         set_rights(broker, &[(Operation::All, ResourceType::Topic)]).await;
         let (line, body) = open(broker, action, &bob(), "confirm=2+topics").await;
-        let deny = Acl {
-            resource: ResourceType::Topic,
-            pattern: PatternType::Literal,
-            name: "vault".to_owned(),
-            principal: "User:bob".to_owned(),
-            host: "*".to_owned(),
-            operation,
-            permission: Permission::Deny,
-        };
+        let deny = Acl::deny("User:bob", operation, ResourceType::Topic, "vault");
         broker
             .node
             .submit(Command::Security(SecurityCommand::CreateAcls(vec![deny])))

@@ -6,9 +6,7 @@ use dohle::Embedded;
 use dohle_broker::Broker;
 use dohle_client::log_position::Moment;
 use dohle_client::{Client, NewRecord, Producer, ProducerOptions, Range};
-use dohle_controller::command::{
-    Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic,
-};
+use dohle_controller::command::{Command, ConfigEntry, CreatableTopic};
 use serde_json::{Value, json};
 
 use crate::TestNode;
@@ -337,14 +335,7 @@ async fn the_last_records_of_a_compacted_log_are_counted_without_its_gaps() {
 async fn a_tail_reads_a_new_partition_from_its_start() {
     let broker = start().await;
     fill(&broker, 3).await;
-    let command = Command::CreatePartitions(CreatePartitions {
-        topics: vec![CreatePartitionsTopic {
-            name: "t".to_owned(),
-            count: 4,
-            assignments: None,
-        }],
-        validate_only: false,
-    });
+    let command = Command::create_partitions("t", 4);
     broker.node.submit(command).await.unwrap();
     await_text(&broker, "/topics/t/messages?partition=3", "", "200 OK").await;
     write(&broker, r#"{"value":"new","partition":3}"#).await;

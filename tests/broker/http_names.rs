@@ -10,7 +10,7 @@ use dohle_base::types::{NodeId, TopicPartition};
 use dohle_broker::Broker;
 use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, MarkBrokers};
 use dohle_controller::security_changes::SecurityCommand;
-use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::acl::Acl;
 use dohle_security::{Operation, ResourceType};
 
 use crate::TestNode;
@@ -150,15 +150,7 @@ pub(crate) async fn allow_bob(
     resource: ResourceType,
     name: &str,
 ) {
-    let acls = SecurityCommand::CreateAcls(vec![Acl {
-        resource,
-        pattern: PatternType::Literal,
-        name: name.to_owned(),
-        principal: "User:bob".to_owned(),
-        host: "*".to_owned(),
-        operation,
-        permission: Permission::Allow,
-    }]);
+    let acls = SecurityCommand::CreateAcls(vec![Acl::allow("User:bob", operation, resource, name)]);
     broker.node.submit(Command::Security(acls)).await.unwrap();
 }
 

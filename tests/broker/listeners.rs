@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use dohle_base::config::ConfigOverrides;
 use dohle_broker::Broker;
-use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, Reply,
-};
+use dohle_controller::command::{AlterConfigOp, Command, Reply};
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
 use dohle_testkit::certificates::Identity;
@@ -31,18 +29,13 @@ fn store(dir: &Path, name: &str, host: &str) -> (String, CertificateDer<'static>
 }
 
 async fn set(broker: &Broker, options: &[(&str, &str)]) {
-    let ops = options.iter().map(|(name, value)| AlterConfigOp {
-        name: (*name).into(),
-        op: OpType::Set,
-        value: Some((*value).into()),
-    });
-    let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs {
-            resource: ConfigResource::new(ConfigResourceType::Broker, "1"),
-            ops: ops.collect(),
-        }],
-        validate_only: false,
-    });
+    let ops = options
+        .iter()
+        .map(|(name, value)| AlterConfigOp::set(*name, *value));
+    let command = Command::alter_configs(
+        ConfigResource::new(ConfigResourceType::Broker, "1"),
+        ops.collect(),
+    );
     let reply = broker.node.submit(command).await.unwrap();
     let Reply::AlterConfigs(outcomes) = reply else {
         panic!("{reply:?}");

@@ -8,9 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dohle_base::types::NodeId;
 use dohle_broker::Broker;
-use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, RegisterBroker,
-};
+use dohle_controller::command::{AlterConfigOp, Command, RegisterBroker};
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::features;
 use dohle_controller::records::{
@@ -144,17 +142,10 @@ async fn users_of_plain_change_while_the_node_runs() {
     assert!(logs_in(b"\0a\0b") && !logs_in(b"\0c\0d"));
     let users = USERS.replace("user_a=\"b\"", "user_c=\"d\"");
     let option = "listener.name.sasl_plaintext.plain.sasl.jaas.config";
-    let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs {
-            resource: ConfigResource::new(ConfigResourceType::Broker, "1"),
-            ops: vec![AlterConfigOp {
-                name: option.into(),
-                op: OpType::Set,
-                value: Some(users.as_str().into()),
-            }],
-        }],
-        validate_only: false,
-    });
+    let command = Command::alter_configs(
+        ConfigResource::new(ConfigResourceType::Broker, "1"),
+        vec![AlterConfigOp::set(option, users.as_str())],
+    );
     broker.node.submit(command).await.unwrap();
     let deadline = Instant::now() + Duration::from_secs(5);
     while !logs_in(b"\0c\0d") {

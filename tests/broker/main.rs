@@ -48,7 +48,7 @@ use std::time::Duration;
 
 use dohle::Embedded;
 use dohle_broker::Broker;
-use dohle_controller::command::{Command, CreatableTopic, CreateTopics};
+use dohle_controller::command::{Command, CreatableTopic};
 use dohle_testkit::kafka::Connection;
 
 /// The timeout is shorter than the long polls that tests expect the broker to interrupt.
@@ -57,10 +57,7 @@ fn connect(address: SocketAddr) -> Connection {
 }
 
 async fn create_topics(broker: &Broker, topics: Vec<CreatableTopic>) {
-    let command = Command::CreateTopics(CreateTopics {
-        topics,
-        validate_only: false,
-    });
+    let command = Command::create_topics(topics);
     broker.node.submit(command).await.unwrap();
 }
 

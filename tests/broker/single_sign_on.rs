@@ -15,7 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dohle_broker::Broker;
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
-use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::acl::{Acl, Permission};
 use dohle_security::http_login::basic;
 use dohle_security::{Operation, ResourceType};
 use dohle_testkit::kafka::Connection;
@@ -206,13 +206,8 @@ pub(crate) fn cookie_header(response: &str) -> String {
 
 pub(crate) async fn add_acl(broker: &Broker, principal: &str, topic: &str, permission: Permission) {
     let acls = SecurityCommand::CreateAcls(vec![Acl {
-        resource: ResourceType::Topic,
-        pattern: PatternType::Literal,
-        name: topic.to_owned(),
-        principal: principal.to_owned(),
-        host: "*".to_owned(),
-        operation: Operation::All,
         permission,
+        ..Acl::allow(principal, Operation::All, ResourceType::Topic, topic)
     }]);
     broker.node.submit(Command::Security(acls)).await.unwrap();
 }

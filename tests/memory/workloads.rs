@@ -6,7 +6,7 @@ use dohle_base::types::{self, Offset, ProducerEpoch, TopicPartition};
 use dohle_client::To;
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::{
-    ConfigEntry, CreatableTopic, CreateTopics, ReplaceConfigs, ReplaceResourceConfigs,
+    ConfigEntry, CreatableTopic, ReplaceConfigs, ReplaceResourceConfigs,
 };
 use dohle_controller::delegation_tokens::TokenCommand;
 use dohle_controller::records::ConfigResourceType;
@@ -15,7 +15,7 @@ use dohle_controller::{Command, ConfigResource};
 use dohle_protocol::batch_builder::BatchBuilder;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::messages::*;
-use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::acl::Acl;
 use dohle_security::delegation_token::{DelegationToken, TokenUser};
 use dohle_security::quota::Limit;
 use dohle_security::scram::{ScramCredential, ScramMechanism};
@@ -59,10 +59,7 @@ fn new_topic(name: &str, num_partitions: i32, configs: &[(&str, &str)]) -> Comma
         assignments: Vec::new(),
         configs: entries(configs),
     };
-    Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    })
+    Command::create_topics(vec![topic])
 }
 
 fn delete_topic(fixture: &Fixture, name: &str) {
@@ -294,15 +291,8 @@ fn client_quotas(ids: impl IntoIterator<Item = Option<String>>) -> Command {
 }
 
 pub fn new_acls(number: usize) -> Command {
-    let acls = short_names(number).map(|name| Acl {
-        resource: ResourceType::Topic,
-        pattern: PatternType::Literal,
-        name,
-        principal: "User:alice".to_owned(),
-        host: "*".to_owned(),
-        operation: Operation::Read,
-        permission: Permission::Allow,
-    });
+    let acls = short_names(number)
+        .map(|name| Acl::allow("User:alice", Operation::Read, ResourceType::Topic, name));
     Command::Security(SecurityCommand::CreateAcls(acls.collect()))
 }
 

@@ -75,11 +75,7 @@ fn last_of_each_key(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-compaction", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let topic = crate::paths::unique("compacted");
     run.driver.call(
         "create_topic",
@@ -136,11 +132,7 @@ fn last_of_each_key(_shared: &str) -> Result<()> {
     ensure!(!status.success(), "kill -9: {status}");
     broker.launch()?;
     let mut driver = client.new_driver("rdkafka-compaction-2", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let again = read_all(&mut run, &topic)?;
     check(&again, &sent)?;
     let keys = |read: &[Incoming]| -> BTreeSet<i64> {
@@ -193,11 +185,7 @@ fn consumer_offsets(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-offsets", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let topic = run.create_topic("offsets", 6)?;
     fill(&mut run, &topic, 6, 0, 20)?;
     let mut group = Group::new(&topic);

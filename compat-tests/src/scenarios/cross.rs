@@ -34,11 +34,7 @@ fn written(writer: &'static Client, address: &str) -> Result<Cell> {
 
 fn write(writer: &'static Client, address: &str) -> Result<Vec<Written>> {
     let mut guard = writer.driver(address)?;
-    let mut run = Run {
-        client: writer,
-        driver: guard.get()?,
-        address,
-    };
+    let mut run = Run::new(writer, guard.get()?, address);
     let mut all = Vec::new();
     for codec in writer.codecs {
         let topic = run.create_topic(&format!("cross-{}-{codec}", writer.name), 1)?;
@@ -74,11 +70,7 @@ fn pair(writer: &'static Client, reader: &'static Client) -> Test {
                 .as_ref()
                 .map_err(|error| anyhow!("writing: {error}"))?;
             let mut guard = reader.driver(address)?;
-            let mut run = Run {
-                client: reader,
-                driver: guard.get()?,
-                address,
-            };
+            let mut run = Run::new(reader, guard.get()?, address);
             let readable: Vec<_> = all
                 .iter()
                 .filter(|written| reader.codecs.contains(&written.codec))

@@ -65,11 +65,7 @@ fn restart(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-restart", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let mut written = Vec::new();
     for codec in client.codecs {
         let topic = run.create_topic(&format!("restart-{codec}"), 2)?;
@@ -251,11 +247,7 @@ fn kill_9(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-kill", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let topic = run.create_topic("crash", CRASH_PARTITIONS)?;
     let acks = Acks::default();
     let producer: BaseProducer<Acks> = ClientConfig::new()
@@ -331,11 +323,7 @@ fn metrics(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-metrics", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     super::groups::three_members(&mut run)?;
     for path in ["/health/live", "/health/ready"] {
         broker.http_get(path)?;
@@ -428,11 +416,7 @@ fn dump_log(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-dump", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let topic = paths::unique("dump");
     // Small segments, and an index entry for nearly every batch.
     let configs = json!({"segment.bytes": "1048576", "index.interval.bytes": "4096"});

@@ -49,13 +49,7 @@ fn pass_on(driver: &mut Driver, worker: usize, dies_at: u32) -> Result<()> {
         .map(|record| {
             let next = offsets.entry(record.partition).or_default();
             *next = (*next).max(record.offset + 1);
-            Outgoing {
-                partition: Some(0),
-                key: None,
-                value: record.value,
-                headers: Vec::new(),
-                timestamp: None,
-            }
+            Outgoing::without_key(0, record.value)
         })
         .collect();
     let offsets: Vec<_> = offsets
@@ -110,12 +104,11 @@ fn work(client: &'static Client, address: &str, worker: usize, is_done: &AtomicB
 
 fn feed(driver: &mut Driver, from: usize, count: usize) -> Result<()> {
     let records: Vec<Outgoing> = (from..from + count)
-        .map(|number| Outgoing {
-            partition: Some(number as i32 % PARTITIONS),
-            key: None,
-            value: Some(number.to_string().as_str().into()),
-            headers: Vec::new(),
-            timestamp: None,
+        .map(|number| {
+            Outgoing::without_key(
+                number as i32 % PARTITIONS,
+                Some(number.to_string().as_str().into()),
+            )
         })
         .collect();
     let request = json!({"topic": "in", "idempotent": true, "records": records});

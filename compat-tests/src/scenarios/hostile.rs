@@ -121,11 +121,7 @@ fn hostile(_shared: &str) -> Result<()> {
     );
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-hostile", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     super::records::round_trip(&mut run, "none")
 }
 

@@ -44,12 +44,7 @@ fn topic(address: &str, what: &str, partitions: i32) -> Result<String> {
         .find(|client| client.name == "rdkafka")
         .context("no rdkafka")?;
     let mut guard = client.driver(address)?;
-    Run {
-        client,
-        driver: guard.get()?,
-        address,
-    }
-    .create_topic(what, partitions)
+    Run::new(client, guard.get()?, address).create_topic(what, partitions)
 }
 
 fn records(address: &str, codec: &str) -> Result<()> {
@@ -262,11 +257,7 @@ fn reads_java(address: &str) -> Result<()> {
         .context("no Java")?;
     for codec in CODECS {
         let mut guard = client.driver(address)?;
-        let mut run = Run {
-            client,
-            driver: guard.get()?,
-            address,
-        };
+        let mut run = Run::new(client, guard.get()?, address);
         let topic = run.create_topic(&format!("kcat-reads-{codec}"), 1)?;
         let mut sent = varied(client, 100, 1);
         for record in &mut sent {

@@ -178,11 +178,7 @@ fn full_disk(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-full", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let topic = run.create_topic("full", 1)?;
     let acks = Acks::default();
     let producer = producer(&address, &acks)?;
@@ -336,11 +332,7 @@ fn goes(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-goes", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let topic = run.create_topic("goes", 2)?;
     let acks = Acks::default();
     let producer = producer(&address, &acks)?;
@@ -434,11 +426,7 @@ fn moves(_shared: &str) -> Result<()> {
     let address = broker.address.clone();
     let client = rdkafka()?;
     let mut driver = client.new_driver("rdkafka-moves", &address)?;
-    let mut run = Run {
-        client,
-        driver: &mut driver,
-        address: &address,
-    };
+    let mut run = Run::new(client, &mut driver, &address);
     let topic = run.create_topic("moves", 2)?;
     let acks = Acks::default();
     let producer = producer(&address, &acks)?;

@@ -99,13 +99,7 @@ fn leader_killed(_shared: &str) -> Result<()> {
             let mut placed: Vec<(i32, i64)> = Vec::new();
             while !stop.load(Ordering::Relaxed) {
                 let records: Vec<Outgoing> = (0..30)
-                    .map(|number| Outgoing {
-                        partition: Some(number % PARTITIONS),
-                        key: None,
-                        value: Some(Blob(b"by Java".to_vec())),
-                        headers: Vec::new(),
-                        timestamp: None,
-                    })
+                    .map(|number| Outgoing::without_key(number % PARTITIONS, Some(Blob(b"by Java".to_vec()))))
                     .collect();
                 let request = json!({"topic": "by-java", "compression": "none", "idempotent": true, "records": records});
                 placed.extend(java.get::<Vec<(i32, i64)>>("produce", request, "placed")?);

@@ -46,11 +46,11 @@ pub fn listed() -> Vec<Test> {
         tests.push(test);
         let test = Test::new("share_groups::what_fails_rests_and_is_buried", |_| {
             let broker = Broker::start(&[])?;
-            what_fails_rests_and_is_buried(&mut Run {
+            what_fails_rests_and_is_buried(&mut Run::new(
                 client,
-                driver: &mut client.new_driver("share-releases", &broker.address)?,
-                address: &broker.address,
-            })
+                &mut client.new_driver("share-releases", &broker.address)?,
+                &broker.address,
+            ))
         });
         tests.push(test.needs(client.needs).ours_only());
         let test = Test::new("share_groups::kafkas_tools_work_unchanged", |_| by_tools());
@@ -382,13 +382,8 @@ fn feed(driver: &mut Driver, topic: &str) -> Result<i64> {
     while started.elapsed() < Duration::from_secs(60) {
         let records: Vec<Outgoing> = (0..PARTITIONS)
             .flat_map(|partition| {
-                (0..20).map(move |_| Outgoing {
-                    partition: Some(partition),
-                    key: None,
-                    value: Some("to be worked on".into()),
-                    headers: Vec::new(),
-                    timestamp: None,
-                })
+                (0..20)
+                    .map(move |_| Outgoing::without_key(partition, Some("to be worked on".into())))
             })
             .collect();
         let request = json!({"topic": topic, "idempotent": true, "records": records});

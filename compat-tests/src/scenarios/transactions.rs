@@ -52,13 +52,7 @@ impl Producer<'_> {
 }
 
 fn record(value: &str) -> Outgoing {
-    Outgoing {
-        partition: Some(0),
-        key: None,
-        value: Some(value.into()),
-        headers: Vec::new(),
-        timestamp: None,
-    }
+    Outgoing::without_key(0, Some(value.into()))
 }
 
 /// The first `count` values of the topic's only partition.

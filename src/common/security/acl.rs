@@ -88,6 +88,38 @@ pub struct Acl {
     pub permission: Permission,
 }
 
+impl Acl {
+    /// An ACL for a literal name and all hosts.
+    pub fn allow(
+        principal: impl Into<String>,
+        operation: Operation,
+        resource: ResourceType,
+        name: impl Into<String>,
+    ) -> Self {
+        Self {
+            resource,
+            pattern: PatternType::Literal,
+            name: name.into(),
+            principal: principal.into(),
+            host: "*".to_owned(),
+            operation,
+            permission: Permission::Allow,
+        }
+    }
+
+    pub fn deny(
+        principal: impl Into<String>,
+        operation: Operation,
+        resource: ResourceType,
+        name: impl Into<String>,
+    ) -> Self {
+        Self {
+            permission: Permission::Deny,
+            ..Self::allow(principal, operation, resource, name)
+        }
+    }
+}
+
 /// An ACL of another cluster, with Kafka's numeric codes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AclCodes {
@@ -181,6 +213,16 @@ impl PatternFilter {
 }
 
 impl AclFilter {
+    pub const ANY: Self = Self {
+        resource: None,
+        pattern: PatternFilter::Any,
+        name: None,
+        principal: None,
+        host: None,
+        operation: None,
+        permission: None,
+    };
+
     pub fn matches(&self, acl: &Acl) -> bool {
         fn fits<T: PartialEq>(wanted: Option<&T>, is: &T) -> bool {
             wanted.is_none_or(|wanted| wanted == is)

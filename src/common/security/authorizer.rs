@@ -345,15 +345,12 @@ mod tests {
     #[test]
     fn a_principal_without_acls_is_denied() {
         let mut acls = AclSet::default();
-        acls.insert(Acl {
-            resource: ResourceType::Topic,
-            pattern: PatternType::Literal,
-            name: "t".into(),
-            principal: "User:a".into(),
-            host: "*".into(),
-            operation: Operation::Read,
-            permission: Permission::Allow,
-        });
+        acls.insert(Acl::allow(
+            "User:a",
+            Operation::Read,
+            ResourceType::Topic,
+            "t",
+        ));
         let is_allowed = |authorizer: &Authorizer, principal: Principal, topic| {
             let requester = Requester {
                 principal: &principal,

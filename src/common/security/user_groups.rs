@@ -113,7 +113,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::acl::{Acl, AclSet, PatternType, Permission};
+    use crate::acl::{Acl, AclSet, Permission};
     use crate::authorizer::Requester;
     use crate::{Authorizer, Operation, Principal, ResourceType};
 
@@ -166,13 +166,8 @@ mod tests {
             ("Group:*", "shared", Permission::Allow),
         ] {
             acls.insert(Acl {
-                resource: ResourceType::Topic,
-                pattern: PatternType::Literal,
-                name: topic.to_owned(),
-                principal: principal.to_owned(),
-                host: "*".to_owned(),
-                operation: Operation::All,
                 permission,
+                ..Acl::allow(principal, Operation::All, ResourceType::Topic, topic)
             });
         }
         let authorizer = Authorizer::standard("Group:admin;User:root", false);

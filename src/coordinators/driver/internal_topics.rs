@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::InternalTopic;
 use dohle_controller::balance::coordinators::lacking_replicas;
-use dohle_controller::command::{ApiError, Command, CreatableTopic, CreateTopics, Reply};
+use dohle_controller::command::{ApiError, Command, CreatableTopic, Reply};
 use dohle_controller::topics::creatable_internal;
 use dohle_explain::internal_topics::MissingReplicas;
 use dohle_metadata_driver::Cluster;
@@ -75,10 +75,7 @@ pub fn make_topic(
 ) -> BoxFuture<'_, Result<(), ApiError>> {
     Box::pin(async move {
         let name = &topic.name.clone();
-        let command = Command::CreateTopics(CreateTopics {
-            topics: vec![topic],
-            validate_only: false,
-        });
+        let command = Command::create_topics(vec![topic]);
         // The metadata image shows whether another request created the topic first.
         match replicas.submit_soon(command).await {
             Ok(Reply::CreateTopics(made)) if made.iter().all(Result::is_ok) => {

@@ -143,6 +143,27 @@ pub struct OffsetCommitTopic {
     pub partitions: Vec<OffsetCommitPartition>,
 }
 
+impl OffsetCommitTopic {
+    /// One offset, without a leader epoch or metadata.
+    pub fn single(
+        name: impl Into<Arc<str>>,
+        topic_id: TopicId,
+        partition: i32,
+        offset: Offset,
+    ) -> Self {
+        Self {
+            name: name.into(),
+            topic_id,
+            partitions: vec![OffsetCommitPartition {
+                partition,
+                offset,
+                leader_epoch: LeaderEpoch::UNKNOWN,
+                metadata: "".into(),
+            }],
+        }
+    }
+}
+
 #[derive(Debug, Clone)]
 pub struct OffsetCommitPartition {
     pub partition: i32,
@@ -540,6 +561,19 @@ impl Request {
 }
 
 impl OffsetCommit {
+    /// A commit from a client that is not a member of the group.
+    pub fn without_member(group: impl Into<Arc<str>>, topics: Vec<OffsetCommitTopic>) -> Self {
+        Self {
+            group_id: group.into(),
+            generation: -1,
+            member_id: "".into(),
+            group_instance_id: None,
+            retention_time_ms: -1,
+            topics,
+            supports_group_id_not_found: true,
+        }
+    }
+
     pub fn all_partitions(&self, error: ErrorCode) -> Vec<OffsetCommitTopicReply> {
         self.topics
             .iter()

@@ -3,6 +3,8 @@
 //!
 //! Commands are already authorized: a command contains only operations that its sender may perform.
 
+mod constructors;
+
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use uuid::Uuid;

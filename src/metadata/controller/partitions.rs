@@ -25,7 +25,7 @@ use crate::topics::is_internal;
 use crate::topics::placement::{PlacementError, Placer};
 use crate::topics::topic_policy::Policy;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// The maximum number of partitions that one request may create, as in Kafka.
 pub const MAX_PARTITIONS_PER_REQUEST: i64 = 10_000;
@@ -293,26 +293,7 @@ pub fn records(
     let partitions = placed.into_iter().zip(numbers);
     partitions
         .map(|((replicas, isr), partition)| {
-            Record::Partition(PartitionRecord {
-                topic_id,
-                partition,
-                leader: isr.first().copied().unwrap_or(NodeId::NONE),
-                replicas,
-                isr,
-                leader_epoch: LeaderEpoch(0),
-                partition_epoch: 0,
-                elr: None,
-                last_known_elr: None,
-                adding_replicas: None,
-                removing_replicas: None,
-                directories: None,
-                recovering: None,
-                throttled: None,
-                emptied: None,
-                volatile: None,
-                reign: None,
-                mirrored: None,
-            })
+            Record::Partition(PartitionRecord::new(topic_id, partition, replicas, isr))
         })
         .collect()
 }

@@ -50,6 +50,31 @@ pub enum Record {
     Link(#[n(0)] LinkRecord),
 }
 
+impl Record {
+    /// Sets one config of a resource.
+    pub fn config(
+        resource_type: ConfigResourceType,
+        name: impl Into<String>,
+        key: impl Into<ConfigText>,
+        value: impl Into<ConfigText>,
+    ) -> Self {
+        Self::Config(ConfigRecord {
+            resource_type,
+            resource_name: name.into(),
+            key: key.into(),
+            value: Some(value.into()),
+        })
+    }
+
+    pub fn topic_config(
+        topic: impl Into<String>,
+        key: impl Into<ConfigText>,
+        value: impl Into<ConfigText>,
+    ) -> Self {
+        Self::config(ConfigResourceType::Topic, topic, key, value)
+    }
+}
+
 /// The first record of a cluster. It holds the cluster id, which is set once.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct ClusterRecord {
@@ -244,6 +269,37 @@ pub struct PartitionRecord {
     /// The partition mirrors another cluster (`links.rs`).
     #[n(17)]
     pub mirrored: Option<bool>,
+}
+
+impl PartitionRecord {
+    /// A new partition, led by its first in-sync replica.
+    pub fn new(
+        topic_id: TopicId,
+        partition: PartitionId,
+        replicas: NodeList,
+        isr: NodeList,
+    ) -> Self {
+        Self {
+            topic_id,
+            partition,
+            leader: isr.first().copied().unwrap_or(NodeId::NONE),
+            replicas,
+            isr,
+            leader_epoch: LeaderEpoch(0),
+            partition_epoch: 0,
+            elr: None,
+            last_known_elr: None,
+            adding_replicas: None,
+            removing_replicas: None,
+            directories: None,
+            recovering: None,
+            throttled: None,
+            emptied: None,
+            volatile: None,
+            reign: None,
+            mirrored: None,
+        }
+    }
 }
 
 /// Fields that are `None` are unchanged, and the partition epoch increases by one. Setting `leader`, even to the same broker, starts a new

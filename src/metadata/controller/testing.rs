@@ -162,15 +162,11 @@ pub fn restarted(image: &mut MetadataImage, id: i32, directories: Vec<DirectoryI
 }
 
 pub fn fence(image: &mut MetadataImage, id: i32) {
-    let command = Command::ChangeBroker(ChangeBroker {
-        id: NodeId(id),
-        epoch: image.broker(NodeId(id)).unwrap().epoch,
-        fenced: Some(true),
-        in_controlled_shutdown: None,
-        offline_directories: None,
-        cordoned_directories: None,
-        gone_with: None,
-    });
+    let command = Command::ChangeBroker(ChangeBroker::set_fenced(
+        NodeId(id),
+        image.broker(NodeId(id)).unwrap().epoch,
+        true,
+    ));
     assert_eq!(run(image, command), Reply::ChangeBroker(Ok(())));
 }
 
@@ -183,24 +179,8 @@ pub fn partition_of(image: &mut MetadataImage, replicas: &[i32], isr: &[i32], le
         id,
     });
     let partition = Record::Partition(PartitionRecord {
-        topic_id: id,
-        partition: PartitionId(0),
-        replicas: list(replicas),
-        isr: list(isr),
         leader: NodeId(leader),
-        leader_epoch: LeaderEpoch(0),
-        partition_epoch: 0,
-        elr: None,
-        last_known_elr: None,
-        adding_replicas: None,
-        removing_replicas: None,
-        directories: None,
-        recovering: None,
-        throttled: None,
-        emptied: None,
-        volatile: None,
-        reign: None,
-        mirrored: None,
+        ..PartitionRecord::new(id, PartitionId(0), list(replicas), list(isr))
     });
     commit(image, &[topic, partition]);
 }
@@ -225,10 +205,7 @@ pub fn topic(name: &str, num_partitions: i32, replication_factor: i16) -> Creata
 
 /// Creates the topics. Panics if one is rejected.
 pub fn make(image: &mut MetadataImage, topics: Vec<CreatableTopic>) -> Vec<CreatedTopic> {
-    let command = Command::CreateTopics(CreateTopics {
-        topics,
-        validate_only: false,
-    });
+    let command = Command::create_topics(topics);
     match run(image, command) {
         Reply::CreateTopics(results) => results.into_iter().map(Result::unwrap).collect(),
         other => panic!("{other:?}"),
@@ -244,14 +221,7 @@ pub fn run_link(image: &mut MetadataImage, command: LinkCommand) {
 pub fn promote_at(image: &mut MetadataImage, end: i64) {
     let (link, topic) = ("old".to_owned(), "t".to_owned());
     let commands = [
-        LinkCommand::Create(Link {
-            name: link.clone(),
-            bootstrap: "old:9092".to_owned(),
-            command_config: None,
-            topics: ".*".to_owned(),
-            returns: None,
-            copies_access: None,
-        }),
+        LinkCommand::Create(Link::new(link.clone(), "old:9092", ".*")),
         LinkCommand::MirrorTopic(MirrorTopic {
             link: link.clone(),
             name: topic.clone(),

@@ -112,6 +112,17 @@ pub fn record(key: TierKey, head: Option<&TierHead>) -> Record {
 }
 
 impl TierHead {
+    /// A head without a segment list.
+    pub fn new(directory: String, revision: u64, start: Offset) -> Self {
+        Self {
+            directory,
+            revision,
+            start,
+            list: None,
+            is_retired: false,
+        }
+    }
+
     /// The last takeover of the bucket that this head has been reconciled with.
     pub fn era(&self) -> u32 {
         (self.revision >> ERA_SHIFT) as u32
@@ -271,13 +282,7 @@ fn apply(
         let TierChange::Begin(start) = *change else {
             return None;
         };
-        return Some(TierHead {
-            directory: directory(),
-            revision: 0,
-            start,
-            list: None,
-            is_retired: false,
-        });
+        return Some(TierHead::new(directory(), 0, start));
     };
     let mut head = current.clone();
     match *change {

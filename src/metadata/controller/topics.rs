@@ -24,7 +24,7 @@ use crate::partitions::{
     self, EvenlyError, MAX_PARTITIONS_PER_REQUEST, ReplicasAndIsr, check_manual_assignment,
     no_active_replica, place_evenly, replay_on_scratch, with_isr,
 };
-use crate::records::{ConfigRecord, ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
+use crate::records::{ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
 use crate::topics::topic_policy::Policy;
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
@@ -206,14 +206,11 @@ pub(crate) fn create_one(
         name: name.to_owned(),
         id,
     }));
-    records.extend(overrides.into_iter().map(|(key, value)| {
-        Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::Topic,
-            resource_name: name.to_owned(),
-            key,
-            value: Some(value),
-        })
-    }));
+    records.extend(
+        overrides
+            .into_iter()
+            .map(|(key, value)| Record::topic_config(name, key, value)),
+    );
     records.extend(partitions::records(id, 0, placed));
     Ok((records, created))
 }

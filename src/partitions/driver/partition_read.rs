@@ -27,6 +27,19 @@ pub struct ReadRequest {
 }
 
 impl ReadRequest {
+    /// Reads at least one batch from the leader, and checks no epochs.
+    pub fn new(offset: Offset, max_bytes: usize, isolation: Isolation) -> Self {
+        Self {
+            offset,
+            max_bytes,
+            min_one_batch: true,
+            isolation,
+            current_leader_epoch: LeaderEpoch::UNKNOWN,
+            last_fetched_epoch: LeaderEpoch::UNKNOWN,
+            any_replica: false,
+        }
+    }
+
     /// Whether the read is for a broker that repairs its log. Such a broker reads from any replica, up to the log end.
     pub(crate) fn is_repair(&self) -> bool {
         self.any_replica && self.isolation == Isolation::LogEnd

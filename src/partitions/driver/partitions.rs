@@ -683,7 +683,7 @@ impl<'a> TopicConfigs<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_controller::records::{ConfigRecord, Record};
+    use dohle_controller::records::Record;
     use dohle_controller::testing::{cluster_of, commit};
 
     #[test]
@@ -691,12 +691,7 @@ mod tests {
         let mut image = cluster_of(&[(1, None)]);
         commit(
             &mut image,
-            &[Record::Config(ConfigRecord {
-                resource_type: ConfigResourceType::Topic,
-                resource_name: "own".to_owned(),
-                key: "retention.ms".into(),
-                value: Some("7".into()),
-            })],
+            &[Record::topic_config("own", "retention.ms", "7")],
         );
         let broker = BrokerConfig::default();
         let configs = TopicConfigs::new(&image, &broker);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Metrics;
-use dohle_controller::command::{CreatableTopic, CreateTopics};
+use dohle_controller::command::CreatableTopic;
 use dohle_controller::{Command, Reply};
 use dohle_coordinator_driver::share_partitions::ShareConnection;
 use dohle_node::Node;
@@ -34,10 +34,7 @@ pub async fn node(config: BrokerConfig) -> Arc<Node> {
 
 /// Creates a topic with one partition and the broker's defaults.
 pub async fn make_topic(node: &Arc<Node>, name: &str) {
-    let made = Command::CreateTopics(CreateTopics {
-        topics: vec![CreatableTopic::with_defaults(name)],
-        validate_only: false,
-    });
+    let made = Command::create_topics(vec![CreatableTopic::with_defaults(name)]);
     let reply = node.submit(made).await.unwrap();
     assert!(
         matches!(&reply, Reply::CreateTopics(made) if made[0].is_ok()),

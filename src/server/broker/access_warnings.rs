@@ -454,22 +454,19 @@ mod tests {
 
     #[test]
     fn acls_without_an_authorizer_are_reported() {
-        use dohle_security::acl::{Acl, PatternType, Permission};
+        use dohle_security::acl::Acl;
         let mut acls = AclSet::default();
         let is_named = |set: &[&str], acls: &AclSet| {
             let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
             acls_without_authorizer(&config::load(None, &set).unwrap(), acls).is_some()
         };
         assert!(!is_named(&[], &acls));
-        acls.insert(Acl {
-            resource: dohle_security::ResourceType::Topic,
-            pattern: PatternType::Literal,
-            name: "t".to_owned(),
-            principal: "User:a".to_owned(),
-            host: "*".to_owned(),
-            operation: dohle_security::Operation::Read,
-            permission: Permission::Deny,
-        });
+        acls.insert(Acl::deny(
+            "User:a",
+            dohle_security::Operation::Read,
+            dohle_security::ResourceType::Topic,
+            "t",
+        ));
         assert!(is_named(&[], &acls) && !is_named(&[STANDARD], &acls));
     }
 

@@ -215,15 +215,7 @@ async fn fence_previous_process(node: &Node) {
         && !broker.fenced
         && (is_another_running || has_other_in_sync(&image, node.id))
     {
-        let command = Command::ChangeBroker(ChangeBroker {
-            id: node.id,
-            epoch: broker.epoch,
-            fenced: Some(true),
-            in_controlled_shutdown: None,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        });
+        let command = Command::ChangeBroker(ChangeBroker::set_fenced(node.id, broker.epoch, true));
         let _ = node.metadata.submit(command).await;
     }
 }

@@ -80,20 +80,14 @@ mod tests {
     use dohle_controller::command::Command;
     use dohle_controller::security_changes::SecurityCommand;
     use dohle_controller::testing::{cluster_of, run};
-    use dohle_security::acl::{Acl, PatternType, Permission};
+    use dohle_security::acl::Acl;
     use dohle_security::{Operation, ResourceType};
 
     #[test]
     fn each_user_of_an_old_name_is_found_once() {
         let mut image = cluster_of(&[]);
-        let acl = |principal: &str, topic: &str| Acl {
-            resource: ResourceType::Topic,
-            pattern: PatternType::Literal,
-            name: topic.into(),
-            principal: principal.into(),
-            host: "*".into(),
-            operation: Operation::Read,
-            permission: Permission::Deny,
+        let acl = |principal: &str, topic: &str| {
+            Acl::deny(principal, Operation::Read, ResourceType::Topic, topic)
         };
         let acls = vec![
             acl("User:CN=a,2.5.4.12=Dr", "t"),

@@ -9,7 +9,7 @@ use dohle_audit_events::Actor;
 use dohle_base::backoff::Backoff;
 use dohle_base::config::declared_topics::{self, DeclaredTopic};
 use dohle_base::error::ErrorCode;
-use dohle_controller::command::{Command, CreateTopics, Reply};
+use dohle_controller::command::{Command, Reply};
 use dohle_controller::declared_topics::{Step, creatable, next_step};
 use dohle_host::task::boxed;
 use dohle_node::Node;
@@ -114,10 +114,7 @@ async fn attempt(node: &Node, topic: &DeclaredTopic) -> Result<(), String> {
 
 /// Also succeeds if another node has created the topic.
 async fn create(node: &Node, topic: &DeclaredTopic) -> Result<(), String> {
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![creatable(topic)],
-        validate_only: false,
-    });
+    let command = Command::create_topics(vec![creatable(topic)]);
     let actor = Actor::config("create.topics");
     let submitted = audit_trail::record(node, actor, "apply-declaration", node.submit(command));
     let reply = tokio::time::timeout(REQUEST_TIMEOUT, submitted).await;

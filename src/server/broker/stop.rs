@@ -46,13 +46,8 @@ impl Broker {
             return;
         }
         let leaving = Command::ChangeBroker(ChangeBroker {
-            id: self.node.id,
-            epoch: broker.epoch,
-            fenced: None,
             in_controlled_shutdown: Some(true),
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
+            ..ChangeBroker::new(self.node.id, broker.epoch)
         });
         let within_ms = config
             .request_timeout_ms

@@ -12,7 +12,7 @@ use dohle_base::config::broker::Origin;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::Command;
-use dohle_controller::command::{CreatableTopic, CreateTopics};
+use dohle_controller::command::CreatableTopic;
 use dohle_coordinator_driver::txn_markers;
 use dohle_group::coordinator::TransactionEnd;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
@@ -28,10 +28,7 @@ async fn node_with_topic() -> Arc<Node> {
         num_partitions: PARTITIONS,
         ..CreatableTopic::with_defaults("t")
     };
-    let create = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
+    let create = Command::create_topics(vec![topic]);
     node.submit(create).await.unwrap();
     node
 }

@@ -4,10 +4,7 @@ use dohle_base::config::{self, BrokerConfig, ConfigOverrides, retention_hold};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_broker::access_errors::first_error;
 use dohle_controller::ConfigResource;
-use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, OpType,
-    Reply,
-};
+use dohle_controller::command::{AlterConfigOp, Command, ConfigEntry, Reply};
 use dohle_controller::links::{LinkCommand, MirrorTopic};
 use dohle_controller::records::ConfigResourceType;
 use dohle_node::Node;
@@ -112,14 +109,9 @@ pub(super) async fn create(node: &Node, found: &KafkaDirs, config: &BrokerConfig
 }
 
 fn set_options(resource: ConfigResource, options: ConfigOverrides) -> Command {
-    let ops = options.into_iter().map(|(name, value)| AlterConfigOp {
-        name,
-        op: OpType::Set,
-        value: Some(value),
-    });
+    let ops = options
+        .into_iter()
+        .map(|(name, value)| AlterConfigOp::set(name, value));
     let ops = ops.collect();
-    Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs { resource, ops }],
-        validate_only: false,
-    })
+    Command::alter_configs(resource, ops)
 }

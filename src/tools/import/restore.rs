@@ -24,7 +24,7 @@ use dohle_base::logging::LogLevels;
 use dohle_base::types::{NodeId, PartitionId, ProducerId, TopicId, Zxid, random_uuid};
 use dohle_controller::command::{Command, ConfigEntry};
 use dohle_controller::links::{LinkCommand, MirrorTopic};
-use dohle_controller::records::{ConfigRecord, ConfigResourceType, ProducerIdsRecord};
+use dohle_controller::records::{ConfigResourceType, ProducerIdsRecord};
 use dohle_controller::{MetadataImage, Record, tiers};
 use dohle_metadata_driver::standalone::RecoveredNode;
 use dohle_tiered::ownership::offline::supersede;
@@ -486,12 +486,11 @@ fn remaining_records(
         let mut heads = progress.tiers.range(keys).peekable();
         // Enable tiered storage, or the leader would delete the tier. The backup of the metadata may predate the tier, and lack this option.
         if heads.peek().is_some() {
-            records.push(Record::Config(ConfigRecord {
-                resource_type: ConfigResourceType::Topic,
-                resource_name: topic.name.clone(),
-                key: "remote.storage.enable".into(),
-                value: Some("true".into()),
-            }));
+            records.push(Record::topic_config(
+                topic.name.clone(),
+                "remote.storage.enable",
+                "true",
+            ));
         }
         records.extend(heads.map(|(key, head)| tiers::record(*key, Some(head))));
     }

@@ -186,13 +186,7 @@ impl Adoption {
         let Some(start) = segments.first().map(|first| first.start) else {
             return Ok(());
         };
-        let head = TierHead {
-            directory,
-            revision: 0,
-            start,
-            list: None,
-            is_retired: false,
-        };
+        let head = TierHead::new(directory, 0, start);
         let root = Root {
             start,
             ..Root::default()

@@ -42,13 +42,7 @@ pub fn orphaned_transactions() -> Result<()> {
     let mut single = Single::on_folder()?;
     let mut driver = single.driver("rdkafka")?;
     spoken::create(&single.broker.address, "t", &[1], &[])?;
-    let record = Outgoing {
-        partition: Some(0),
-        key: None,
-        value: None,
-        headers: Vec::new(),
-        timestamp: None,
-    };
+    let record = Outgoing::without_key(0, None);
     driver.call("txn_open", json!({"producer": "p", "id": "p"}))?;
     driver.call("txn_begin", json!({"producer": "p"}))?;
     driver.call(

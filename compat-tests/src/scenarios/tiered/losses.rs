@@ -445,13 +445,7 @@ pub fn adopted_strays() -> Result<()> {
     wait_for("the local copies are deleted", 1, || {
         Ok(topic.local_segments(&single.broker.data_dir())?.len())
     })?;
-    let record = Outgoing {
-        partition: Some(0),
-        key: None,
-        value: None,
-        headers: Vec::new(),
-        timestamp: None,
-    };
+    let record = Outgoing::without_key(0, None);
     driver.call("txn_open", json!({"producer": "p", "id": "p"}))?;
     driver.call("txn_begin", json!({"producer": "p"}))?;
     driver.call(

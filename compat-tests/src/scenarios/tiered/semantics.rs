@@ -178,13 +178,7 @@ pub fn future_time() -> Result<()> {
 pub fn read_committed() -> Result<()> {
     let single = Single::on_folder()?;
     let (topic, mut driver) = (single.topic("t", &[])?, single.driver("rdkafka")?);
-    let record = Outgoing {
-        partition: Some(0),
-        key: None,
-        value: Some(Blob::from("transactional")),
-        headers: Vec::new(),
-        timestamp: None,
-    };
+    let record = Outgoing::without_key(0, Some(Blob::from("transactional")));
     driver.call("txn_open", json!({"producer": "p", "id": "p"}))?;
     for (first, commit) in [(0, false), (8, true)] {
         driver.call("txn_begin", json!({"producer": "p"}))?;

@@ -28,15 +28,7 @@ pub fn run() -> Result<()> {
             .find(|client| client.name == name)
             .context(name)?;
         let driver = &mut client.new_driver(&paths::unique("zones"), address)?;
-        check_client(
-            &zones,
-            &mut Run {
-                client,
-                driver,
-                address,
-            },
-        )
-        .context(name)?;
+        check_client(&zones, &mut Run::new(client, driver, address)).context(name)?;
     }
     zones.wait_for_empty_store()
 }

@@ -184,15 +184,7 @@ fn some_topic_may_be_written() {
 
 #[test]
 fn filters_pick_entries() {
-    let open = AclFilter {
-        resource: None,
-        pattern: PatternFilter::Any,
-        name: None,
-        principal: None,
-        host: None,
-        operation: None,
-        permission: None,
-    };
+    let open = AclFilter::ANY;
     let by_name = |pattern, name: &str| AclFilter {
         pattern,
         name: Some(name.to_owned()),
@@ -322,10 +314,7 @@ fn looking_up_finds_what_looking_through_does() {
                     resource,
                     pattern,
                     name: name.map(str::to_owned),
-                    principal: None,
-                    host: None,
-                    operation: None,
-                    permission: None,
+                    ..AclFilter::ANY
                 };
                 let expected: Vec<&Acl> = acls.iter().filter(|acl| filter.matches(acl)).collect();
                 assert_eq!(acls.matching(&filter), expected, "{filter:?}");

@@ -7,7 +7,7 @@ use dohle_base::types::TopicId;
 use dohle_controller::command::Command as ControllerCommand;
 use dohle_controller::records::{PartitionChangeRecord, Record};
 use dohle_controller::testing::{cluster_of, commit as commit_metadata, make, run, topic};
-use dohle_group::command::{OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, OffsetFetch};
+use dohle_group::command::{OffsetCommit, OffsetCommitTopic, OffsetFetch};
 use dohle_partition_driver::testing::{ME, TestNode};
 
 fn config() -> BrokerConfig {
@@ -85,24 +85,10 @@ impl Coordinators {
     }
 
     async fn commit(&self, group: &str, topic_id: TopicId, offset: i64) -> ErrorCode {
-        let request = Request::OffsetCommit(OffsetCommit {
-            group_id: group.into(),
-            generation: -1,
-            member_id: "".into(),
-            group_instance_id: None,
-            retention_time_ms: -1,
-            topics: vec![OffsetCommitTopic {
-                name: "t".into(),
-                topic_id,
-                partitions: vec![OffsetCommitPartition {
-                    partition: 0,
-                    offset: Offset(offset),
-                    leader_epoch: LeaderEpoch::UNKNOWN,
-                    metadata: "".into(),
-                }],
-            }],
-            supports_group_id_not_found: true,
-        });
+        let request = Request::OffsetCommit(OffsetCommit::without_member(
+            group,
+            vec![OffsetCommitTopic::single("t", topic_id, 0, Offset(offset))],
+        ));
         match self.call(group, request).await {
             Reply::OffsetCommit(topics) => topics[0].partitions[0].1,
             other => panic!("{other:?}"),

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::fetch::bytes_of;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, Offset, TopicPartition};
+use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{Fetched, each_record};
 use dohle_host::task::spawn_blocking;
 use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
@@ -49,15 +49,7 @@ pub(super) async fn read(
     last: i64,
     max_bytes: usize,
 ) -> Result<Copies, ErrorCode> {
-    let request = ReadRequest {
-        offset: Offset(first),
-        max_bytes: READ_BYTES,
-        min_one_batch: true,
-        isolation: Isolation::ReadUncommitted,
-        current_leader_epoch: LeaderEpoch::UNKNOWN,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
-        any_replica: false,
-    };
+    let request = ReadRequest::new(Offset(first), READ_BYTES, Isolation::ReadUncommitted);
     let log = Arc::clone(partition);
     let read = spawn_blocking(move || log.read(request)).await;
     let slice = match read.unwrap_or(Err(ErrorCode::CorruptMessage)) {

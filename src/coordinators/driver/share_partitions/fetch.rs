@@ -286,15 +286,7 @@ impl Reader<'_> {
     }
 
     fn request(&self, from: i64, max_bytes: usize) -> ReadRequest {
-        ReadRequest {
-            offset: Offset(from),
-            max_bytes,
-            min_one_batch: true,
-            isolation: self.isolation,
-            current_leader_epoch: LeaderEpoch::UNKNOWN,
-            last_fetched_epoch: LeaderEpoch::UNKNOWN,
-            any_replica: false,
-        }
+        ReadRequest::new(Offset(from), max_bytes, self.isolation)
     }
 
     /// The bytes available for delivery, as far as is known without disk I/O.

@@ -8,29 +8,15 @@ use super::harness::{Event, Harness, config};
 use crate::GroupCoordinatorShard;
 use crate::command::*;
 use crate::consumer::{TopicPartitions, Visibility};
-use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_base::types::{Offset, TopicId};
 use dohle_controller::command::Command as ControllerCommand;
 use dohle_controller::testing::{cluster_of, make, run, topic};
 
 fn commit(harness: &mut Harness, name: &str, topic_id: TopicId) {
-    harness.request(Request::OffsetCommit(OffsetCommit {
-        group_id: "g".into(),
-        generation: -1,
-        member_id: "".into(),
-        group_instance_id: None,
-        retention_time_ms: -1,
-        topics: vec![OffsetCommitTopic {
-            name: name.into(),
-            topic_id,
-            partitions: vec![OffsetCommitPartition {
-                partition: 0,
-                offset: Offset(5),
-                leader_epoch: LeaderEpoch::UNKNOWN,
-                metadata: "".into(),
-            }],
-        }],
-        supports_group_id_not_found: true,
-    }));
+    harness.request(Request::OffsetCommit(OffsetCommit::without_member(
+        "g",
+        vec![OffsetCommitTopic::single(name, topic_id, 0, Offset(5))],
+    )));
 }
 
 /// The topics in which the group has offsets, as returned to clients of any version.

@@ -18,7 +18,7 @@ use crate::streams::command::{
 use crate::streams::records::Endpoint;
 use crate::streams::task::{Duty, Role, Task, TaskOffsets};
 use crate::streams::topology::{CopartitionGroup, InternalTopic, Subtopology, Topology};
-use dohle_controller::records::{ConfigRecord, ConfigResourceType, Record};
+use dohle_controller::records::{ConfigResourceType, Record};
 use dohle_controller::testing::commit;
 
 const LETTERS: [(char, Role); 3] = [
@@ -33,12 +33,7 @@ pub(super) fn set_option(harness: &mut Harness, line: &Line) {
 }
 
 pub(super) fn set(harness: &mut Harness, group: &str, name: &str, value: &str) {
-    let record = Record::Config(ConfigRecord {
-        resource_type: ConfigResourceType::Group,
-        resource_name: group.into(),
-        key: name.into(),
-        value: Some(value.into()),
-    });
+    let record = Record::config(ConfigResourceType::Group, group, name, value);
     commit(&mut harness.image, &[record]);
     harness.command(Command::Metadata(Arc::new(harness.image.clone())));
 }

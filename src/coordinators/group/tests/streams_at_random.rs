@@ -12,13 +12,13 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::harness::{Event, Harness, config};
 use super::streams::{set, topology};
-use crate::command::{OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Reply, Request};
+use crate::command::{OffsetCommit, OffsetCommitTopic, Reply, Request};
 use crate::records::Record;
 use crate::streams::command::{StreamsHeartbeat, StreamsReply, StreamsRequest};
 use crate::streams::task::{Duties, Role, Task};
 use crate::streams::{StreamsRecord, check_commit};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_base::types::{Offset, TopicId};
 use dohle_controller::testing::{cluster_of, make, topic};
 
 const PARTITIONS: i32 = 5;
@@ -177,16 +177,12 @@ impl World {
             member_id: id.to_string().into(),
             group_instance_id: None,
             retention_time_ms: -1,
-            topics: vec![OffsetCommitTopic {
+            topics: vec![OffsetCommitTopic::single(
                 name,
-                topic_id: TopicId::ZERO,
-                partitions: vec![OffsetCommitPartition {
-                    partition: task.partition,
-                    offset: Offset(1),
-                    leader_epoch: LeaderEpoch::UNKNOWN,
-                    metadata: "".into(),
-                }],
-            }],
+                TopicId::ZERO,
+                task.partition,
+                Offset(1),
+            )],
             supports_group_id_not_found: true,
         };
         let group = self.harness.hard.streams_group("g").unwrap();

@@ -165,13 +165,8 @@ pub fn encode(all: impl IntoIterator<Item = (DirectoryId, DiskHealth)>) -> Vec<D
 /// The command that replaces a broker's cordoned directories and reports.
 pub fn report(broker: &BrokerRegistration, entries: Vec<DirectoryId>) -> Command {
     Command::ChangeBroker(ChangeBroker {
-        id: broker.id,
-        epoch: broker.epoch,
-        fenced: None,
-        in_controlled_shutdown: None,
-        offline_directories: None,
         cordoned_directories: Some(entries),
-        gone_with: None,
+        ..ChangeBroker::new(broker.id, broker.epoch)
     })
 }
 

@@ -41,13 +41,8 @@ mod tests {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         let [first, second, unknown] = [1, 2, 3].map(|id| RequestTarget::of(&image, NodeId(id)));
         let stops = ChangeBroker {
-            id: NodeId(2),
-            epoch: image.broker(NodeId(2)).unwrap().epoch,
-            fenced: None,
             in_controlled_shutdown: Some(true),
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
+            ..ChangeBroker::new(NodeId(2), image.broker(NodeId(2)).unwrap().epoch)
         };
         run(&mut image, Command::ChangeBroker(stops));
         assert!(!image.is_active(NodeId(2)));

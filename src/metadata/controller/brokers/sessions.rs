@@ -159,13 +159,8 @@ impl Sessions {
         let all_gone: Vec<NodeId> = gone.iter().map(|(broker, _)| broker.id).collect();
         let changes = back.into_iter().chain(gone).map(|(broker, lives)| {
             Command::ChangeBroker(ChangeBroker {
-                id: broker.id,
-                epoch: broker.epoch,
-                fenced: Some(!lives),
-                in_controlled_shutdown: None,
-                offline_directories: None,
-                cordoned_directories: None,
                 gone_with: (!lives && all_gone.len() > 1).then(|| all_gone.clone()),
+                ..ChangeBroker::set_fenced(broker.id, broker.epoch, !lives)
             })
         });
         changes.collect()

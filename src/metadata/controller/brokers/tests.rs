@@ -1,6 +1,6 @@
 use super::*;
-use crate::command::{Command, CreateTopics, ElectLeaders, ElectionType, Reply};
-use crate::records::{ConfigRecord, ConfigResourceType, FeatureLevelRecord};
+use crate::command::{Command, ElectLeaders, ElectionType, Reply};
+use crate::records::FeatureLevelRecord;
 use crate::testing::*;
 use dohle_base::types::PartitionId;
 use uuid::Uuid;
@@ -109,15 +109,11 @@ fn fencing_moves_leaders_and_returning_brings_back_only_the_leaderless() {
     fence(&mut image, 2);
     assert_eq!(state(&image), (-1, vec![], 2));
     let change = |image: &MetadataImage, id: i32, fenced| {
-        Command::ChangeBroker(ChangeBroker {
-            id: NodeId(id),
-            epoch: image.broker(NodeId(id)).unwrap().epoch,
-            fenced: Some(fenced),
-            in_controlled_shutdown: None,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        })
+        Command::ChangeBroker(ChangeBroker::set_fenced(
+            NodeId(id),
+            image.broker(NodeId(id)).unwrap().epoch,
+            fenced,
+        ))
     };
     let unfence = change(&image, 1, false);
     run(&mut image, unfence);
@@ -136,15 +132,7 @@ fn an_old_incarnation_changes_nothing() {
     let mut image = cluster_of(&[(1, None)]);
     let reply = run(
         &mut image,
-        Command::ChangeBroker(ChangeBroker {
-            id: NodeId(1),
-            epoch: Zxid(1),
-            fenced: Some(true),
-            in_controlled_shutdown: None,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        }),
+        Command::ChangeBroker(ChangeBroker::set_fenced(NodeId(1), Zxid(1), true)),
     );
     let Reply::ChangeBroker(Err(error)) = reply else {
         panic!("{reply:?}")
@@ -186,13 +174,8 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
     };
     let fail = |image: &mut MetadataImage, dirs: &[u128]| {
         let command = Command::ChangeBroker(ChangeBroker {
-            id: NodeId(1),
-            epoch: image.broker(NodeId(1)).unwrap().epoch,
-            fenced: None,
-            in_controlled_shutdown: None,
             offline_directories: Some(dirs.iter().map(|n| dir(*n)).collect()),
-            cordoned_directories: None,
-            gone_with: None,
+            ..ChangeBroker::new(NodeId(1), image.broker(NodeId(1)).unwrap().epoch)
         });
         assert_eq!(run(image, command), Reply::ChangeBroker(Ok(())));
         image.broker(NodeId(1)).unwrap().directories.clone()
@@ -207,15 +190,11 @@ fn a_directory_that_fails_takes_the_leaders_in_it_until_a_restart_has_it_again()
     assert_eq!(image.applied(), before, "said twice, it is said once");
     // The broker does not become the leader after it is unfenced, or after a restart without the directory.
     fence(&mut image, 1);
-    let unfence = Command::ChangeBroker(ChangeBroker {
-        id: NodeId(1),
-        epoch: image.broker(NodeId(1)).unwrap().epoch,
-        fenced: Some(false),
-        in_controlled_shutdown: None,
-        offline_directories: None,
-        cordoned_directories: None,
-        gone_with: None,
-    });
+    let unfence = Command::ChangeBroker(ChangeBroker::set_fenced(
+        NodeId(1),
+        image.broker(NodeId(1)).unwrap().epoch,
+        false,
+    ));
     run(&mut image, unfence);
     restarted(&mut image, 1, vec![dir(1001)]);
     assert_eq!(state(&image), (-1, 1));
@@ -232,13 +211,8 @@ fn a_broker_with_an_empty_disk_waits_for_a_replica_with_the_records() {
     let dir = |n: u128| DirectoryId(Uuid::from_u128(n));
     partition_of(&mut image, &[1, 2], &[1, 2], 1);
     // With a minimum ISR of two, the last in-sync replica commits nothing alone, so the other replica has all committed records.
-    let two = ConfigRecord {
-        resource_type: ConfigResourceType::Topic,
-        resource_name: "t".into(),
-        key: "min.insync.replicas".into(),
-        value: Some("2".into()),
-    };
-    commit(&mut image, &[Record::Config(two)]);
+    let two = Record::topic_config("t", "min.insync.replicas", "2");
+    commit(&mut image, &[two]);
     fence(&mut image, 2);
     fence(&mut image, 1);
     let leader = |image: &MetadataImage| image.partition("t", PartitionId(0)).unwrap().leader.0;
@@ -284,13 +258,8 @@ fn a_broker_whose_last_directory_failed_leads_again_when_that_is_back() {
         let mut image = cluster_of(&[(1, None), (2, None)]);
         partition_of(&mut image, &[1, 2], &[1], 1);
         let command = Command::ChangeBroker(ChangeBroker {
-            id: NodeId(1),
-            epoch: image.broker(NodeId(1)).unwrap().epoch,
-            fenced: None,
-            in_controlled_shutdown: None,
             offline_directories: Some(vec![dir(1001)]),
-            cordoned_directories: None,
-            gone_with: None,
+            ..ChangeBroker::new(NodeId(1), image.broker(NodeId(1)).unwrap().epoch)
         });
         assert_eq!(run(&mut image, command), Reply::ChangeBroker(Ok(())));
         fence(&mut image, 1);
@@ -307,13 +276,9 @@ fn a_broker_whose_directories_are_all_cordoned_gets_no_new_replicas() {
     restarted(&mut image, 1, vec![dir(1001), dir(1011)]);
     let change = |image: &MetadataImage, cordoned: &[u128], failed: &[u128]| {
         Command::ChangeBroker(ChangeBroker {
-            id: NodeId(1),
-            epoch: image.broker(NodeId(1)).unwrap().epoch,
-            fenced: None,
-            in_controlled_shutdown: None,
             offline_directories: Some(failed.iter().map(|n| dir(*n)).collect()),
             cordoned_directories: Some(cordoned.iter().map(|n| dir(*n)).collect()),
-            gone_with: None,
+            ..ChangeBroker::new(NodeId(1), image.broker(NodeId(1)).unwrap().epoch)
         })
     };
     let on_one = |image: &mut MetadataImage, name: &str| {
@@ -350,10 +315,7 @@ fn a_broker_whose_directories_are_all_cordoned_gets_no_new_replicas() {
     );
     let state = image.topic("t").unwrap().partition(PartitionId(0)).unwrap();
     assert_ne!(state.leader, NodeId::NONE, "what is there stays");
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic("v", 1, 2)],
-        validate_only: false,
-    });
+    let command = Command::create_topics(vec![topic("v", 1, 2)]);
     let Reply::CreateTopics(refused) = run(&mut image, command.clone()) else {
         panic!()
     };

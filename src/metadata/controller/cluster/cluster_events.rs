@@ -236,13 +236,9 @@ mod tests {
         leaving: Option<bool>,
     ) {
         let command = Command::ChangeBroker(ChangeBroker {
-            id: NodeId(id),
-            epoch: image.broker(NodeId(id)).unwrap().epoch,
             fenced,
             in_controlled_shutdown: leaving,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
+            ..ChangeBroker::new(NodeId(id), image.broker(NodeId(id)).unwrap().epoch)
         });
         assert_eq!(run(image, command), Reply::ChangeBroker(Ok(())));
     }

@@ -56,12 +56,7 @@ pub fn advance_to(image: &MetadataImage, next: ProducerId) -> Option<Record> {
 const FLOOR: &str = "producer.id.floor";
 
 pub(crate) fn floor_record(floor: i64) -> Record {
-    Record::Config(ConfigRecord {
-        resource_type: ConfigResourceType::Broker,
-        resource_name: FLOOR.into(),
-        key: FLOOR.into(),
-        value: Some(floor.to_string().into()),
-    })
+    Record::config(ConfigResourceType::Broker, FLOOR, FLOOR, floor.to_string())
 }
 
 impl MetadataImage {

@@ -184,10 +184,7 @@ mod tests {
                 name: "remote.storage.enable".into(),
                 value: Some(value.into()),
             });
-            Command::CreateTopics(crate::command::CreateTopics {
-                topics: vec![tiered],
-                validate_only: false,
-            })
+            Command::create_topics(vec![tiered])
         };
         assert_eq!(image.too_old_for(&create("true")), None);
         let older = RegisterBroker {
@@ -203,12 +200,7 @@ mod tests {
     #[test]
     fn new_kinds_wait_for_the_last_server_that_is_older() {
         let mut image = cluster_of(&[(1, None), (2, None)]);
-        let create = |factor| {
-            Command::CreateTopics(crate::command::CreateTopics {
-                topics: vec![topic("t", 1, factor)],
-                validate_only: false,
-            })
-        };
+        let create = |factor| Command::create_topics(vec![topic("t", 1, factor)]);
         let rebalance = Command::RebalanceLeaders(1);
         assert_eq!(image.too_old_for(&rebalance), None);
         assert!(image.serves_streams_groups());

@@ -13,8 +13,8 @@ use crate::command::{AlterConfigOp, ApiError, Command, OpType};
 use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
 use crate::records::ConfigResourceType::{Group, Topic};
+use crate::records::Record;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
-use crate::records::{ConfigRecord, Record};
 use crate::recovery::restore::SKIPPED_LEADER_EPOCHS;
 use dohle_base::config::schema_options::WRITABLE;
 use dohle_base::config::topic_defaults::is_unknown_to_kafka;
@@ -249,12 +249,7 @@ pub(crate) fn missing_essentials(image: &MetadataImage, topic: &str) -> Vec<Reco
     for &(key, value) in internal.essential_configs {
         if !configs.contains_key(key) {
             defaults.inherit(key, value);
-            records.push(Record::Config(ConfigRecord {
-                resource_type: Topic,
-                resource_name: topic.to_owned(),
-                key: key.into(),
-                value: Some(value.into()),
-            }));
+            records.push(Record::topic_config(topic, key, value));
         }
     }
     if !records.is_empty() {

@@ -16,13 +16,7 @@ fn incremental(
         op: *op,
         value: value.map(Into::into),
     });
-    let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs {
-            resource: ConfigResource::new(kind, name),
-            ops: ops.collect(),
-        }],
-        validate_only: false,
-    });
+    let command = Command::alter_configs(ConfigResource::new(kind, name), ops.collect());
     outcome(image, command, kind, name)
 }
 

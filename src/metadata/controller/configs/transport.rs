@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use crate::command::{Command, RegisterBroker};
     use crate::configs::schema::OptionsTables;
-    use crate::records::{ConfigRecord, Record};
+    use crate::records::Record;
     use crate::testing::{cluster_of, commit, make, registration, run, topic};
 
     #[test]
@@ -109,13 +109,8 @@ mod tests {
             .is_ok()
         };
         assert!(accepts(&image, "direct") && !accepts(&image, "bucket"));
-        let enabled = ConfigRecord {
-            resource_type: ConfigResourceType::Topic,
-            resource_name: "t".into(),
-            key: TRANSPORT.into(),
-            value: Some("bucket".into()),
-        };
-        commit(&mut image, &[Record::Config(enabled)]);
+        let enabled = Record::topic_config("t", TRANSPORT, "bucket");
+        commit(&mut image, &[enabled]);
         assert!(accepts(&image, "direct") && accepts(&image, "bucket"));
     }
 }

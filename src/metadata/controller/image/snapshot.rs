@@ -119,12 +119,12 @@ impl MetadataImage {
         for (kind, resources) in &self.configs {
             for (name, overrides) in resources {
                 for (key, value) in overrides.iter() {
-                    write(Record::Config(ConfigRecord {
-                        resource_type: *kind,
-                        resource_name: name.to_string(),
-                        key: key.clone(),
-                        value: Some(value.clone()),
-                    }));
+                    write(Record::config(
+                        *kind,
+                        name.to_string(),
+                        key.clone(),
+                        value.clone(),
+                    ));
                 }
             }
         }

@@ -79,6 +79,17 @@ pub enum Returns {
 }
 
 impl Link {
+    pub fn new(name: impl Into<String>, bootstrap: &str, topics: &str) -> Self {
+        Self {
+            name: name.into(),
+            bootstrap: bootstrap.to_owned(),
+            command_config: None,
+            topics: topics.to_owned(),
+            returns: None,
+            copies_access: None,
+        }
+    }
+
     pub fn writes_back(&self) -> bool {
         matches!(self.returns, Some(Returns::Running | Returns::Finishing))
     }

@@ -147,14 +147,7 @@ mod tests {
             replicas: 1,
         }];
         for topics in [".*", "__remote_log_metadata"] {
-            let link = Link {
-                name: "old".to_owned(),
-                bootstrap: "old:9092".to_owned(),
-                command_config: None,
-                topics: topics.to_owned(),
-                returns: None,
-                copies_access: None,
-            };
+            let link = Link::new("old", "old:9092", topics);
             assert_eq!(news(&image, &link, &source), []);
             assert_eq!(absent(&image, &link, &source), Absent::default());
         }
@@ -163,14 +156,7 @@ mod tests {
     #[test]
     fn a_change_at_the_source_is_requested_once() {
         let mut image = cluster_of(&[(1, None)]);
-        let link = Link {
-            name: "old".to_owned(),
-            bootstrap: "old:9092".to_owned(),
-            command_config: None,
-            topics: "orders.*|own".to_owned(),
-            returns: None,
-            copies_access: None,
-        };
+        let link = Link::new("old", "old:9092", "orders.*|own");
         run(&mut image, Command::Link(LinkCommand::Create(link.clone())));
         make(&mut image, vec![topic("own", 1, 1)]);
         let has = |name: &str, id: u128, partitions: usize| SourceTopic {

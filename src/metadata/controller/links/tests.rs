@@ -1,7 +1,7 @@
 use uuid::Uuid;
 
 use super::*;
-use crate::command::{AllocateProducerIds, Command, CreatePartitions, Reply};
+use crate::command::{AllocateProducerIds, Command, Reply};
 use crate::testing::{cluster_of, make, run, topic};
 use dohle_base::types::Offset;
 use dohle_security::acl::{Acl, AclCodes};
@@ -9,12 +9,8 @@ use dohle_security::quota::Limit;
 
 fn link(name: &str, topics: &str) -> LinkCommand {
     LinkCommand::Create(Link {
-        name: name.to_owned(),
-        bootstrap: "old:9092".to_owned(),
-        command_config: None,
-        topics: topics.to_owned(),
-        returns: None,
         copies_access: Some(true),
+        ..Link::new(name, "old:9092", topics)
     })
 }
 
@@ -190,15 +186,8 @@ fn a_link_is_made_once_and_of_what_can_be_read() {
 #[test]
 fn a_mirror_topic_rejects_new_partitions_and_is_recreated_after_deletion() {
     let mut image = linked(&[0]);
-    let add = CreatePartitions {
-        topics: vec![CreatePartitionsTopic {
-            name: "orders".to_owned(),
-            count: 2,
-            assignments: None,
-        }],
-        validate_only: false,
-    };
-    let Reply::CreatePartitions(refused) = run(&mut image, Command::CreatePartitions(add)) else {
+    let add = Command::create_partitions("orders", 2);
+    let Reply::CreatePartitions(refused) = run(&mut image, add) else {
         panic!("another reply");
     };
     assert_eq!(

@@ -115,19 +115,14 @@ fn ending_term(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{AlterReassignments, Reassignment};
     use crate::testing::{cluster_of, decided, partition_of};
 
     fn reassign(replicas: &[i32]) -> Command {
-        Command::AlterReassignments(AlterReassignments {
-            partitions: vec![Reassignment {
-                topic: "t".to_owned(),
-                partition: PartitionId(0),
-                replicas: Some(replicas.iter().copied().map(NodeId).collect()),
-            }],
-            allow_replication_factor_change: true,
-            throttled: None,
-        })
+        Command::reassign(
+            "t",
+            PartitionId(0),
+            Some(replicas.iter().copied().map(NodeId).collect()),
+        )
     }
 
     #[test]

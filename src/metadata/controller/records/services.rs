@@ -19,9 +19,7 @@ use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
 use super::{ConfigRecord, ConfigResourceType, Record};
-use crate::command::{
-    AlterConfigOp, AlterResourceConfigs, ApiError, Command, IncrementalAlterConfigs, OpType,
-};
+use crate::command::{AlterConfigOp, ApiError, Command};
 use crate::partitions::quorum::{AlterQuorum, QuorumSet};
 use crate::tiers::ownership::{Ownership, OwnershipCommand};
 use crate::tiers::{self, TierCommand, TierHead};
@@ -168,18 +166,11 @@ fn config_record(record_type: &str, resource_name: String, value: Option<ConfigT
 
 /// Wraps a command that changes a record of the type `R`.
 pub(crate) fn command_for<R: ServiceRecord>(key: &R::Key, command: &impl Encode<()>) -> Command {
-    let set = AlterConfigOp {
-        name: R::NAME.into(),
-        op: OpType::Set,
-        value: Some(encode(command)),
-    };
-    Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs {
-            resource: ConfigResource::new(CARRIER, resource_name::<R>(key)),
-            ops: vec![set],
-        }],
-        validate_only: false,
-    })
+    let set = AlterConfigOp::set(R::NAME, encode(command));
+    Command::alter_configs(
+        ConfigResource::new(CARRIER, resource_name::<R>(key)),
+        vec![set],
+    )
 }
 
 impl TierCommand {

@@ -102,12 +102,7 @@ fn every_kind() -> Vec<Record> {
         }),
         Record::PartitionChange(change),
         Record::RemoveTopic(RemoveTopicRecord { topic_id }),
-        Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::Group,
-            resource_name: "g".into(),
-            key: "k".into(),
-            value: Some("v".into()),
-        }),
+        Record::config(ConfigResourceType::Group, "g", "k", "v"),
         Record::ProducerIds(ProducerIdsRecord {
             broker: NodeId(1),
             broker_epoch: Zxid(5),

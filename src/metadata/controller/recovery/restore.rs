@@ -11,7 +11,7 @@ use crate::deleted_records::DeletedRecords;
 use crate::image::MetadataImage;
 use crate::partitions::proxies::StaticRanges;
 use crate::records::services::ServiceRecord;
-use crate::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
+use crate::records::{ConfigResourceType, PartitionChangeRecord, Record};
 use crate::table_owner::TableOwner;
 use crate::tiers::ownership::ClaimedWarehouse;
 use crate::tiers::{TierHead, TierKey};
@@ -50,12 +50,12 @@ pub fn skip_tiered_epochs(image: &MetadataImage, key: TierKey, head: &TierHead) 
 
 /// Suspends retention until `dohle retention resume`.
 pub fn hold_retention() -> Record {
-    Record::Config(ConfigRecord {
-        resource_type: ConfigResourceType::Broker,
-        resource_name: String::new(),
-        key: retention_hold::OPTION.into(),
-        value: Some("true".into()),
-    })
+    Record::config(
+        ConfigResourceType::Broker,
+        String::new(),
+        retention_hold::OPTION,
+        "true",
+    )
 }
 
 /// Whether a record describes the current processes, disks, placement or retention hold. A cluster that is restored from the bucket has its own.
@@ -84,7 +84,7 @@ impl MetadataImage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, CreateTopics, ReplaceConfigs, ReplaceResourceConfigs};
+    use crate::command::{Command, ReplaceConfigs, ReplaceResourceConfigs};
     use crate::image::delta::{ConfigResource, MetadataDelta};
     use crate::testing::{cluster_of, commit, run, topic};
     use dohle_base::types::{PartitionId, Zxid};
@@ -115,11 +115,8 @@ mod tests {
         use crate::tiers::{ListSummary, ObjectId, TierChange, TierCommand};
         use dohle_base::types::{Offset, TimestampMs};
         let mut image = cluster_of(&[(1, None)]);
-        let create = CreateTopics {
-            topics: vec![topic("t", 1, 1)],
-            validate_only: false,
-        };
-        run(&mut image, Command::CreateTopics(create));
+        let create = Command::create_topics(vec![topic("t", 1, 1)]);
+        run(&mut image, create);
         let key = (image.topic("t").unwrap().id, PartitionId(0));
         let list = Some(ListSummary {
             id: ObjectId {
@@ -160,11 +157,8 @@ mod tests {
     #[test]
     fn leader_epochs_rise_and_leaders_stay() {
         let mut image = cluster_of(&[(1, None), (2, None)]);
-        let create = CreateTopics {
-            topics: vec![topic("t", 2, 2)],
-            validate_only: false,
-        };
-        run(&mut image, Command::CreateTopics(create));
+        let create = Command::create_topics(vec![topic("t", 2, 2)]);
+        run(&mut image, create);
         let before = image.clone();
         let (zxid, records) = (Zxid(image.applied().0 + 1), skip_leader_epochs(&image, 7));
         image

@@ -275,24 +275,14 @@ fn sole_replica(
     leader_epoch: LeaderEpoch,
 ) -> Record {
     Record::Partition(PartitionRecord {
-        topic_id,
-        partition,
-        replicas: NodeList::from([node.0]),
-        isr: NodeList::from([node.0]),
         leader: node,
         leader_epoch,
-        partition_epoch: 0,
-        elr: None,
-        last_known_elr: None,
-        adding_replicas: None,
-        removing_replicas: None,
-        directories: None,
-        recovering: None,
-        throttled: None,
-        emptied: None,
-        reign: None,
-        volatile: None,
-        mirrored: None,
+        ..PartitionRecord::new(
+            topic_id,
+            partition,
+            NodeList::from([node.0]),
+            NodeList::from([node.0]),
+        )
     })
 }
 

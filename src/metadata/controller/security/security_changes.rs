@@ -209,7 +209,6 @@ mod tests {
     use crate::command::{Command, Reply};
     use crate::image::MetadataImage;
     use crate::testing::{cluster_of, run};
-    use dohle_security::acl::{PatternFilter, PatternType, Permission};
     use dohle_security::{Operation, ResourceType};
 
     fn change(image: &mut MetadataImage, command: SecurityCommand) -> SecurityReply {
@@ -220,15 +219,7 @@ mod tests {
     }
 
     fn acl(topic: &str, principal: &str) -> Acl {
-        Acl {
-            resource: ResourceType::Topic,
-            pattern: PatternType::Literal,
-            name: topic.into(),
-            principal: principal.into(),
-            host: "*".into(),
-            operation: Operation::Read,
-            permission: Permission::Allow,
-        }
+        Acl::allow(principal, Operation::Read, ResourceType::Topic, topic)
     }
 
     #[test]
@@ -251,13 +242,8 @@ mod tests {
         let decoded = MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
         assert_eq!(decoded, image);
         let filter = AclFilter {
-            resource: None,
-            pattern: PatternFilter::Any,
             name: Some("a".into()),
-            principal: None,
-            host: None,
-            operation: None,
-            permission: None,
+            ..AclFilter::ANY
         };
         let results = change(
             &mut image,

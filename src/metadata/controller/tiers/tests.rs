@@ -120,12 +120,7 @@ fn an_object_id_is_parsed_from_its_text() {
 #[test]
 fn a_tier_is_not_retired_while_tiered_storage_is_enabled() {
     let mut cluster = Cluster::new();
-    let enable = Record::Config(crate::records::ConfigRecord {
-        resource_type: ConfigResourceType::Topic,
-        resource_name: "t".to_owned(),
-        key: "remote.storage.enable".into(),
-        value: Some("true".into()),
-    });
+    let enable = Record::topic_config("t", "remote.storage.enable", "true");
     crate::testing::commit(&mut cluster.image, &[enable]);
     assert_eq!(
         cluster.send(TierChange::Retire),

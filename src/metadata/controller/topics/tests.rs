@@ -4,10 +4,7 @@ use crate::testing::*;
 use dohle_base::types::{NodeId, PartitionId};
 
 fn try_create(image: &MetadataImage, topic: CreatableTopic) -> String {
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic],
-        validate_only: false,
-    });
+    let command = Command::create_topics(vec![topic]);
     match run(&mut image.clone(), command) {
         Reply::CreateTopics(results) => match &results[0] {
             Ok(created) => format!("{} x{}", created.num_partitions, created.replication_factor),
@@ -171,10 +168,11 @@ fn a_cluster_without_an_active_broker_takes_no_topic() {
 #[test]
 fn a_refused_topic_does_not_stop_the_others() {
     let mut image = cluster_of(&[(1, None)]);
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic("a.b", 1, 1), topic("a_b", 1, 1), topic("c", 2, 1)],
-        validate_only: false,
-    });
+    let command = Command::create_topics(vec![
+        topic("a.b", 1, 1),
+        topic("a_b", 1, 1),
+        topic("c", 2, 1),
+    ]);
     let Reply::CreateTopics(results) = run(&mut image, command) else {
         panic!()
     };

@@ -487,13 +487,7 @@ mod tests {
 
     #[test]
     fn a_tiered_topic_is_not_adopted_as_compacted() {
-        let head = TierHead {
-            directory: "d/".to_owned(),
-            revision: 1,
-            start: dohle_base::types::Offset(0),
-            list: None,
-            is_retired: false,
-        };
+        let head = TierHead::new("d/".to_owned(), 1, dohle_base::types::Offset(0));
         let mut draft = Draft::default();
         draft.add([tiers::record((ID, PartitionId(0)), Some(&head))]);
         let report = adopt_into(&mut draft, "t", compacted()).unwrap();

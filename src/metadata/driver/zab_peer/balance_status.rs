@@ -13,10 +13,7 @@ use dohle_controller::balance::coordinators::without_spare;
 use dohle_controller::balance::drain_blockers::{DrainBlockers, staying};
 use dohle_controller::balance::steps;
 use dohle_controller::brokers::capacity::is_admin_only;
-use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, ApiError, Command, IncrementalAlterConfigs, MarkBrokers,
-    OpType, Reply,
-};
+use dohle_controller::command::{AlterConfigOp, ApiError, Command, MarkBrokers, OpType, Reply};
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::placement::BrokerWeights;
@@ -151,13 +148,10 @@ fn switch(paused: bool, by_file: bool) -> AlterConfigOp {
 
 /// Pauses or resumes automatic rebalancing on all brokers, until it is changed again.
 pub async fn pause(metadata: &MetadataHandle, paused: bool, by_file: bool) -> Result<(), ApiError> {
-    let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs {
-            resource: ConfigResource::new(ConfigResourceType::Broker, ""),
-            ops: vec![switch(paused, by_file)],
-        }],
-        validate_only: false,
-    });
+    let command = Command::alter_configs(
+        ConfigResource::new(ConfigResourceType::Broker, ""),
+        vec![switch(paused, by_file)],
+    );
     match metadata.submit(command).await? {
         Reply::AlterConfigs(results) => results.into_iter().collect(),
         _ => Err(ErrorCode::UnknownServerError.into()),
@@ -211,7 +205,7 @@ async fn mark(metadata: &MetadataHandle, command: MarkBrokers) -> Result<(), Api
 mod tests {
     use super::*;
     use dohle_controller::command::{AlterReassignments, Reassignment};
-    use dohle_controller::records::{ConfigRecord, Record};
+    use dohle_controller::records::Record;
     use dohle_controller::testing::{cluster_of, commit, make, run, topic};
 
     #[test]
@@ -242,12 +236,7 @@ mod tests {
         let paused = |image: &MetadataImage, by_file| shown(image, Some(NodeId(1)), by_file).paused;
         assert!(!paused(&image, true) && paused(&image, false));
         let set = |name: &str, value: &str| {
-            Record::Config(ConfigRecord {
-                resource_type: ConfigResourceType::Broker,
-                resource_name: name.into(),
-                key: ENABLE.into(),
-                value: Some(value.into()),
-            })
+            Record::config(ConfigResourceType::Broker, name, ENABLE, value)
         };
         commit(&mut image, &[set("", "false"), set("2", "true")]);
         assert!(paused(&image, true));

@@ -6,7 +6,7 @@ use super::*;
 use dohle_base::disk::storage::{DirEntry, File, Lock, OpenMode, RealStorage, Space};
 use dohle_base::types::PartitionId;
 use dohle_controller::TopicDelta;
-use dohle_controller::command::{CreateTopics, CreatedTopic};
+use dohle_controller::command::CreatedTopic;
 use dohle_controller::testing::{TwoKeys, registration, topic};
 
 fn options(dir: &Path, storage: Arc<dyn Storage>) -> ZabPeerOptions {
@@ -54,10 +54,7 @@ async fn register(handle: &MetadataHandle) {
 }
 
 fn create_command(name: &str, partitions: i32) -> Command {
-    Command::CreateTopics(CreateTopics {
-        topics: vec![topic(name, partitions, 1)],
-        validate_only: false,
-    })
+    Command::create_topics(vec![topic(name, partitions, 1)])
 }
 
 async fn create(handle: &MetadataHandle, name: &str, partitions: i32) -> CreatedTopic {
@@ -270,10 +267,7 @@ async fn excess_requests_wait_and_oversized_requests_are_refused() {
     };
     let handle = open_with(options).await;
     register(&handle).await;
-    let many = Command::CreateTopics(CreateTopics {
-        topics: (0..400).map(|n| topic(&format!("t{n}"), 1, 1)).collect(),
-        validate_only: false,
-    });
+    let many = Command::create_topics((0..400).map(|n| topic(&format!("t{n}"), 1, 1)).collect());
     assert!(matches!(
         handle.submit(many).await,
         Err(SubmitError::TooLarge)

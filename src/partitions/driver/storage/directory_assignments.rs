@@ -49,13 +49,9 @@ impl DirectoryAssignments {
     pub(crate) fn take_dir_changes(&self, id: NodeId, epoch: Zxid) -> Option<ChangeBroker> {
         let (failed, cordoned) = (self.take_failed(), self.cordoned.lock().take());
         (!failed.is_empty() || cordoned.is_some()).then_some(ChangeBroker {
-            id,
-            epoch,
-            fenced: None,
-            in_controlled_shutdown: None,
             offline_directories: Some(failed),
             cordoned_directories: cordoned,
-            gone_with: None,
+            ..ChangeBroker::new(id, epoch)
         })
     }
 

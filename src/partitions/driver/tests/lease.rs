@@ -31,13 +31,9 @@ fn without_a_lease_a_leader_gives_no_possibly_stale_response() {
         partition.on_metadata(&state, ME, &changes);
         let read = |offset, isolation| {
             partition.read(ReadRequest {
-                offset: Offset(offset),
-                max_bytes: 100,
-                min_one_batch: true,
-                isolation,
                 current_leader_epoch: EPOCH,
-                last_fetched_epoch: LeaderEpoch::UNKNOWN,
                 any_replica: true,
+                ..ReadRequest::new(Offset(offset), 100, isolation)
             })
         };
         let row = format!("{isr:?} {until:?}");

@@ -140,11 +140,7 @@ mod tests {
     fn a_logger_is_named_with_dots_or_with_colons() {
         let levels = LogLevels::detached("info").unwrap();
         for (name, level) in [("dohle.net", "DEBUG"), ("dohle::net", "WARN")] {
-            let op = AlterConfigOp {
-                name: name.into(),
-                op: OpType::Set,
-                value: Some(level.into()),
-            };
+            let op = AlterConfigOp::set(name, level);
             assert_eq!(check(&levels, &op), Ok(()));
             apply(&levels, &op);
             let listed = with_dotted_names(&levels);

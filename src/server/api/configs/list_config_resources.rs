@@ -90,7 +90,7 @@ fn list(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dohle_controller::records::{ConfigRecord, Record};
+    use dohle_controller::records::Record;
     use dohle_controller::testing::{cluster_of, commit, make, topic};
 
     #[test]
@@ -112,12 +112,7 @@ mod tests {
             (ConfigResourceType::ClientMetrics, "m"),
             (ConfigResourceType::Broker, ""),
         ] {
-            let record = Record::Config(ConfigRecord {
-                resource_type: kind,
-                resource_name: name.into(),
-                key: "k".into(),
-                value: Some("v".into()),
-            });
+            let record = Record::config(kind, name, "k", "v");
             commit(&mut image, &[record]);
         }
         let listed = list(&image, "PLAINTEXT", &ConfigResourceType::ALL);

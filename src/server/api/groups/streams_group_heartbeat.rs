@@ -13,7 +13,7 @@ use crate::RequestContext;
 use crate::cluster::describe_quorum::METADATA_TOPIC;
 use crate::submit::{log_topic_change, submit_with_quota};
 use dohle_base::error::ErrorCode;
-use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, CreateTopics, Reply};
+use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, Reply};
 use dohle_controller::topics::{is_internal, validate_name};
 use dohle_group::consumer::Refusal;
 use dohle_group::streams::command::{
@@ -312,10 +312,7 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
         }
         topics.push(creatable(topic));
     }
-    let command = Command::CreateTopics(CreateTopics {
-        topics,
-        validate_only: false,
-    });
+    let command = Command::create_topics(topics);
     let (Ok(Reply::CreateTopics(results)), _) =
         submit_with_quota(ctx, command, CREATE_TIMEOUT_MS, 0).await
     else {

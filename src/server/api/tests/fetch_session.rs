@@ -23,7 +23,7 @@ use dohle_controller::{Command, PartitionState};
 use dohle_partition_driver::partition::Partition;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
-use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::acl::Acl;
 use dohle_security::{Operation, ResourceType};
 
 const VERSION: i16 = 11;
@@ -168,15 +168,7 @@ async fn a_new_log_start_and_a_closed_log_are_reported() {
 #[tokio::test]
 async fn a_revoked_permission_is_reported() {
     let (mut consumer, _) = Consumer::idle().await;
-    let denial = Acl {
-        resource: ResourceType::Topic,
-        pattern: PatternType::Literal,
-        name: "a".into(),
-        principal: "User:*".into(),
-        host: "*".into(),
-        operation: Operation::Read,
-        permission: Permission::Deny,
-    };
+    let denial = Acl::deny("User:*", Operation::Read, ResourceType::Topic, "a");
     let command = Command::Security(SecurityCommand::CreateAcls(vec![denial]));
     consumer.ctx.node.submit(command).await.unwrap();
     assert_eq!(

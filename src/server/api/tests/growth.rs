@@ -23,7 +23,7 @@ use crate::transactions::{add_partitions_to_txn, write_txn_markers};
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicId};
 use dohle_controller::Command;
-use dohle_controller::command::{CreatableTopic, CreateTopics};
+use dohle_controller::command::CreatableTopic;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_controller::testing::{cluster_of, run};
 use dohle_group::GroupCoordinatorState;
@@ -38,7 +38,7 @@ use dohle_protocol::messages::write_txn_markers_request::{
     WritableTxnMarker, WritableTxnMarkerTopic,
 };
 use dohle_protocol::messages::{OffsetCommitRequest, WriteTxnMarkersRequest};
-use dohle_security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
+use dohle_security::acl::{Acl, AclFilter, PatternFilter};
 use dohle_security::{Operation, ResourceType};
 
 const MANY: i32 = 50_000;
@@ -184,23 +184,19 @@ async fn a_fetch_session_forgets_many_partitions() {
 
 #[tokio::test]
 async fn many_acls_are_deleted_by_their_names() {
-    let acl = |number| Acl {
-        resource: ResourceType::Topic,
-        pattern: PatternType::Literal,
-        name: name(number).to_string(),
-        principal: "User:a".to_owned(),
-        host: "*".to_owned(),
-        operation: Operation::Read,
-        permission: Permission::Allow,
+    let acl = |number| {
+        Acl::allow(
+            "User:a",
+            Operation::Read,
+            ResourceType::Topic,
+            name(number).to_string(),
+        )
     };
     let filter = |acl: &Acl| AclFilter {
         resource: Some(acl.resource),
         pattern: PatternFilter::Literal,
         name: Some(acl.name.clone()),
-        principal: None,
-        host: None,
-        operation: None,
-        permission: None,
+        ..AclFilter::ANY
     };
     let acls: Vec<Acl> = (0..MANY / 4).map(acl).collect();
     let delete = SecurityCommand::DeleteAcls(acls.iter().skip(1).map(filter).collect());
@@ -257,14 +253,8 @@ async fn all_topics_are_described_page_by_page() {
     const TOPICS: i32 = 5_000;
     let ctx = context(&node(BrokerConfig::default()).await, 0);
     let topics = (0..TOPICS).map(|number| CreatableTopic::with_defaults(name(number).as_str()));
-    let create = CreateTopics {
-        topics: topics.collect(),
-        validate_only: false,
-    };
-    ctx.node
-        .submit(Command::CreateTopics(create))
-        .await
-        .unwrap();
+    let create = Command::create_topics(topics.collect());
+    ctx.node.submit(create).await.unwrap();
     let mut cursor = None;
     let pages = async {
         for number in 0..TOPICS {

@@ -17,7 +17,7 @@ use dohle_controller::security_changes::SecurityCommand;
 use dohle_explain::diagnostics::{Question, TAG};
 use dohle_node::Node;
 use dohle_protocol::messages::{self as m, GroupId, StrBytes, TopicName};
-use dohle_security::acl::{Acl, PatternType, Permission};
+use dohle_security::acl::{Acl, Permission};
 use dohle_security::{Operation, Principal, ResourceType};
 
 fn text(text: &'static str) -> StrBytes {
@@ -208,13 +208,8 @@ async fn each_request_needs_the_same_acls_as_in_kafka() {
     let node = node(dohle_base::config::load(None, &set.map(str::to_owned)).unwrap()).await;
     make_topic(&node, "t").await;
     let acl = |user: &str, resource, operation, permission| Acl {
-        resource,
-        pattern: PatternType::Literal,
-        name: "*".to_owned(),
-        principal: format!("User:{user}"),
-        host: "*".to_owned(),
-        operation,
         permission,
+        ..Acl::allow(format!("User:{user}"), operation, resource, "*")
     };
     let table: [(RequestKind, &[(ResourceType, Operation)]); 10] = [
         (RequestKind::Heartbeat, &[(Group, Read), (Topic, Describe)]),

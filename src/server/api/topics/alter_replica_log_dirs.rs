@@ -88,7 +88,7 @@ mod tests {
     use super::*;
     use crate::testing::{check_encodes, context, node};
     use dohle_base::config::BrokerConfig;
-    use dohle_controller::command::{Command, CreateTopics, Reply};
+    use dohle_controller::command::{Command, Reply};
     use dohle_controller::testing::topic;
 
     fn move_request(dirs: &[(&str, &str, &[i32])]) -> AlterReplicaLogDirsRequest {
@@ -106,10 +106,7 @@ mod tests {
     #[tokio::test]
     async fn each_partition_is_answered_by_itself() {
         let node = node(BrokerConfig::default()).await;
-        let command = Command::CreateTopics(CreateTopics {
-            topics: vec![topic("t", 1, 1)],
-            validate_only: false,
-        });
+        let command = Command::create_topics(vec![topic("t", 1, 1)]);
         let Ok(Reply::CreateTopics(created)) = node.submit(command).await else {
             panic!("no topic");
         };

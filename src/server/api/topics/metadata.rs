@@ -25,7 +25,7 @@ use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::{self, Owner};
 use dohle_base::types::{NodeId, PartitionId, TopicId};
-use dohle_controller::command::{Command, CreatableTopic, CreateTopics, Reply};
+use dohle_controller::command::{Command, CreatableTopic, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topics::{is_internal, validate_name};
@@ -348,10 +348,7 @@ async fn create_missing(ctx: &RequestContext, names: &BTreeSet<String>, allowed:
         .iter()
         .map(|name| ctx.node.creatable_topic(name))
         .collect::<Vec<CreatableTopic>>();
-    let command = Command::CreateTopics(CreateTopics {
-        topics,
-        validate_only: false,
-    });
+    let command = Command::create_topics(topics);
     let created = ctx
         .node
         .submit_soon(with_quota_charge(ctx, command, true))

@@ -356,7 +356,7 @@ mod tests {
     use dohle_base::config::{BrokerConfig, Origin};
     use dohle_base::error::ErrorCode;
     use dohle_base::types::{LeaderEpoch, Offset, TopicId};
-    use dohle_controller::command::{Command, CreateTopics};
+    use dohle_controller::command::Command;
     use dohle_controller::topics::CONSUMER_OFFSETS;
     use dohle_group::command::{OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Request};
 
@@ -367,19 +367,14 @@ mod tests {
             leader_epoch: LeaderEpoch::UNKNOWN,
             metadata: "".into(),
         };
-        Request::OffsetCommit(OffsetCommit {
-            group_id: "readers".into(),
-            generation: -1,
-            member_id: "".into(),
-            group_instance_id: None,
-            retention_time_ms: -1,
-            topics: vec![OffsetCommitTopic {
+        Request::OffsetCommit(OffsetCommit::without_member(
+            "readers",
+            vec![OffsetCommitTopic {
                 name: "t".into(),
                 topic_id: TopicId::ZERO,
                 partitions: vec![partition],
             }],
-            supports_group_id_not_found: true,
-        })
+        ))
     }
 
     #[tokio::test]
@@ -395,12 +390,7 @@ mod tests {
             }
             let node = node(config).await;
             let topics = vec![node.creatable_topic(CONSUMER_OFFSETS)];
-            node.submit(Command::CreateTopics(CreateTopics {
-                topics,
-                validate_only: false,
-            }))
-            .await
-            .unwrap();
+            node.submit(Command::create_topics(topics)).await.unwrap();
             while node.groups.list(Default::default()).await
                 == Err(ErrorCode::CoordinatorLoadInProgress)
             {

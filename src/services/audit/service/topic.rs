@@ -13,9 +13,7 @@ use crate::backlog::{Backlog, RETRY_INTERVAL, WRITE_INTERVAL};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::{self, Layout};
 use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId};
-use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, IncrementalAlterConfigs, OpType,
-};
+use dohle_controller::command::AlterConfigOp;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{Command, ConfigResource, Reply};
 use dohle_node::Node;
@@ -212,21 +210,14 @@ async fn configure(node: &Node) -> bool {
     let mut ops = Vec::new();
     for (name, value) in layout(node).configs {
         if current.get(name).is_none_or(|set| set.as_str() != value) {
-            ops.push(AlterConfigOp {
-                name: name.into(),
-                op: OpType::Set,
-                value: Some(value.into()),
-            });
+            ops.push(AlterConfigOp::set(name, value));
         }
     }
     if ops.is_empty() {
         return true;
     }
     let resource = ConfigResource::new(ConfigResourceType::Topic, AUDIT_TOPIC);
-    let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs { resource, ops }],
-        validate_only: false,
-    });
+    let command = Command::alter_configs(resource, ops);
     let reply = node.submit_soon(command).await;
     matches!(reply, Ok(Reply::AlterConfigs(results)) if results.iter().all(Result::is_ok))
 }

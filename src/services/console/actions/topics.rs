@@ -10,9 +10,7 @@ use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
 use super::topic_options;
 use dohle_client::{Refusal, To};
-use dohle_controller::command::{
-    Command, ConfigEntry, CreatableTopic, CreatePartitions, CreatePartitionsTopic, CreateTopics,
-};
+use dohle_controller::command::{Command, ConfigEntry, CreatableTopic};
 use dohle_controller::topic_image::TopicImage;
 use dohle_pages::components::{preview_or_error, warning};
 use dohle_pages::fields::{VERSION, version_of};
@@ -116,15 +114,12 @@ pub(super) async fn prepare_create(form: Form<'_>) -> Result<Change, PageError> 
     for result in &response.topics {
         check_code(name, result.error_code, result.error_message.as_deref())?;
     }
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![CreatableTopic {
-            num_partitions,
-            replication_factor,
-            configs,
-            ..CreatableTopic::with_defaults(name)
-        }],
-        validate_only: false,
-    });
+    let command = Command::create_topics(vec![CreatableTopic {
+        num_partitions,
+        replication_factor,
+        configs,
+        ..CreatableTopic::with_defaults(name)
+    }]);
     let effect = Effect::Partitions(Box::new(command));
     Ok(Change { effect, details })
 }
@@ -174,14 +169,7 @@ pub(super) async fn prepare_partitions(form: Form<'_>) -> Result<Change, PageErr
     for result in &response.results {
         check_code(name, result.error_code, result.error_message.as_deref())?;
     }
-    let command = Command::CreatePartitions(CreatePartitions {
-        topics: vec![CreatePartitionsTopic {
-            name: name.to_owned(),
-            count,
-            assignments: None,
-        }],
-        validate_only: false,
-    });
+    let command = Command::create_partitions(name, count);
     Ok(Change {
         effect: Effect::Partitions(Box::new(command)),
         details: format!("partitions={count}"),

@@ -115,9 +115,7 @@ fn filters(text: &str, is_topic: bool) -> Vec<AclFilter> {
             pattern: PatternFilter::Match,
             name: name.map(str::to_owned),
             principal: principal.map(str::to_owned),
-            host: None,
-            operation: None,
-            permission: None,
+            ..AclFilter::ANY
         };
     let all_users = filter(None, None, Some("User:*"));
     let (resource, name) = match text.split_once('/') {

@@ -235,13 +235,8 @@ fn try_read(partition: &Partition, from: Position) -> Result<Option<Read>> {
         return Ok(Some(Read::End));
     }
     let outcome = partition.read(ReadRequest {
-        offset,
-        max_bytes: READ_BYTES,
-        min_one_batch: true,
-        isolation: Isolation::ReadCommitted,
         current_leader_epoch: view.leader_epoch,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
-        any_replica: false,
+        ..ReadRequest::new(offset, READ_BYTES, Isolation::ReadCommitted)
     });
     let outcome = outcome.map_err(|code| failed(index, code))?;
     let batches = match outcome.slice {

@@ -97,7 +97,7 @@ mod tests {
     use dohle_base::config::topic_policy::EffectiveConfigs;
     use dohle_base::config::{BrokerConfig, declared_topics, describe, load, topic};
     use dohle_base::types::NodeId;
-    use dohle_controller::command::{Command, ConfigEntry, CreateTopics, RegisterBroker};
+    use dohle_controller::command::{Command, ConfigEntry, RegisterBroker};
     use dohle_controller::links::options::{Fate, fate};
     use dohle_controller::testing::{self, cluster_of, registration, run};
 
@@ -181,10 +181,7 @@ mod tests {
             name: "iceberg.mode".into(),
             value: Some("append".into()),
         });
-        let create = Command::CreateTopics(CreateTopics {
-            topics: vec![new],
-            validate_only: false,
-        });
+        let create = Command::create_topics(vec![new]);
         assert_eq!(image.too_old_for(&create), None);
         let older = RegisterBroker {
             reads: Some(9),

@@ -107,12 +107,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (file, store) = (dir.path().join("old.properties"), dir.path().join("ca.pem"));
         let link = Link {
-            name: "old".to_owned(),
-            bootstrap: "a:1".to_owned(),
             command_config: Some(file.display().to_string()),
-            topics: ".*".to_owned(),
-            returns: None,
-            copies_access: None,
+            ..Link::new("old", "a:1", ".*")
         };
         let write = |protocol: &str, ca: &str| {
             let location = store.display();
@@ -134,12 +130,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("old.properties");
         let link = |bootstrap: &str| Link {
-            name: "old".to_owned(),
-            bootstrap: bootstrap.to_owned(),
             command_config: Some(file.display().to_string()),
-            topics: ".*".to_owned(),
-            returns: None,
-            copies_access: None,
+            ..Link::new("old", bootstrap, ".*")
         };
         assert!(
             connect(&link("a:1"))

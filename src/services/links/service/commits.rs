@@ -113,13 +113,8 @@ async fn write_request(
         return vec![ErrorCode::UnknownTopicOrPartition; commits.len()];
     }
     let request = Request::OffsetCommit(OffsetCommit {
-        group_id: Arc::clone(group),
-        generation: -1,
-        member_id: "".into(),
-        group_instance_id: None,
-        retention_time_ms: -1,
-        topics,
         supports_group_id_not_found: false,
+        ..OffsetCommit::without_member(Arc::clone(group), topics)
     });
     let Reply::OffsetCommit(topics) = node.groups.request(group, request).await else {
         return vec![ErrorCode::CoordinatorNotAvailable; commits.len()];

@@ -21,7 +21,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{LeaderEpoch, TopicPartition};
 use dohle_client::{Client, ClientError, ListedGroup};
-use dohle_controller::command::{Command, CreateTopics};
+use dohle_controller::command::Command;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
 use dohle_controller::topics::CONSUMER_OFFSETS;
@@ -371,10 +371,7 @@ impl Groups {
         if !is_coordinator(image, self.node.id) {
             return Vec::new();
         }
-        let create = Command::CreateTopics(CreateTopics {
-            topics: vec![self.node.creatable_topic(CONSUMER_OFFSETS)],
-            validate_only: false,
-        });
+        let create = Command::create_topics(vec![self.node.creatable_topic(CONSUMER_OFFSETS)]);
         let failed = self.node.submit(create).await.err().into_iter();
         let note = |error| Note::Fails(format!("cannot create {CONSUMER_OFFSETS}: {error}"));
         failed.map(note).collect()

@@ -429,14 +429,7 @@ mod tests {
     #[test]
     fn a_healthy_task_does_not_hide_a_failing_one() {
         let links = LinkState::default();
-        let link = Link {
-            name: "old".to_owned(),
-            bootstrap: "old:9092".to_owned(),
-            command_config: None,
-            topics: ".*".to_owned(),
-            returns: None,
-            copies_access: None,
-        };
+        let link = Link::new("old", "old:9092", ".*");
         links.fail(&link, Part::Returning, &"refused");
         links.set_notes(&link, Part::Copying, Vec::new());
         assert_eq!(links.error_of("old").as_deref(), Some("refused"));

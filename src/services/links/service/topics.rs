@@ -17,8 +17,7 @@ use dohle_client::configs::{BROKER, TOPIC};
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_controller::ConfigResource;
 use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, OpType,
-    Reply,
+    AlterConfigOp, AlterResourceConfigs, Command, ConfigEntry, IncrementalAlterConfigs, Reply,
 };
 use dohle_controller::configs::defaults::{TopicDefaults, discard};
 use dohle_controller::links::options::{Fate, fate, is_no_choice};
@@ -97,11 +96,7 @@ impl Options {
             let is_local = is_of_brokers || key.starts_with("remote.");
             if here.get(key).map(|value| value.as_str()) != value.as_deref() && !is_local {
                 ops.push(match value {
-                    Some(value) => AlterConfigOp {
-                        name: key.as_str().into(),
-                        op: OpType::Set,
-                        value: Some(value.as_str().into()),
-                    },
+                    Some(value) => AlterConfigOp::set(key.as_str(), value.as_str()),
                     None => discard(key),
                 });
             }
@@ -383,6 +378,7 @@ async fn default_retention_ms(client: &Client) -> Result<Option<i64>, ClientErro
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dohle_controller::command::OpType;
 
     #[test]
     fn a_topic_has_the_options_of_its_source_and_no_record_goes_earlier() {

@@ -74,15 +74,11 @@ pub(crate) async fn read(
 fn read_batches(partition: &Partition, offset: Offset) -> Result<Bytes, Error> {
     let failed =
         |cause: String| unavailable(format!("cannot read {TOPIC} at offset {offset} ({cause})"));
-    let outcome = partition.read(ReadRequest {
+    let outcome = partition.read(ReadRequest::new(
         offset,
-        max_bytes: CHUNK_BYTES,
-        min_one_batch: true,
-        isolation: Isolation::ReadUncommitted,
-        current_leader_epoch: LeaderEpoch::UNKNOWN,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
-        any_replica: false,
-    });
+        CHUNK_BYTES,
+        Isolation::ReadUncommitted,
+    ));
     let Some(slice) = outcome.map_err(|code| failed(code.to_string()))?.slice else {
         return Ok(Bytes::new());
     };

@@ -9,9 +9,7 @@ use crate::{Registry, TOPIC, unavailable};
 use dohle_base::config::schema_options::{SchemasTopicOptions, WRITABLE};
 use dohle_base::config::topic;
 use dohle_base::internal_topics::SCHEMAS_TOPIC;
-use dohle_controller::command::{
-    AlterConfigOp, AlterResourceConfigs, IncrementalAlterConfigs, OpType,
-};
+use dohle_controller::command::AlterConfigOp;
 use dohle_controller::configs::defaults;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::{Command, ConfigResource, MetadataImage, Reply};
@@ -126,11 +124,9 @@ async fn set_writable(node: &Node, writable: bool) -> Result<(), Error> {
     }
     let mut values = vec![(WRITABLE, "true")];
     values.extend((!has_chosen_policy(&node.metadata())).then_some((POLICY, "compact")));
-    let ops = values.iter().map(|&(name, value)| AlterConfigOp {
-        name: name.into(),
-        op: OpType::Set,
-        value: Some(value.into()),
-    });
+    let ops = values
+        .iter()
+        .map(|&(name, value)| AlterConfigOp::set(name, value));
     let ops = ops.collect();
     alter(node, ops).await?;
     let keys: Vec<&str> = values.iter().map(|(name, _)| *name).collect();
@@ -143,10 +139,7 @@ async fn set_writable(node: &Node, writable: bool) -> Result<(), Error> {
 
 async fn alter(node: &Node, ops: Vec<AlterConfigOp>) -> Result<(), Error> {
     let resource = ConfigResource::new(ConfigResourceType::Topic, TOPIC);
-    let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs { resource, ops }],
-        validate_only: false,
-    });
+    let command = Command::alter_configs(resource, ops);
     match node.submit_while_led(command).await.map_err(unavailable)? {
         Reply::AlterConfigs(results) => results
             .into_iter()

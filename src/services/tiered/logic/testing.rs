@@ -66,13 +66,7 @@ impl TestStore {
     pub(crate) fn new() -> Self {
         Self {
             objects: RefCell::default(),
-            head: RefCell::new(TierHead {
-                directory: DIRECTORY.to_owned(),
-                revision: 0,
-                start: Offset(0),
-                list: None,
-                is_retired: false,
-            }),
+            head: RefCell::new(TierHead::new(DIRECTORY.to_owned(), 0, Offset(0))),
             released: Cell::default(),
             refuses_commits: Cell::default(),
             damages: Cell::default(),

@@ -503,13 +503,7 @@ mod tests {
             Bucket::open_url(&format!("file://{}", dir.path().display()), &config).unwrap();
         let store = Store::new(bucket, Arc::new(ArcSwap::from_pointee(config)));
         let reader = Reader::new(Arc::new(store), Vec::new(), Handle::current());
-        let head = TierHead {
-            directory: "t/".to_owned(),
-            revision: 0,
-            start: Offset::ZERO,
-            list: None,
-            is_retired: false,
-        };
+        let head = TierHead::new("t/".to_owned(), 0, Offset::ZERO);
         let range = RemoteRange {
             key: (TopicId::ZERO, PartitionId(0)),
             head: Arc::new(head),

@@ -94,15 +94,7 @@ pub(crate) async fn commit(
 impl Uploader {
     /// Blocks on the disk, normally without holding the partition's lock. The log verifies what it reads from the disk.
     pub(crate) fn read_local(&self, offset: Offset) -> Result<Option<FetchedSlice>, TierError> {
-        let request = ReadRequest {
-            offset,
-            max_bytes: READ_BYTES,
-            min_one_batch: true,
-            isolation: Isolation::LogEnd,
-            current_leader_epoch: LeaderEpoch::UNKNOWN,
-            last_fetched_epoch: LeaderEpoch::UNKNOWN,
-            any_replica: false,
-        };
+        let request = ReadRequest::new(offset, READ_BYTES, Isolation::LogEnd);
         let (mut reads, mut misses) = (Reads::Cached, 0);
         loop {
             match self.partition.read_as(reads, request) {

@@ -12,7 +12,6 @@ use dohle_controller::brokers::capacity::limit_replicas;
 use dohle_controller::command::{
     AlterReassignments, Command, MarkBrokers, Reassignment, RegisterBroker,
 };
-use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::testing::{commit, fence, make, registration, topic};
 
 fn cluster(brokers: usize, replicas: i16) -> World {
@@ -54,12 +53,11 @@ fn move_manually(world: &mut World, keys: &[PartitionKey], from: i32, to: i32) {
 fn start_throttled_moves(world: &mut World, keys: &[PartitionKey]) {
     let keys = &keys[..5];
     let list = keys.iter().map(|key| format!("{}:2", key.1));
-    let throttle = Record::Config(ConfigRecord {
-        resource_type: ConfigResourceType::Topic,
-        resource_name: "t0".to_owned(),
-        key: "leader.replication.throttled.replicas".into(),
-        value: Some(Vec::from_iter(list).join(",").into()),
-    });
+    let throttle = Record::topic_config(
+        "t0",
+        "leader.replication.throttled.replicas",
+        Vec::from_iter(list).join(","),
+    );
     commit(&mut world.image, &[throttle]);
     world.stalled.extend(keys);
     world.change(keys, |load| load.traffic = 60.0 * MIB);

@@ -7,7 +7,7 @@ use crate::runner::count;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, TimestampMs, TopicId};
-use dohle_controller::command::{self, CreatePartitions, CreatePartitionsTopic};
+use dohle_controller::command::{self};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{make, run, topic};
 use dohle_coordinator_driver::coordinator::ShardMachine;
@@ -146,16 +146,9 @@ impl Coordinators {
     }
 
     pub(super) fn add_partition(&mut self) {
-        let command = CreatePartitions {
-            topics: vec![CreatePartitionsTopic {
-                name: TOPIC.into(),
-                count: self.topic().partitions + 1,
-                assignments: None,
-            }],
-            validate_only: false,
-        };
+        let command = command::Command::create_partitions(TOPIC, self.topic().partitions + 1);
         let image = Arc::make_mut(&mut self.image);
-        run(image, command::Command::CreatePartitions(command));
+        run(image, command);
         self.publish_topics();
     }
 

@@ -12,7 +12,7 @@ use crate::replication::cluster::{self, Cluster};
 use crate::replication::mutation::Mutation as ClusterMutation;
 use crate::runner::check_script;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, Offset, TopicId};
+use dohle_base::types::{Offset, TopicId};
 use dohle_controller::testing::{cluster_of, make, topic};
 use dohle_group::command::*;
 
@@ -61,24 +61,15 @@ impl Scene {
     fn commits(&mut self, node: usize, offset: i64) {
         let topic_id = self.topic();
         self.history.commits(&"g".into(), (topic_id, 0), offset);
-        let request = Request::OffsetCommit(OffsetCommit {
-            group_id: "g".into(),
-            generation: -1,
-            member_id: "".into(),
-            group_instance_id: None,
-            retention_time_ms: -1,
-            topics: vec![OffsetCommitTopic {
-                name: TOPIC.into(),
+        let request = Request::OffsetCommit(OffsetCommit::without_member(
+            "g",
+            vec![OffsetCommitTopic::single(
+                TOPIC,
                 topic_id,
-                partitions: vec![OffsetCommitPartition {
-                    partition: 0,
-                    offset: Offset(offset),
-                    leader_epoch: LeaderEpoch::UNKNOWN,
-                    metadata: "".into(),
-                }],
-            }],
-            supports_group_id_not_found: true,
-        });
+                0,
+                Offset(offset),
+            )],
+        ));
         assert_eq!(self.call(node, request), None);
     }
 

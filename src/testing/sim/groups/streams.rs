@@ -21,11 +21,9 @@ use crate::replication::cluster::Cluster;
 use crate::replication::mutation::Mutation as ClusterMutation;
 use crate::runner::{Simulation, count, soak_and_replay};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_base::types::{NodeId, Offset};
 use dohle_controller::testing::{cluster_of, make, topic};
-use dohle_group::command::{
-    OffsetCommit, OffsetCommitPartition, OffsetCommitTopic, Reply, Request,
-};
+use dohle_group::command::{OffsetCommit, OffsetCommitTopic, Reply, Request};
 use dohle_group::streams::command::{StreamsHeartbeat, StreamsReply, StreamsRequest};
 use dohle_group::streams::task::{Role, Task};
 use dohle_group::streams::topology::{CopartitionGroup, InternalTopic, Subtopology, Topology};
@@ -211,16 +209,12 @@ impl World {
             member_id: thread.id.to_string().into(),
             group_instance_id: None,
             retention_time_ms: -1,
-            topics: vec![OffsetCommitTopic {
-                name: TOPIC.into(),
-                topic_id: self.coordinators.topic().id,
-                partitions: vec![OffsetCommitPartition {
-                    partition,
-                    offset: Offset(1),
-                    leader_epoch: LeaderEpoch::UNKNOWN,
-                    metadata: "".into(),
-                }],
-            }],
+            topics: vec![OffsetCommitTopic::single(
+                TOPIC,
+                self.coordinators.topic().id,
+                partition,
+                Offset(1),
+            )],
             supports_group_id_not_found: true,
         })
     }

@@ -138,14 +138,7 @@ impl World {
     }
 
     fn create_link(&mut self) -> Result<(), String> {
-        self.submit(LinkCommand::Create(Link {
-            name: LINK.to_owned(),
-            bootstrap: "old:9092".to_owned(),
-            command_config: None,
-            topics: ".*".to_owned(),
-            returns: None,
-            copies_access: None,
-        }))?;
+        self.submit(LinkCommand::Create(Link::new(LINK, "old:9092", ".*")))?;
         self.history.count("link created");
         self.history.requested.clear();
         Ok(())

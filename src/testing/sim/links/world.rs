@@ -239,15 +239,11 @@ impl World {
                 }
             }
         }
-        let change = ChangeBroker {
+        let change = ChangeBroker::set_fenced(
             id,
-            epoch: self.image.broker(id).unwrap().epoch,
-            fenced: Some(restarted.is_none()),
-            in_controlled_shutdown: None,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        };
+            self.image.broker(id).unwrap().epoch,
+            restarted.is_none(),
+        );
         let reply = testing::run(&mut self.image, Command::ChangeBroker(change));
         assert_eq!(reply, Reply::ChangeBroker(Ok(())));
         self.log_event(format!("fenced: {:?}", self.fenced));

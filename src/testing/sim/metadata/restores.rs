@@ -18,7 +18,7 @@ use crate::server::DIR;
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{Storage, write_atomically};
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, Zxid};
-use dohle_controller::command::{AllocateProducerIds, ChangeBroker, CreateTopics};
+use dohle_controller::command::{AllocateProducerIds, ChangeBroker};
 use dohle_controller::testing::{registration, topic};
 use dohle_controller::{Command, MetadataImage, producer_ids, restore};
 use dohle_zab::standalone::stand_alone;
@@ -146,20 +146,15 @@ impl RestoreWorld {
         let command = match image.broker(BROKER) {
             None if !is_formatted => format_cluster(Some(1)),
             None => Command::RegisterBroker(registration(BROKER.0, None)),
-            Some(_) if image.topic(TOPIC).is_none() => Command::CreateTopics(CreateTopics {
-                topics: vec![topic(TOPIC, 1, 1)],
-                validate_only: false,
-            }),
+            Some(_) if image.topic(TOPIC).is_none() => {
+                Command::create_topics(vec![topic(TOPIC, 1, 1)])
+            }
             Some(_) if allocates => return self.allocate(leader, epoch),
-            Some(broker) => Command::ChangeBroker(ChangeBroker {
-                id: BROKER,
-                epoch: broker.epoch,
-                fenced: Some(!broker.fenced),
-                in_controlled_shutdown: None,
-                offline_directories: None,
-                cordoned_directories: None,
-                gone_with: None,
-            }),
+            Some(broker) => Command::ChangeBroker(ChangeBroker::set_fenced(
+                BROKER,
+                broker.epoch,
+                !broker.fenced,
+            )),
         };
         self.metadata.submit(leader, &command)
     }

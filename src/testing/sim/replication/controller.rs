@@ -11,15 +11,14 @@ use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_broker::stop::has_other_in_sync;
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::{
-    AlterConfigOp, AlterPartition, AlterReassignments, AlterResourceConfigs, AssignReplicasToDirs,
-    ChangeBroker, Command, ConfigEntry, CreatableTopic, CreateTopics, IncrementalAlterConfigs,
-    OpType, Reassignment, RegisterBroker, ReplicaAssignment, Reply,
+    AlterConfigOp, AlterPartition, AssignReplicasToDirs, ChangeBroker, Command, ConfigEntry,
+    CreatableTopic, RegisterBroker, ReplicaAssignment, Reply,
 };
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::quorum::mutation::QuorumMutation;
 use dohle_controller::quorum::{AlterQuorum, QuorumSet};
 use dohle_controller::records::services::ServiceRecord;
-use dohle_controller::records::{ConfigRecord, ConfigResourceType, PartitionChangeRecord, Record};
+use dohle_controller::records::{ConfigResourceType, PartitionChangeRecord, Record};
 use dohle_controller::testing::{commit, decided, registration};
 use dohle_partition_driver::isr_sender::in_command;
 
@@ -164,15 +163,7 @@ impl Cluster {
 
     fn request_reassignment(&mut self, wanted: Option<Vec<NodeId>>) {
         self.log_event(format_args!("wanted on {wanted:?}"));
-        let command = Command::AlterReassignments(AlterReassignments {
-            partitions: vec![Reassignment {
-                topic: TOPIC.to_owned(),
-                partition: PartitionId(0),
-                replicas: wanted,
-            }],
-            allow_replication_factor_change: true,
-            throttled: None,
-        });
+        let command = Command::reassign(TOPIC, PartitionId(0), wanted);
         count("reassignments", 1);
         let any_node = self.chance.below(self.nodes.len() as u64) as usize;
         self.call_controller(any_node, command);
@@ -208,17 +199,10 @@ impl Cluster {
             return;
         }
         self.log_event(format_args!("{name} is to be {value}"));
-        let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-            resources: vec![AlterResourceConfigs {
-                resource: ConfigResource::new(ConfigResourceType::Topic, TOPIC),
-                ops: vec![AlterConfigOp {
-                    name: name.into(),
-                    op: OpType::Set,
-                    value: Some(value.into()),
-                }],
-            }],
-            validate_only: false,
-        });
+        let command = Command::alter_configs(
+            ConfigResource::new(ConfigResourceType::Topic, TOPIC),
+            vec![AlterConfigOp::set(name, value)],
+        );
         let any_node = self.chance.below(self.nodes.len() as u64) as usize;
         // The controller rejects options that contradict `quorum.acks`.
         if let Some(reply) = self.call_controller(any_node, command)
@@ -261,10 +245,7 @@ impl Cluster {
         };
         count("recreated topics", 1);
         let any_node = self.chance.below(self.nodes.len() as u64) as usize;
-        let command = Command::CreateTopics(CreateTopics {
-            topics: vec![topic],
-            validate_only: false,
-        });
+        let command = Command::create_topics(vec![topic]);
         self.call_controller(any_node, command);
     }
 
@@ -311,15 +292,7 @@ impl Cluster {
         {
             return;
         }
-        let command = Command::ChangeBroker(ChangeBroker {
-            id,
-            epoch: broker.epoch,
-            fenced: Some(fenced),
-            in_controlled_shutdown: None,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        });
+        let command = Command::ChangeBroker(ChangeBroker::set_fenced(id, broker.epoch, fenced));
         if let Some(reply) = self.call_controller(at, command) {
             assert_eq!(reply, Reply::ChangeBroker(Ok(())));
         }
@@ -333,13 +306,8 @@ impl Cluster {
             return;
         }
         let command = Command::ChangeBroker(ChangeBroker {
-            id,
-            epoch: self.image.broker(id).unwrap().epoch,
-            fenced: None,
             in_controlled_shutdown: Some(true),
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
+            ..ChangeBroker::new(id, self.image.broker(id).unwrap().epoch)
         });
         self.call_controller(node - 1, command);
     }
@@ -375,10 +343,5 @@ pub(super) fn options(durable: bool) -> [(&'static str, &'static str); 4] {
 }
 
 pub(super) fn topic_option(key: &str, value: &str) -> Record {
-    Record::Config(ConfigRecord {
-        resource_type: ConfigResourceType::Topic,
-        resource_name: TOPIC.to_owned(),
-        key: key.into(),
-        value: Some(value.into()),
-    })
+    Record::topic_config(TOPIC, key, value)
 }

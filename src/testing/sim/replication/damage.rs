@@ -22,7 +22,7 @@ use super::world::World;
 use crate::chance::Chance;
 use crate::disk::CrashOutcome;
 use crate::runner::count;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TopicId};
+use dohle_base::types::{NodeId, Offset, TopicId};
 use dohle_log::CheckpointKind;
 use dohle_log::integrity::{ReplicaAnswer, ReplicaSource};
 use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
@@ -99,13 +99,8 @@ impl ReplicaSource for Replicas<'_> {
             .as_ref()
             .filter(|theirs| Some(theirs.topic_id) == topic && !self.cluster.is_paused(at));
         let request = ReadRequest {
-            offset,
-            max_bytes: 600,
-            min_one_batch: true,
-            isolation: Isolation::LogEnd,
-            current_leader_epoch: LeaderEpoch::UNKNOWN,
-            last_fetched_epoch: LeaderEpoch::UNKNOWN,
             any_replica: true,
+            ..ReadRequest::new(offset, 600, Isolation::LogEnd)
         };
         let Some(Ok(read)) = partition.map(|partition| partition.read(request)) else {
             return ReplicaAnswer::Unreachable;

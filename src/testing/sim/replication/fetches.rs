@@ -246,13 +246,9 @@ impl SimNode {
         let is_compared = names_epochs && mutation.compares_epochs();
         let unless = |named: bool, epoch| if named { epoch } else { LeaderEpoch::UNKNOWN };
         let read = partition.read(ReadRequest {
-            offset: position.offset,
-            max_bytes: 400,
-            min_one_batch: true,
-            isolation: Isolation::LogEnd,
             current_leader_epoch: unless(names_epochs, position.leader_epoch),
             last_fetched_epoch: unless(is_compared, position.last_fetched_epoch),
-            any_replica: false,
+            ..ReadRequest::new(position.offset, 400, Isolation::LogEnd)
         });
         let read = match read {
             Ok(read) => read,

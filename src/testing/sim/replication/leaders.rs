@@ -121,15 +121,7 @@ impl World {
         let brokers = self.image.brokers().count() as i32;
         let id = NodeId(self.chance.between(1, brokers as u64) as i32);
         let broker = self.image.broker(id).unwrap();
-        let change = ChangeBroker {
-            id,
-            epoch: broker.epoch,
-            fenced: Some(!broker.fenced),
-            in_controlled_shutdown: None,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        };
+        let change = ChangeBroker::set_fenced(id, broker.epoch, !broker.fenced);
         match self.chance.below(40) {
             0..=2 => self.decide(Command::ChangeBroker(change)),
             3..=30 if broker.fenced => self.decide(Command::ChangeBroker(change)),

@@ -17,7 +17,7 @@ use crate::disk::new_disk;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{AppendOrigin, NodeId, Offset, PartitionId, TimestampMs};
-use dohle_controller::command::{AlterPartition, ChangeBroker, Command, CreateTopics};
+use dohle_controller::command::{AlterPartition, ChangeBroker, Command};
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::testing::{CLUSTER_ID, cluster_of, commit, decided, topic};
 use dohle_controller::{MetadataDelta, MetadataImage, PartitionState};
@@ -190,10 +190,7 @@ impl World {
     }
 
     fn create(&mut self, name: &str, partitions: i32) -> Vec<FollowedPartition> {
-        self.submit(&Command::CreateTopics(CreateTopics {
-            topics: vec![topic(name, partitions, 3)],
-            validate_only: false,
-        }));
+        self.submit(&Command::create_topics(vec![topic(name, partitions, 3)]));
         let id = self.image.topic_id(name).unwrap();
         (0..partitions)
             .map(|index| (id, PartitionId(index)))
@@ -201,15 +198,11 @@ impl World {
     }
 
     fn set_fenced(&mut self, id: NodeId, fenced: bool) {
-        self.submit(&Command::ChangeBroker(ChangeBroker {
+        self.submit(&Command::ChangeBroker(ChangeBroker::set_fenced(
             id,
-            epoch: self.image.broker(id).unwrap().epoch,
-            fenced: Some(fenced),
-            in_controlled_shutdown: None,
-            offline_directories: None,
-            cordoned_directories: None,
-            gone_with: None,
-        }));
+            self.image.broker(id).unwrap().epoch,
+            fenced,
+        )));
     }
 
     fn state(&self, (topic, index): FollowedPartition) -> PartitionState {

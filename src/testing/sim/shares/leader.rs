@@ -279,15 +279,11 @@ impl Leader {
 
 /// Reads a few committed batches, starting at `from`.
 fn batches(partition: &Partition, from: i64) -> Vec<ReadBatch> {
-    let read = partition.read(ReadRequest {
-        offset: Offset(from),
-        max_bytes: 400,
-        min_one_batch: true,
-        isolation: Isolation::ReadUncommitted,
-        current_leader_epoch: LeaderEpoch::UNKNOWN,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
-        any_replica: false,
-    });
+    let read = partition.read(ReadRequest::new(
+        Offset(from),
+        400,
+        Isolation::ReadUncommitted,
+    ));
     let Some(slice) = read.ok().and_then(|read| read.slice) else {
         return Vec::new();
     };

@@ -23,13 +23,8 @@ const EPOCH: ProducerEpoch = ProducerEpoch(0);
 
 pub(super) fn request(offset: Offset, isolation: Isolation) -> ReadRequest {
     ReadRequest {
-        offset,
-        max_bytes: 500,
-        min_one_batch: true,
-        isolation,
-        current_leader_epoch: LeaderEpoch::UNKNOWN,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
         any_replica: isolation != Isolation::LogEnd,
+        ..ReadRequest::new(offset, 500, isolation)
     }
 }
 

@@ -120,19 +120,14 @@ fn commit(group: &str, partitions: i32, offset: i64) -> Request {
         leader_epoch: LeaderEpoch::UNKNOWN,
         metadata: "".into(),
     });
-    Request::OffsetCommit(OffsetCommit {
-        group_id: group.into(),
-        generation: -1,
-        member_id: "".into(),
-        group_instance_id: None,
-        retention_time_ms: -1,
-        topics: vec![OffsetCommitTopic {
+    Request::OffsetCommit(OffsetCommit::without_member(
+        group,
+        vec![OffsetCommitTopic {
             name: "topic".into(),
             topic_id: TopicId::ZERO,
             partitions: partitions.collect(),
         }],
-        supports_group_id_not_found: true,
-    })
+    ))
 }
 
 fn commit_error(reply: Reply) -> ErrorCode {

@@ -9,22 +9,15 @@ use crate::testing::{cluster_of, decided, make, run, topic};
 use dohle_base::types::{LeaderEpoch, PartitionId, TopicId};
 
 fn create(topics: Vec<CreatableTopic>) -> Command {
-    Command::CreateTopics(CreateTopics {
-        topics,
-        validate_only: false,
-    })
+    Command::create_topics(topics)
 }
 
 fn reassign(replicas: &[i32]) -> Command {
-    Command::AlterReassignments(AlterReassignments {
-        partitions: vec![Reassignment {
-            topic: "a".into(),
-            partition: PartitionId(0),
-            replicas: Some(replicas.iter().copied().map(NodeId).collect()),
-        }],
-        allow_replication_factor_change: true,
-        throttled: None,
-    })
+    Command::reassign(
+        "a",
+        PartitionId(0),
+        Some(replicas.iter().copied().map(NodeId).collect()),
+    )
 }
 
 fn is_refused(image: &MetadataImage, command: &Command) -> bool {

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::command::{AlterPartition, InSyncReplica, PartitionIsr, Reply};
-use crate::records::{ConfigRecord, ConfigResourceType};
 use crate::testing::{cluster_of, commit, fence, lies_in, partition_of, restarted, run};
 use dohle_base::error::ErrorCode;
 
@@ -26,13 +25,8 @@ const fn timed(speed: Speed, level: u8) -> DiskHealth {
 fn cluster(isr: &[i32]) -> MetadataImage {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
     partition_of(&mut image, &[1, 2, 3], isr, 1);
-    let minimum = ConfigRecord {
-        resource_type: ConfigResourceType::Topic,
-        resource_name: "t".into(),
-        key: "min.insync.replicas".into(),
-        value: Some("2".into()),
-    };
-    commit(&mut image, &[Record::Config(minimum)]);
+    let minimum = Record::topic_config("t", "min.insync.replicas", "2");
+    commit(&mut image, &[minimum]);
     image
 }
 

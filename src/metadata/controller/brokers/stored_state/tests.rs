@@ -1,8 +1,8 @@
 //! Fills the kinds of state in every order, on brokers of equal and different sizes.
 
 use super::*;
-use crate::command::{Command, CreateTopics};
-use crate::records::{ConfigRecord, ConfigResourceType, Record};
+use crate::command::Command;
+use crate::records::{ConfigResourceType, Record};
 use crate::testing::{cluster_of, commit, make, run, topic};
 use dohle_base::config::BrokerConfig;
 
@@ -54,21 +54,18 @@ impl Cluster {
 
     fn add_topic(&mut self) -> bool {
         let count = self.0.topic_count();
-        let create = CreateTopics {
-            topics: vec![topic(&format!("t{count}"), 30, 3)],
-            validate_only: false,
-        };
-        run(&mut self.0, Command::CreateTopics(create));
+        let create = Command::create_topics(vec![topic(&format!("t{count}"), 30, 3)]);
+        run(&mut self.0, create);
         self.0.topic_count() > count
     }
 
     fn add_config(&mut self) -> bool {
-        let records = [Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::Group,
-            resource_name: self.0.entry_bytes().to_string(),
-            key: "key".into(),
-            value: Some("x".repeat(20_000).into()),
-        })];
+        let records = [Record::config(
+            ConfigResourceType::Group,
+            self.0.entry_bytes().to_string(),
+            "key",
+            "x".repeat(20_000),
+        )];
         let fits = crate::entry_limits::check(&self.0, &records, usize::MAX).is_ok();
         if fits {
             commit(&mut self.0, &records);

@@ -6,6 +6,7 @@ use crate::command::*;
 use crate::configs::schema::OptionsTables;
 use crate::configs::{alter_incrementally, replace};
 use crate::links::{Link, LinkCommand, MirrorTopic};
+use crate::records::ConfigRecord;
 use crate::testing::{cluster_of, commit, make, registration, run, topic};
 use dohle_base::internal_topics::{
     CONSUMER_OFFSETS, SCHEMAS, SHARE_GROUP_STATE, TRANSACTION_STATE,
@@ -106,14 +107,7 @@ fn only_an_explicit_reset_discards_a_default() {
 fn a_mirror_topic_of_an_earlier_release_keeps_only_a_longer_retention() {
     for (retention, expected) in [("7776000000", Some(("7776000000", true))), ("5", None)] {
         let mut image = cluster_of(&[(1, None)]);
-        let link = Link {
-            name: "old".into(),
-            bootstrap: "old:9092".into(),
-            command_config: None,
-            topics: ".*".into(),
-            returns: None,
-            copies_access: None,
-        };
+        let link = Link::new("old", "old:9092", ".*");
         let mirror = MirrorTopic {
             link: "old".into(),
             name: "t".into(),
@@ -216,16 +210,8 @@ fn adopted_and_dead_letter_topics_of_an_earlier_release_keep_their_configs() {
                 PartitionId(0),
             );
             election.begin_epoch(NodeId(1));
-            let group = ConfigRecord {
-                resource_type: Group,
-                resource_name: name.to_owned(),
-                key: QUEUE_NAME.into(),
-                value: Some(name.into()),
-            };
-            commit(
-                &mut image,
-                &[Record::PartitionChange(election), Record::Config(group)],
-            );
+            let group = Record::config(Group, name, QUEUE_NAME, name);
+            commit(&mut image, &[Record::PartitionChange(election), group]);
         }
         for &(key, value) in configs {
             alter_in_earlier_release(&mut image, "earlier", key, Some(value));
@@ -255,13 +241,7 @@ fn internal_topics_reject_new_configs_that_delete_their_state() {
         let mut image = cluster_of(&[(1, None)]);
         let owned = Vec::from_iter((name == SCHEMAS).then_some((WRITABLE, "true")));
         let topics = vec![creatable(name, &[&owned[..], &[(key, wrong)]].concat())];
-        run(
-            &mut image,
-            Command::CreateTopics(CreateTopics {
-                topics,
-                validate_only: false,
-            }),
-        );
+        run(&mut image, Command::create_topics(topics));
         assert!(image.topic(name).is_none(), "{name}");
         make(&mut image, vec![creatable(name, &owned)]);
         assert!(

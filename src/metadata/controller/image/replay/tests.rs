@@ -41,14 +41,7 @@ fn command_of(bits: u64, image: &MetadataImage) -> Command {
             validate_only: pick(44, 8) == 0,
         }),
         2 => Command::DeleteTopics(vec![image.topic_id(&name).unwrap_or_default()]),
-        3 => Command::CreatePartitions(CreatePartitions {
-            topics: vec![CreatePartitionsTopic {
-                name,
-                count: pick(36, 140) as i32,
-                assignments: None,
-            }],
-            validate_only: false,
-        }),
+        3 => Command::create_partitions(name, pick(36, 140) as i32),
         4 => set(ConfigResourceType::Topic, &name),
         5 => set(ConfigResourceType::Group, "g"),
         6 => Command::AllocateProducerIds(AllocateProducerIds {
@@ -56,13 +49,9 @@ fn command_of(bits: u64, image: &MetadataImage) -> Command {
             broker_epoch: epoch,
         }),
         7 => Command::ChangeBroker(ChangeBroker {
-            id: node,
-            epoch,
-            fenced: Some(pick(48, 2) == 0),
-            in_controlled_shutdown: None,
             offline_directories: Some(vec![directory(pick(50, 4))]),
             cordoned_directories: Some(vec![directory(pick(52, 4))]),
-            gone_with: None,
+            ..ChangeBroker::set_fenced(node, epoch, pick(48, 2) == 0)
         }),
         _ => {
             let mut again = registration(node.0, None);

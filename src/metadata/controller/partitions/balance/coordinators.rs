@@ -10,7 +10,7 @@ use super::steps::can_progress;
 use crate::brokers::capacity::{self, Limit};
 use crate::command::{
     AlterConfigOp, AlterReassignments, AlterResourceConfigs, Command, IncrementalAlterConfigs,
-    OpType, Reassignment,
+    Reassignment,
 };
 use crate::image::MetadataImage;
 use crate::image::delta::ConfigResource;
@@ -189,11 +189,7 @@ pub fn missing_min_isr(image: &MetadataImage, name: &str, wanted: i32) -> Option
     let wanted = wanted.min(i32::try_from(copies).unwrap_or(i32::MAX));
     let configs = image.configs(ConfigResourceType::Topic, name);
     let set: i32 = configs.get(MIN_ISR)?.as_str().trim().parse().ok()?;
-    let op = AlterConfigOp {
-        name: MIN_ISR.into(),
-        op: OpType::Set,
-        value: Some(wanted.to_string().into()),
-    };
+    let op = AlterConfigOp::set(MIN_ISR, wanted.to_string());
     let resource = AlterResourceConfigs {
         resource: ConfigResource::new(ConfigResourceType::Topic, name),
         ops: vec![op],
@@ -252,13 +248,8 @@ mod tests {
             let mut image = cluster_of(&[(1, None)]);
             make(&mut image, vec![topic(name, 1, 1)]);
             if name == SCHEMAS && is_own {
-                let writable = crate::records::ConfigRecord {
-                    resource_type: ConfigResourceType::Topic,
-                    resource_name: name.into(),
-                    key: WRITABLE.into(),
-                    value: Some("true".into()),
-                };
-                commit(&mut image, &[Record::Config(writable)]);
+                let writable = Record::topic_config(name, WRITABLE, "true");
+                commit(&mut image, &[writable]);
             }
             assert_eq!(
                 lacking_replicas(&image, &config),

@@ -135,16 +135,8 @@ fn offline_brokers_get_no_replicas_and_moving_partitions_are_skipped() {
     assert!(planned(&image, &[], Scope::Everything).moves.is_empty());
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
     partition_of(&mut image, &[1, 2], &[1, 2], 1);
-    let moves = AlterReassignments {
-        partitions: vec![Reassignment {
-            topic: "t".into(),
-            partition: PartitionId(0),
-            replicas: Some(vec![NodeId(3), NodeId(2)]),
-        }],
-        allow_replication_factor_change: true,
-        throttled: None,
-    };
-    run(&mut image, Command::AlterReassignments(moves));
+    let moves = Command::reassign("t", PartitionId(0), Some(vec![NodeId(3), NodeId(2)]));
+    run(&mut image, moves);
     assert!(planned(&image, &[], Scope::Everything).moves.is_empty());
     // A partition that is being reassigned moves again only if its destination is being drained.
     let drain = crate::command::MarkBrokers {

@@ -4,8 +4,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::command::{
-    AlterConfigOp, AlterPartition, AlterResourceConfigs, ChangeBroker, Command, InSyncReplica,
-    IncrementalAlterConfigs, OpType, PartitionIsr, Reply,
+    AlterConfigOp, AlterPartition, ChangeBroker, Command, InSyncReplica, PartitionIsr, Reply,
 };
 use crate::image::delta::ConfigResource;
 use crate::testing::{cluster_of, commit, fence, partition_of, registration, run};
@@ -24,19 +23,9 @@ fn set_to(
     key: &str,
     value: &str,
 ) {
-    let op = AlterConfigOp {
-        name: key.into(),
-        op: OpType::Set,
-        value: Some(value.into()),
-    };
-    let command = IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs {
-            resource: ConfigResource::new(kind, name),
-            ops: vec![op],
-        }],
-        validate_only: false,
-    };
-    let reply = run(image, Command::IncrementalAlterConfigs(command));
+    let op = AlterConfigOp::set(key, value);
+    let command = Command::alter_configs(ConfigResource::new(kind, name), vec![op]);
+    let reply = run(image, command);
     assert_eq!(reply, Reply::AlterConfigs(vec![Ok(())]));
 }
 
@@ -47,13 +36,8 @@ fn always(
     key: &str,
     on: bool,
 ) {
-    let record = ConfigRecord {
-        resource_type: kind,
-        resource_name: name.to_owned(),
-        key: key.into(),
-        value: Some(on.to_string().as_str().into()),
-    };
-    commit(image, &[Record::Config(record)]);
+    let record = Record::config(kind, name, key, on.to_string());
+    commit(image, &[record]);
 }
 
 /// Restarts a broker with the given `log.durable.acks` in its config file.
@@ -108,13 +92,8 @@ fn a_durable_replica_leads_and_others_wait_for_a_complete_replica() {
         // Both brokers fail at the same time.
         for id in [1, 2] {
             let change = ChangeBroker {
-                id: NodeId(id),
-                epoch: epoch(&image, id).unwrap(),
-                fenced: Some(true),
-                in_controlled_shutdown: None,
-                offline_directories: None,
-                cordoned_directories: None,
                 gone_with: Some(vec![NodeId(1), NodeId(2)]),
+                ..ChangeBroker::set_fenced(NodeId(id), epoch(&image, id).unwrap(), true)
             };
             run(&mut image, Command::ChangeBroker(change));
         }

@@ -148,7 +148,6 @@ fn an_in_sync_replica_in_an_offline_directory_is_not_elected() {
 
 #[test]
 fn an_eligible_replica_leads_when_another_replicas_directory_is_offline() {
-    use crate::records::ConfigResourceType::Topic;
     use crate::testing::restarted;
 
     let directory = |id| DirectoryId(uuid::Uuid::from_u128(id));
@@ -159,13 +158,8 @@ fn an_eligible_replica_leads_when_another_replicas_directory_is_offline() {
         restarted(&mut image, 1, vec![directory(111), directory(112)]);
         partition_of(&mut image, &[1, 2], &[1, 2], 1);
         lies_in(&mut image, 0, directory(111));
-        let minimum = ConfigRecord {
-            resource_type: Topic,
-            resource_name: "t".into(),
-            key: MIN_INSYNC_REPLICAS.into(),
-            value: Some("2".into()),
-        };
-        commit(&mut image, &[Record::Config(minimum)]);
+        let minimum = Record::topic_config("t", MIN_INSYNC_REPLICAS, "2");
+        commit(&mut image, &[minimum]);
         fenced.iter().for_each(|id| fence(&mut image, *id));
         restarted(&mut image, 1, vec![directory(112), directory(113)]);
         let state = |image: &MetadataImage| image.partition("t", PartitionId(0)).unwrap().clone();
@@ -179,9 +173,7 @@ fn an_eligible_replica_leads_when_another_replicas_directory_is_offline() {
 
 #[test]
 fn lowering_min_isr_removes_eligible_replicas() {
-    use crate::command::{
-        AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType, Reply,
-    };
+    use crate::command::{AlterConfigOp, Command, Reply};
     use crate::image::delta::ConfigResource;
     use crate::records::ConfigResourceType::{Broker, Topic};
     use crate::testing::{restarted, run};
@@ -195,19 +187,9 @@ fn lowering_min_isr_removes_eligible_replicas() {
         let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
         partition_of(&mut image, &[1, 2, 3], &[1, 2, 3], 1);
         let set = |image: &mut MetadataImage, value: &str| {
-            let op = AlterConfigOp {
-                name: MIN_INSYNC_REPLICAS.into(),
-                op: OpType::Set,
-                value: Some(value.into()),
-            };
-            let command = IncrementalAlterConfigs {
-                resources: vec![AlterResourceConfigs {
-                    resource: ConfigResource::new(kind, name),
-                    ops: vec![op],
-                }],
-                validate_only: false,
-            };
-            let reply = run(image, Command::IncrementalAlterConfigs(command));
+            let op = AlterConfigOp::set(MIN_INSYNC_REPLICAS, value);
+            let command = Command::alter_configs(ConfigResource::new(kind, name), vec![op]);
+            let reply = run(image, command);
             assert_eq!(reply, Reply::AlterConfigs(vec![Ok(())]));
         };
         set(&mut image, "2");
@@ -235,9 +217,7 @@ fn lowering_min_isr_removes_eligible_replicas() {
 
 #[test]
 fn an_unclean_leader_comes_as_soon_as_it_is_allowed() {
-    use crate::command::{
-        AlterConfigOp, AlterResourceConfigs, Command, IncrementalAlterConfigs, OpType,
-    };
+    use crate::command::{AlterConfigOp, Command};
     use crate::image::delta::ConfigResource;
     use crate::records::ConfigResourceType::{Broker, Topic};
     use crate::testing::run;
@@ -247,19 +227,9 @@ fn an_unclean_leader_comes_as_soon_as_it_is_allowed() {
         partition_of(&mut image, &[1, 2], &[1], 1);
         fence(&mut image, 1);
         for (value, leader) in [("false", -1), ("true", 2)] {
-            let op = AlterConfigOp {
-                name: UNCLEAN.into(),
-                op: OpType::Set,
-                value: Some(value.into()),
-            };
-            let command = IncrementalAlterConfigs {
-                resources: vec![AlterResourceConfigs {
-                    resource: ConfigResource::new(kind, name),
-                    ops: vec![op],
-                }],
-                validate_only: false,
-            };
-            run(&mut image, Command::IncrementalAlterConfigs(command));
+            let op = AlterConfigOp::set(UNCLEAN, value);
+            let command = Command::alter_configs(ConfigResource::new(kind, name), vec![op]);
+            run(&mut image, command);
             let state = image.partition("t", PartitionId(0)).unwrap();
             assert_eq!(state.leader, NodeId(leader), "{kind:?} {value}");
         }

@@ -27,24 +27,12 @@ fn state(short: Short) -> PartitionState {
     let (replicas, isr, elr, last, leader) = short;
     let list = |ids| NodeList::from(nodes(ids).as_slice());
     PartitionState::from_record(&PartitionRecord {
-        topic_id: TopicId::ZERO,
-        partition: PartitionId(0),
-        replicas: list(replicas),
-        isr: list(isr),
         leader: NodeId(leader),
         leader_epoch: LeaderEpoch(5),
         partition_epoch: 9,
         elr: Some(list(elr)),
         last_known_elr: Some(list(last)),
-        adding_replicas: None,
-        removing_replicas: None,
-        directories: None,
-        recovering: None,
-        throttled: None,
-        emptied: None,
-        volatile: None,
-        reign: None,
-        mirrored: None,
+        ..PartitionRecord::new(TopicId::ZERO, PartitionId(0), list(replicas), list(isr))
     })
 }
 

@@ -3,8 +3,7 @@
 use super::*;
 use crate::PartitionState;
 use crate::command::{
-    AlterReassignments, ElectLeaders, ElectionType, InSyncReplica, PartitionIsr, Reassignment,
-    RegisterBroker, Reply,
+    ElectLeaders, ElectionType, InSyncReplica, PartitionIsr, RegisterBroker, Reply,
 };
 use crate::records::DirectoryId;
 use crate::testing::{cluster_of, commit, fence, partition_of, registration, restarted, run};
@@ -79,16 +78,12 @@ fn elect_uncleanly(image: &mut MetadataImage, is_named: bool) {
 }
 
 fn reassign(image: &mut MetadataImage, replicas: Option<&[i32]>) -> Reply {
-    let command = AlterReassignments {
-        partitions: vec![Reassignment {
-            topic: "t".to_owned(),
-            partition: PartitionId(0),
-            replicas: replicas.map(|ids| ids.iter().copied().map(NodeId).collect()),
-        }],
-        allow_replication_factor_change: true,
-        throttled: None,
-    };
-    run(image, Command::AlterReassignments(command))
+    let command = Command::reassign(
+        "t",
+        PartitionId(0),
+        replicas.map(|ids| ids.iter().copied().map(NodeId).collect()),
+    );
+    run(image, command)
 }
 
 #[test]

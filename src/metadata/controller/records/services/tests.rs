@@ -21,37 +21,19 @@ impl ServiceRecord for Counter {
 impl OpaqueRecord for Counter {}
 
 fn stored(resource_type: ConfigResourceType, name: &str, key: &str, value: &str) -> Record {
-    Record::Config(ConfigRecord {
-        resource_type,
-        resource_name: name.into(),
-        key: key.into(),
-        value: Some(value.into()),
-    })
+    Record::config(resource_type, name, key, value)
 }
 
 fn sent(name: &str, key: &str, value: &str) -> Command {
-    Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-        resources: vec![AlterResourceConfigs {
-            resource: ConfigResource::new(BrokerLogger, name),
-            ops: vec![AlterConfigOp {
-                name: key.into(),
-                op: OpType::Set,
-                value: Some(value.into()),
-            }],
-        }],
-        validate_only: false,
-    })
+    Command::alter_configs(
+        ConfigResource::new(BrokerLogger, name),
+        vec![AlterConfigOp::set(key, value)],
+    )
 }
 
 #[test]
 fn the_bytes_of_tier_heads_do_not_change() {
-    let head = TierHead {
-        directory: "d/".to_owned(),
-        revision: 1,
-        start: Offset(5),
-        list: None,
-        is_retired: false,
-    };
+    let head = TierHead::new("d/".to_owned(), 1, Offset(5));
     let record = stored(BrokerLogger, KEY_TEXT, "remote.tier", "hWJkLwEF9vQ");
     assert_eq!(TierHead::to_record(&KEY, Some(&head)), record);
     let mut image = cluster_of(&[(1, None)]);

@@ -73,13 +73,7 @@ fn adoption_adds_partitions_and_raises_epochs() {
 
 #[test]
 fn no_tier_is_deleted_because_records_are_missing() {
-    let head = TierHead {
-        directory: "d/".to_owned(),
-        revision: 1,
-        start: Offset(0),
-        list: None,
-        is_retired: false,
-    };
+    let head = TierHead::new("d/".to_owned(), 1, Offset(0));
     let mut draft = draft(&[
         tiers::record((id(1), PartitionId(0)), Some(&head)),
         tiers::record((id(2), PartitionId(0)), Some(&head)),

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::command::{Command, CreateTopics, MarkBrokers, Reply};
+use crate::command::{Command, MarkBrokers, Reply};
 use crate::testing::*;
 
 /// The difference between the most and the least loaded.
@@ -164,10 +164,7 @@ fn brokers_out_of_service_are_the_last_choice_and_never_lead() {
 
 #[test]
 fn the_same_image_and_ids_place_the_same_way() {
-    let command = Command::CreateTopics(CreateTopics {
-        topics: vec![topic("t", 50, 3)],
-        validate_only: false,
-    });
+    let command = Command::create_topics(vec![topic("t", 50, 3)]);
     let image = cluster_of(&brokers(&[3, 3]));
     let place = || {
         let mut image = image.clone();

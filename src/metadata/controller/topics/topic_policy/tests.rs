@@ -2,9 +2,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::command::{
-    AlterConfigOp, AlterReassignments, AlterResourceConfigs, Command, ConfigEntry, CreatableTopic,
-    CreatePartitions, CreatePartitionsTopic, CreateTopics, IncrementalAlterConfigs, OpType,
-    Reassignment, ReplaceConfigs, ReplaceResourceConfigs, ReplicaAssignment, Reply,
+    AlterConfigOp, Command, ConfigEntry, CreatableTopic, CreateTopics, OpType, ReplaceConfigs,
+    ReplaceResourceConfigs, ReplicaAssignment, Reply,
 };
 use crate::configs::schema::OptionsTables;
 use crate::decide::{Environment, Mutations, decide};
@@ -128,14 +127,7 @@ fn new_topics_are_checked_with_their_defaults() {
 #[test]
 fn added_partitions_are_checked() {
     for (count, expected) in [(4, "ok"), (5, "partition count 5")] {
-        let command = Command::CreatePartitions(CreatePartitions {
-            topics: vec![CreatePartitionsTopic {
-                name: "app-a".into(),
-                count,
-                assignments: None,
-            }],
-            validate_only: false,
-        });
+        let command = Command::create_partitions("app-a", count);
         assert_eq!(outcome(&command), expected);
     }
 }
@@ -183,17 +175,14 @@ fn only_changed_configs_are_checked() {
         (Broker, "2", Set, "log.retention.ms=-1", "retention.ms=-1"),
     ] {
         let (key, value) = config.split_once('=').unwrap();
-        let command = Command::IncrementalAlterConfigs(IncrementalAlterConfigs {
-            resources: vec![AlterResourceConfigs {
-                resource: ConfigResource::new(kind, name),
-                ops: vec![AlterConfigOp {
-                    name: key.into(),
-                    op,
-                    value: Some(value.into()),
-                }],
+        let command = Command::alter_configs(
+            ConfigResource::new(kind, name),
+            vec![AlterConfigOp {
+                name: key.into(),
+                op,
+                value: Some(value.into()),
             }],
-            validate_only: false,
-        });
+        );
         assert_eq!(outcome(&command), expected, "{name} {config}");
     }
     let remove_all = Command::ReplaceConfigs(ReplaceConfigs {
@@ -213,15 +202,11 @@ fn reassignments_are_checked_if_they_change_the_factor() {
         ("app-a", vec![1], "replication factor 1"),
         ("old", vec![3], "ok"),
     ] {
-        let command = Command::AlterReassignments(AlterReassignments {
-            partitions: vec![Reassignment {
-                topic: name.into(),
-                partition: PartitionId(0),
-                replicas: Some(replicas.into_iter().map(NodeId).collect()),
-            }],
-            allow_replication_factor_change: true,
-            throttled: None,
-        });
+        let command = Command::reassign(
+            name,
+            PartitionId(0),
+            Some(replicas.into_iter().map(NodeId).collect()),
+        );
         assert_eq!(outcome(&command), expected, "{name}");
     }
 }
@@ -231,15 +216,7 @@ fn a_superseded_reassignment_does_not_exempt_the_union_of_its_replicas() {
     let mut image = cluster_of(&[(1, None), (2, None), (3, None)]);
     crate::testing::partition_of(&mut image, &[1], &[1], 1);
     for target in [2, 3] {
-        let command = Command::AlterReassignments(AlterReassignments {
-            partitions: vec![Reassignment {
-                topic: "t".into(),
-                partition: PartitionId(0),
-                replicas: Some(vec![NodeId(target)]),
-            }],
-            allow_replication_factor_change: true,
-            throttled: None,
-        });
+        let command = Command::reassign("t", PartitionId(0), Some(vec![NodeId(target)]));
         crate::testing::run(&mut image, command);
     }
     let state = image.topic("t").unwrap().partition(PartitionId(0)).unwrap();

@@ -185,15 +185,11 @@ fn a_reader_is_woken_by_each_of_two_flushes_that_overlap() {
         partition.begin_file_flush().unwrap()
     });
     for (offset, work) in (0..).zip(flushes) {
-        let seen = partition.read(ReadRequest {
-            offset: Offset(offset),
-            max_bytes: 1000,
-            min_one_batch: true,
-            isolation: Isolation::ReadUncommitted,
-            current_leader_epoch: LeaderEpoch::UNKNOWN,
-            last_fetched_epoch: LeaderEpoch::UNKNOWN,
-            any_replica: false,
-        });
+        let seen = partition.read(ReadRequest::new(
+            Offset(offset),
+            1000,
+            Isolation::ReadUncommitted,
+        ));
         let waiter = Arc::new(FetchWaiter::new(1, Isolation::ReadUncommitted));
         partition.watch(&waiter, &seen.unwrap());
         assert_eq!(waiter.wait().now_or_never(), None, "{offset}");

@@ -115,13 +115,9 @@ fn a_follower_with_a_later_copied_epoch_gets_a_truncation_offset() {
     mirrored.on_metadata(&state, ME, &Arc::default());
     let divergence = |offset, last_epoch| {
         let read = mirrored.read(ReadRequest {
-            offset: Offset(offset),
-            max_bytes: 1000,
-            min_one_batch: true,
-            isolation: Isolation::LogEnd,
             current_leader_epoch: LeaderEpoch(7),
             last_fetched_epoch: LeaderEpoch(last_epoch),
-            any_replica: false,
+            ..ReadRequest::new(Offset(offset), 1000, Isolation::LogEnd)
         });
         read.map(|outcome| outcome.diverging.map(|(epoch, end)| (epoch.0, end.0)))
     };

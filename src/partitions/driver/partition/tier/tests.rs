@@ -34,11 +34,8 @@ fn set_head(partition: &Partition, start: i64, end: i64, last_epoch: i32) {
         max_timestamp: NOW,
     };
     let head = Arc::new(TierHead {
-        directory: "t/0/".to_owned(),
-        revision: 1,
-        start: Offset(start),
         list: Some(list),
-        is_retired: false,
+        ..TierHead::new("t/0/".to_owned(), 1, Offset(start))
     });
     partition.set_tier(Some(&head), &RemoteLogSlot::default());
 }
@@ -48,15 +45,7 @@ fn local_start(partition: &Partition) -> i64 {
 }
 
 fn read_error(partition: &Partition, offset: i64, isolation: Isolation) -> Option<ErrorCode> {
-    let request = ReadRequest {
-        offset: Offset(offset),
-        max_bytes: 1000,
-        min_one_batch: true,
-        isolation,
-        current_leader_epoch: LeaderEpoch::UNKNOWN,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
-        any_replica: false,
-    };
+    let request = ReadRequest::new(Offset(offset), 1000, isolation);
     partition.read(request).err()
 }
 
@@ -209,13 +198,8 @@ fn a_follower_restarts_if_neither_tier_confirms_its_last_epoch() {
     partition.release_tiered(LeaderEpoch(2), Offset(3)).unwrap();
     let errors = [0, 1, -1].map(|epoch| {
         let request = ReadRequest {
-            offset: Offset(3),
-            max_bytes: 1000,
-            min_one_batch: true,
-            isolation: Isolation::LogEnd,
-            current_leader_epoch: LeaderEpoch::UNKNOWN,
             last_fetched_epoch: LeaderEpoch(epoch),
-            any_replica: false,
+            ..ReadRequest::new(Offset(3), 1000, Isolation::LogEnd)
         };
         partition.read(request).err()
     });

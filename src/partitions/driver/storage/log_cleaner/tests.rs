@@ -13,8 +13,8 @@ use dohle_controller::MetadataDelta;
 use dohle_controller::command::Command;
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::image::MetadataImage;
+use dohle_controller::records::Record;
 use dohle_controller::records::services::ServiceRecord as _;
-use dohle_controller::records::{ConfigRecord, ConfigResourceType, Record};
 use dohle_controller::table_offsets::TableOffsets;
 use dohle_controller::testing::{cluster_of, commit, make, run, topic};
 use dohle_log::PartitionLog;
@@ -416,13 +416,8 @@ fn compaction_waits_for_the_published_offset_of_a_table() {
     let disk = FaultStorage::new(Arc::new(MemStorage::default()));
     let mut image = cluster_of(&[(1, None)]);
     make(&mut image, vec![topic("t", 1, 1)]);
-    let enable = ConfigRecord {
-        resource_type: ConfigResourceType::Topic,
-        resource_name: "t".into(),
-        key: "iceberg.enable".into(),
-        value: Some("true".into()),
-    };
-    commit(&mut image, &[Record::Config(enable)]);
+    let enable = Record::topic_config("t", "iceberg.enable", "true");
+    commit(&mut image, &[enable]);
     let mut node = start(&disk, image, &["/a"]);
     let partition = node.partition("t");
     for _ in 0..6 {

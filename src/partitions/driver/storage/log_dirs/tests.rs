@@ -18,10 +18,7 @@ use dohle_base::types::{
     AppendOrigin, LeaderEpoch, Offset, PartitionId, TimestampMs, TopicPartition,
 };
 use dohle_controller::MetadataDelta;
-use dohle_controller::command::{
-    AssignReplicasToDirs, Command, CreatePartitions, CreatePartitionsTopic, ElectLeaders,
-    ElectionType, Reply,
-};
+use dohle_controller::command::{AssignReplicasToDirs, Command, ElectLeaders, ElectionType, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::node_list::NodeList;
 use dohle_controller::records::{PartitionChangeRecord, Record};
@@ -106,15 +103,8 @@ impl Node {
     }
 
     fn grow(&mut self, name: &str, count: i32, new: &[i32]) {
-        let command = CreatePartitions {
-            topics: vec![CreatePartitionsTopic {
-                name: name.into(),
-                count,
-                assignments: None,
-            }],
-            validate_only: false,
-        };
-        let reply = run(&mut self.image, Command::CreatePartitions(command));
+        let command = Command::create_partitions(name, count);
+        let reply = run(&mut self.image, command);
         assert_eq!(reply, Reply::CreatePartitions(vec![Ok(())]));
         let id = self.image.topic_id(name).unwrap();
         let new = new.iter().copied().map(PartitionId).collect();
@@ -166,15 +156,7 @@ fn append(partition: &Arc<Partition>, wait: bool) -> Result<Appended, ErrorCode>
 }
 
 fn read(partition: &Partition) -> Result<usize, ErrorCode> {
-    let request = ReadRequest {
-        offset: Offset::ZERO,
-        max_bytes: 1 << 20,
-        min_one_batch: true,
-        isolation: Isolation::ReadUncommitted,
-        current_leader_epoch: LeaderEpoch::UNKNOWN,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
-        any_replica: false,
-    };
+    let request = ReadRequest::new(Offset::ZERO, 1 << 20, Isolation::ReadUncommitted);
     let outcome = partition.read(request)?;
     Ok(outcome.slice.map_or(0, |slice| slice.len as usize))
 }

@@ -8,7 +8,7 @@ use crate::partition::{Isolation, Partition, ReadRequest};
 use crate::remote_log::{RemoteRange, RemoteRead};
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset};
+use dohle_base::types::{NodeId, Offset};
 use dohle_explain::damage::OBJECT_STORE;
 use dohle_log::integrity::ReplicaAnswer;
 use dohle_log::{AbortedTxn, FetchedSlice};
@@ -33,13 +33,8 @@ pub(super) fn read(replicas: &Replicas, partition: &Partition, offset: Offset) -
         head,
     };
     let request = ReadRequest {
-        offset,
-        max_bytes: FETCH_BYTES as usize,
-        min_one_batch: true,
-        isolation: Isolation::ReadCommitted,
-        current_leader_epoch: LeaderEpoch::UNKNOWN,
-        last_fetched_epoch: LeaderEpoch::UNKNOWN,
         any_replica: true,
+        ..ReadRequest::new(offset, FETCH_BYTES as usize, Isolation::ReadCommitted)
     };
     let (deadline, repairs) = (Instant::now() + DOWNLOAD_TIMEOUT, &replicas.repairs);
     loop {

@@ -1,18 +1,13 @@
 use super::*;
-use dohle_controller::records::{ConfigRecord, Record};
+use dohle_controller::records::Record;
 use dohle_controller::testing::{cluster_of, commit};
 use dohle_protocol::otlp::Point;
 use dohle_protocol::otlp::testing::pushed;
 
 fn subscribe(image: &mut MetadataImage, name: &str, set: &[(&str, &str)]) {
-    let records = set.iter().map(|(key, value)| {
-        Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::ClientMetrics,
-            resource_name: name.to_owned(),
-            key: (*key).into(),
-            value: Some((*value).into()),
-        })
-    });
+    let records = set
+        .iter()
+        .map(|(key, value)| Record::config(ConfigResourceType::ClientMetrics, name, *key, *value));
     commit(image, &records.collect::<Vec<_>>());
 }
 

@@ -16,14 +16,7 @@ fn decide(image: &mut MetadataImage, command: LinkCommand) {
 }
 
 fn create(image: &mut MetadataImage) -> Arc<Link> {
-    let link = Link {
-        name: "old".to_owned(),
-        bootstrap: "old:9092".to_owned(),
-        command_config: None,
-        topics: ".*".to_owned(),
-        returns: None,
-        copies_access: None,
-    };
+    let link = Link::new("old", "old:9092", ".*");
     decide(image, LinkCommand::Create(link));
     Arc::clone(image.links().link("old").unwrap())
 }

@@ -13,8 +13,8 @@ use dohle_base::cold::CollectMap;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigType, broker_options};
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs, TopicId};
 use dohle_controller::configs::defaults::{self, TopicDefaults};
+use dohle_controller::records::ConfigResourceType;
 use dohle_controller::records::services::{OpaqueRecord, ServiceRecord};
-use dohle_controller::records::{ConfigRecord, ConfigResourceType};
 use dohle_controller::security_image::SecurityRecord;
 use dohle_controller::topics::{TRANSACTION_STATE, is_internal};
 use dohle_controller::{MetadataImage, Record, TopicImage, restore};
@@ -234,12 +234,7 @@ impl SavedMetadata {
             }
             let before = self.records.len();
             let kept = self.topics.iter().filter(inherits).map(|topic| {
-                Record::Config(ConfigRecord {
-                    resource_type: ConfigResourceType::Topic,
-                    resource_name: topic.name.clone(),
-                    key: key.as_str().into(),
-                    value: Some(value.as_str().into()),
-                })
+                Record::topic_config(topic.name.clone(), key.as_str(), value.as_str())
             });
             self.records.extend(kept);
             if self.records.len() > before {
@@ -273,12 +268,12 @@ impl SavedMetadata {
                 } else if is_broker && !is_public_broker_option(key) {
                     self.omitted.push(format!("the cluster-wide option {key}"));
                 } else if !key.ends_with(".replication.throttled.replicas") {
-                    self.records.push(Record::Config(ConfigRecord {
-                        resource_type: kind,
-                        resource_name: name.clone(),
-                        key: key.clone(),
-                        value: Some(value.clone()),
-                    }));
+                    self.records.push(Record::config(
+                        kind,
+                        name.clone(),
+                        key.clone(),
+                        value.clone(),
+                    ));
                 }
             }
         }
@@ -371,12 +366,7 @@ mod tests {
     use dohle_controller::records::TopicRecord;
 
     fn option(topic: &str, key: &str, value: &str) -> Record {
-        Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::Topic,
-            resource_name: topic.to_owned(),
-            key: key.into(),
-            value: Some(value.into()),
-        })
+        Record::topic_config(topic, key, value)
     }
 
     #[test]

@@ -444,13 +444,7 @@ impl PartitionPlan {
         } else {
             first.max(self.log_start)
         };
-        let mut head = TierHead {
-            directory,
-            revision: self.revision + SKIPPED_REVISIONS,
-            start,
-            list: None,
-            is_retired: false,
-        };
+        let mut head = TierHead::new(directory, self.revision + SKIPPED_REVISIONS, start);
         let root = Root {
             start,
             ..Root::default()

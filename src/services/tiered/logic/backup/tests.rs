@@ -11,7 +11,7 @@ use super::*;
 use crate::list::Segment;
 use crate::{ObjectId, TierHead, layout, sealed};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, Zxid};
-use dohle_controller::records::{ConfigRecord, ConfigResourceType};
+use dohle_controller::records::ConfigResourceType;
 use dohle_controller::security_image::{SecurityRecord, ServerKeyRecord};
 use dohle_controller::{MetadataDelta, MetadataImage, Record};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
@@ -686,12 +686,7 @@ fn open_transactions_are_aborted_and_overlaps_are_dropped() {
 #[test]
 fn the_metadata_has_no_secrets_and_a_stale_broker_cannot_replace_it() {
     let option = |broker: &str, key: &str, value: &str| {
-        Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::Broker,
-            resource_name: broker.to_owned(),
-            key: key.into(),
-            value: Some(value.into()),
-        })
+        Record::config(ConfigResourceType::Broker, broker, key, value)
     };
     let records = [
         option("", "log.retention.ms", "1000"),

@@ -19,11 +19,8 @@ fn head(end: i64) -> TierHead {
         max_timestamp: TimestampMs(end * 100),
     };
     TierHead {
-        directory: "d/".to_owned(),
-        revision: 1,
-        start: Offset(0),
         list: (end > 0).then_some(list),
-        is_retired: false,
+        ..TierHead::new("d/".to_owned(), 1, Offset(0))
     }
 }
 

@@ -18,7 +18,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_base::disk::storage::RealStorage;
 use dohle_base::types::{NodeId, Offset, TopicId, Zxid};
-use dohle_controller::records::{ConfigRecord, ConfigResourceType};
+use dohle_controller::records::ConfigResourceType;
 use dohle_controller::tiers::{self, cluster_directory};
 use dohle_controller::{MetadataImage, Record, restore};
 use dohle_host::wall_clock;
@@ -162,13 +162,7 @@ async fn unknown_tiers(
                 && !state.is_mirrored()
                 && parent.is_some_and(|parent| directories.contains(parent))
             {
-                let head = TierHead {
-                    directory,
-                    revision: 0,
-                    start: Offset::ZERO,
-                    list: None,
-                    is_retired: false,
-                };
+                let head = TierHead::new(directory, 0, Offset::ZERO);
                 heads.push((key, head));
             }
         }
@@ -182,14 +176,8 @@ fn continue_from(image: &MetadataImage, key: TierKey, head: &TierHead) -> Vec<Re
         .topic_by_id(key.0)
         .filter(|_| image.tier(key).is_none());
     // Without `remote.storage.enable`, the leader would delete the remote tier.
-    let enable = topic.map(|topic| {
-        Record::Config(ConfigRecord {
-            resource_type: ConfigResourceType::Topic,
-            resource_name: topic.name.to_string(),
-            key: "remote.storage.enable".into(),
-            value: Some("true".into()),
-        })
-    });
+    let enable = topic
+        .map(|topic| Record::topic_config(topic.name.to_string(), "remote.storage.enable", "true"));
     let records = enable.into_iter().chain([tiers::record(key, Some(head))]);
     records
         .chain(restore::skip_tiered_epochs(image, key, head))

@@ -8,7 +8,7 @@ use dohle_base::config::transport_options::TRANSPORT;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
-use dohle_controller::records::{ConfigRecord, ConfigResourceType, Record};
+use dohle_controller::records::Record;
 use dohle_controller::testing::{cluster_of, commit, partition_of};
 use dohle_zones_logic::PartitionKey;
 use dohle_zones_logic::report::Cause::*;
@@ -25,13 +25,8 @@ fn cluster() -> (MetadataImage, PartitionKey) {
 #[test]
 fn transfers_have_known_labels_and_a_cause() {
     let ((direct, key), (mut bucket, _)) = (cluster(), cluster());
-    let enabled = ConfigRecord {
-        resource_type: ConfigResourceType::Topic,
-        resource_name: "t".into(),
-        key: TRANSPORT.into(),
-        value: Some("bucket".into()),
-    };
-    commit(&mut bucket, &[Record::Config(enabled)]);
+    let enabled = Record::topic_config("t", TRANSPORT, "bucket");
+    commit(&mut bucket, &[enabled]);
     for (peer, labels, causes) in [
         (Peer::Producer(Some("a")), "produce a a", [None; 2]),
         (

@@ -12,9 +12,7 @@ use crate::replication::node::bytes_of;
 use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::config::TopicConfig;
 use dohle_base::disk::crash::CrashStorage;
-use dohle_base::types::{
-    AppendOrigin, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TimestampMs,
-};
+use dohle_base::types::{AppendOrigin, Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_log::LogConfig;
 use dohle_partition_driver::partition::{Isolation, ReadRequest};
 use dohle_protocol::compression::Compression;
@@ -227,13 +225,8 @@ impl DamageWorld {
             ));
         }
         let request = |offset| ReadRequest {
-            offset,
-            max_bytes: 4_000,
-            min_one_batch: true,
-            isolation: Isolation::ReadCommitted,
-            current_leader_epoch: LeaderEpoch::UNKNOWN,
-            last_fetched_epoch: LeaderEpoch::UNKNOWN,
             any_replica: true,
+            ..ReadRequest::new(offset, 4_000, Isolation::ReadCommitted)
         };
         while let Ok(read) = partition.read(request(next)) {
             let bytes = read.slice.as_ref().map(bytes_of).unwrap_or_default();

@@ -11,9 +11,7 @@ use crate::replication::mutation::Mutation;
 use crate::replication::versions::TOPIC;
 use crate::runner::{Check, Simulation, soak_and_replay};
 use dohle_base::types::{NodeId, PartitionId};
-use dohle_controller::command::{
-    AlterPartition, AlterReassignments, Command, InSyncReplica, PartitionIsr, Reassignment,
-};
+use dohle_controller::command::{AlterPartition, Command, InSyncReplica, PartitionIsr};
 use dohle_controller::disk_health;
 
 /// Less than `replica.lag.time.max.ms`.
@@ -225,15 +223,11 @@ fn rejoin_by_last_offset(cluster: &mut Cluster) {
 }
 
 fn reassignment(replicas: &[i32]) -> Command {
-    Command::AlterReassignments(AlterReassignments {
-        partitions: vec![Reassignment {
-            topic: TOPIC.to_owned(),
-            partition: PartitionId(0),
-            replicas: Some(replicas.iter().copied().map(NodeId).collect()),
-        }],
-        allow_replication_factor_change: true,
-        throttled: None,
-    })
+    Command::reassign(
+        TOPIC,
+        PartitionId(0),
+        Some(replicas.iter().copied().map(NodeId).collect()),
+    )
 }
 
 fn planned_handovers(world: &mut HealthWorld) -> Result<(), String> {
