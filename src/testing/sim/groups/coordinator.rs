@@ -7,7 +7,7 @@ use crate::runner::count;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, TimestampMs, TopicId};
-use dohle_controller::command::{self};
+use dohle_controller::command;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{make, run, topic};
 use dohle_coordinator_driver::coordinator::ShardMachine;
