@@ -3,6 +3,8 @@
 //! Each type has a fixed and a compact (flexible) encoding. The readers are safe on any input and never allocate for more elements than the
 //! remaining bytes could hold.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Result, bail, ensure};
 use bytes::{BufMut, Bytes};
 use kafka_protocol::protocol::StrBytes;
@@ -95,6 +97,16 @@ pub trait Sink {
                 Ok(())
             }
         }
+    }
+
+    fn tagged_fields(&mut self, fields: &BTreeMap<i32, Bytes>, flexible: bool) -> Result<()> {
+        if flexible {
+            self.varint(fields.len() as u32);
+            for (tag, value) in fields {
+                self.tagged(*tag as u32, value)?;
+            }
+        }
+        Ok(())
     }
 
     fn tagged(&mut self, tag: u32, value: &[u8]) -> Result<()> {
@@ -273,6 +285,21 @@ pub(crate) fn tagged<B: ByteBuf>(input: &mut B) -> Result<(u32, Bytes)> {
     let tag = varint(input)?;
     let size = varint(input)?;
     Ok((tag, input.try_get_bytes(size as usize)?))
+}
+
+/// Keeps the tagged fields of a struct that defines none.
+pub(crate) fn tagged_fields<B: ByteBuf>(
+    input: &mut B,
+    flexible: bool,
+    fields: &mut BTreeMap<i32, Bytes>,
+) -> Result<()> {
+    if flexible {
+        for _ in 0..varint(input)? {
+            let (tag, value) = tagged(input)?;
+            fields.insert(tag as i32, value);
+        }
+    }
+    Ok(())
 }
 
 /// Skips the tagged fields of a struct that defines none.

@@ -218,20 +218,20 @@ impl<'a> Generator<'a> {
         if self.message.flexible.is_empty() {
             return;
         }
-        line!(self.out, 2, "if flexible {{");
         if tagged.is_empty() {
             line!(
                 self.out,
-                3,
-                "out.varint(self.unknown_tagged_fields.len() as u32);"
+                2,
+                "out.tagged_fields(&self.unknown_tagged_fields, flexible)?;"
             );
-        } else {
-            line!(
-                self.out,
-                3,
-                "let mut tagged = self.unknown_tagged_fields.clone();"
-            );
+            return;
         }
+        line!(self.out, 2, "if flexible {{");
+        line!(
+            self.out,
+            3,
+            "let mut tagged = self.unknown_tagged_fields.clone();"
+        );
         for field in &tagged {
             let statements = self.written(field);
             let present = is_set(field);
@@ -250,15 +250,7 @@ impl<'a> Generator<'a> {
             );
             line!(self.out, 3, "}}");
         }
-        let all = if tagged.is_empty() {
-            "self.unknown_tagged_fields"
-        } else {
-            line!(self.out, 3, "out.varint(tagged.len() as u32);");
-            "tagged"
-        };
-        line!(self.out, 3, "for (tag, value) in &{all} {{");
-        line!(self.out, 4, "out.tagged(*tag as u32, value)?;");
-        line!(self.out, 3, "}}");
+        line!(self.out, 3, "out.tagged_fields(&tagged, flexible)?;");
         line!(self.out, 2, "}}");
         for field in tagged.iter().filter(|field| !field.ignorable) {
             if let Some(condition) = condition(field.versions, self.message.versions) {
@@ -305,37 +297,36 @@ impl<'a> Generator<'a> {
 
     fn tagged_reader(&mut self, found: &Struct) {
         let tagged: Vec<&Field> = found.fields.iter().filter(|f| f.tag.is_some()).collect();
+        if tagged.is_empty() {
+            line!(
+                self.out,
+                2,
+                "wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;"
+            );
+            return;
+        }
         line!(self.out, 2, "if flexible {{");
         line!(self.out, 3, "for _ in 0..wire::varint(input)? {{");
-        if tagged.is_empty() {
-            line!(self.out, 4, "let (tag, value) = wire::tagged(input)?;");
-            line!(
-                self.out,
-                4,
-                "this.unknown_tagged_fields.insert(tag as i32, value);"
-            );
-        } else {
-            line!(self.out, 4, "let (tag, mut value) = wire::tagged(input)?;");
-            line!(self.out, 4, "let input = &mut value;");
-            line!(self.out, 4, "match tag {{");
-            for field in &tagged {
-                let tag = field.tag.unwrap();
-                let guard = condition(field.versions, self.message.versions);
-                let guard = guard.map_or(String::new(), |condition| format!(" if {condition}"));
-                line!(self.out, 5, "{tag}{guard} => {{");
-                self.lines(6, &read_field(field));
-                line!(self.out, 6, "wire::finished(input)?;");
-                line!(self.out, 5, "}}");
-            }
-            line!(self.out, 5, "_ => {{");
-            line!(
-                self.out,
-                6,
-                "this.unknown_tagged_fields.insert(tag as i32, value);"
-            );
+        line!(self.out, 4, "let (tag, mut value) = wire::tagged(input)?;");
+        line!(self.out, 4, "let input = &mut value;");
+        line!(self.out, 4, "match tag {{");
+        for field in &tagged {
+            let tag = field.tag.unwrap();
+            let guard = condition(field.versions, self.message.versions);
+            let guard = guard.map_or(String::new(), |condition| format!(" if {condition}"));
+            line!(self.out, 5, "{tag}{guard} => {{");
+            self.lines(6, &read_field(field));
+            line!(self.out, 6, "wire::finished(input)?;");
             line!(self.out, 5, "}}");
-            line!(self.out, 4, "}}");
         }
+        line!(self.out, 5, "_ => {{");
+        line!(
+            self.out,
+            6,
+            "this.unknown_tagged_fields.insert(tag as i32, value);"
+        );
+        line!(self.out, 5, "}}");
+        line!(self.out, 4, "}}");
         line!(self.out, 3, "}}");
         line!(self.out, 2, "}}");
     }

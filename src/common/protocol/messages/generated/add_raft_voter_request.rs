@@ -57,12 +57,7 @@ impl AddRaftVoterRequest {
         } else if !self.ack_when_committed {
             return Err(unavailable("ack_when_committed", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -77,12 +72,7 @@ impl AddRaftVoterRequest {
         if version >= 1 {
             this.ack_when_committed = wire::boolean(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -104,12 +94,7 @@ impl Listener {
         out.string(Some(&self.name), flexible)?;
         out.string(Some(&self.host), flexible)?;
         out.put(&self.port.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -119,12 +104,7 @@ impl Listener {
         this.name = wire::some(wire::string(input, flexible)?)?;
         this.host = wire::some(wire::string(input, flexible)?)?;
         this.port = wire::uint16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -80,10 +80,7 @@ impl ApiVersionsResponse {
                 out.bool(self.zk_migration_ready);
                 tagged.insert(3, value.into());
             }
-            out.varint(tagged.len() as u32);
-            for (tag, value) in &tagged {
-                out.tagged(*tag as u32, value)?;
-            }
+            out.tagged_fields(&tagged, flexible)?;
         }
         Ok(())
     }
@@ -144,12 +141,7 @@ impl ApiVersion {
         out.put(&self.api_key.to_be_bytes());
         out.put(&self.min_version.to_be_bytes());
         out.put(&self.max_version.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -159,12 +151,7 @@ impl ApiVersion {
         this.api_key = wire::int16(input)?;
         this.min_version = wire::int16(input)?;
         this.max_version = wire::int16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -198,12 +185,7 @@ impl SupportedFeatureKey {
         } else if self.max_version != 0 {
             return Err(unavailable("max_version", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -219,12 +201,7 @@ impl SupportedFeatureKey {
         if version >= 3 {
             this.max_version = wire::int16(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -258,12 +235,7 @@ impl FinalizedFeatureKey {
         } else if self.min_version_level != 0 {
             return Err(unavailable("min_version_level", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -279,12 +251,7 @@ impl FinalizedFeatureKey {
         if version >= 3 {
             this.min_version_level = wire::int16(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

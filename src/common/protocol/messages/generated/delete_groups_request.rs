@@ -23,12 +23,7 @@ impl DeleteGroupsRequest {
     fn write<S: Sink>(&self, out: &mut S, version: i16) -> Result<()> {
         let flexible = version >= 2;
         out.array(Some(&self.groups_names), flexible, |out, it| out.string(Some(it), flexible))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -36,12 +31,7 @@ impl DeleteGroupsRequest {
         let flexible = version >= 2;
         let mut this = Self::default();
         this.groups_names = wire::some(wire::array(input, flexible, |input| wire::some(wire::string(input, flexible)?.map(GroupId)))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -26,12 +26,7 @@ impl DeleteGroupsResponse {
         let flexible = version >= 2;
         out.put(&self.throttle_time_ms.to_be_bytes());
         out.array(Some(&self.results), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -40,12 +35,7 @@ impl DeleteGroupsResponse {
         let mut this = Self::default();
         this.throttle_time_ms = wire::int32(input)?;
         this.results = wire::some(wire::array(input, flexible, |input| DeletableGroupResult::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -69,12 +59,7 @@ impl DeletableGroupResult {
         if version >= 3 {
             out.string(self.error_message.as_ref(), flexible)?;
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -86,12 +71,7 @@ impl DeletableGroupResult {
         if version >= 3 {
             this.error_message = wire::string(input, flexible)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -32,12 +32,7 @@ impl DescribeLogDirsRequest {
     fn write<S: Sink>(&self, out: &mut S, version: i16) -> Result<()> {
         let flexible = version >= 2;
         out.array(self.topics.as_deref(), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -45,12 +40,7 @@ impl DescribeLogDirsRequest {
         let flexible = version >= 2;
         let mut this = Self::default();
         this.topics = wire::array(input, flexible, |input| DescribableLogDirTopic::read(input, version))?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -69,12 +59,7 @@ impl DescribableLogDirTopic {
         let flexible = version >= 2;
         out.string(Some(&self.topic), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -83,12 +68,7 @@ impl DescribableLogDirTopic {
         let mut this = Self::default();
         this.topic = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.partitions = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -31,12 +31,7 @@ impl DescribeLogDirsResponse {
             out.put(&self.error_code.to_be_bytes());
         }
         out.array(Some(&self.results), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -48,12 +43,7 @@ impl DescribeLogDirsResponse {
             this.error_code = wire::int16(input)?;
         }
         this.results = wire::some(wire::array(input, flexible, |input| DescribeLogDirsResult::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -104,12 +94,7 @@ impl DescribeLogDirsResult {
         if version >= 5 {
             out.bool(self.is_cordoned);
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -128,12 +113,7 @@ impl DescribeLogDirsResult {
         if version >= 5 {
             this.is_cordoned = wire::boolean(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -152,12 +132,7 @@ impl DescribeLogDirsTopic {
         let flexible = version >= 2;
         out.string(Some(&self.name), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -166,12 +141,7 @@ impl DescribeLogDirsTopic {
         let mut this = Self::default();
         this.name = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.partitions = wire::some(wire::array(input, flexible, |input| DescribeLogDirsPartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -196,12 +166,7 @@ impl DescribeLogDirsPartition {
         out.put(&self.partition_size.to_be_bytes());
         out.put(&self.offset_lag.to_be_bytes());
         out.bool(self.is_future_key);
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -212,12 +177,7 @@ impl DescribeLogDirsPartition {
         this.partition_size = wire::int64(input)?;
         this.offset_lag = wire::int64(input)?;
         this.is_future_key = wire::boolean(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -23,12 +23,7 @@ impl DescribeShareGroupOffsetsRequest {
     fn write<S: Sink>(&self, out: &mut S, version: i16) -> Result<()> {
         let flexible = true;
         out.array(Some(&self.groups), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -36,12 +31,7 @@ impl DescribeShareGroupOffsetsRequest {
         let flexible = true;
         let mut this = Self::default();
         this.groups = wire::some(wire::array(input, flexible, |input| DescribeShareGroupOffsetsRequestGroup::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -70,12 +60,7 @@ impl DescribeShareGroupOffsetsRequestGroup {
         let flexible = true;
         out.string(Some(&self.group_id), flexible)?;
         out.array(self.topics.as_deref(), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -84,12 +69,7 @@ impl DescribeShareGroupOffsetsRequestGroup {
         let mut this = Self::default();
         this.group_id = wire::some(wire::string(input, flexible)?.map(GroupId))?;
         this.topics = wire::array(input, flexible, |input| DescribeShareGroupOffsetsRequestTopic::read(input, version))?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -108,12 +88,7 @@ impl DescribeShareGroupOffsetsRequestTopic {
         let flexible = true;
         out.string(Some(&self.topic_name), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -122,12 +97,7 @@ impl DescribeShareGroupOffsetsRequestTopic {
         let mut this = Self::default();
         this.topic_name = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.partitions = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

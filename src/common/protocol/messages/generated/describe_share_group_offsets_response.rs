@@ -27,12 +27,7 @@ impl DescribeShareGroupOffsetsResponse {
         let flexible = true;
         out.put(&self.throttle_time_ms.to_be_bytes());
         out.array(Some(&self.groups), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -41,12 +36,7 @@ impl DescribeShareGroupOffsetsResponse {
         let mut this = Self::default();
         this.throttle_time_ms = wire::int32(input)?;
         this.groups = wire::some(wire::array(input, flexible, |input| DescribeShareGroupOffsetsResponseGroup::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -71,12 +61,7 @@ impl DescribeShareGroupOffsetsResponseGroup {
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
         out.put(&self.error_code.to_be_bytes());
         out.string(self.error_message.as_ref(), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -87,12 +72,7 @@ impl DescribeShareGroupOffsetsResponseGroup {
         this.topics = wire::some(wire::array(input, flexible, |input| DescribeShareGroupOffsetsResponseTopic::read(input, version))?)?;
         this.error_code = wire::int16(input)?;
         this.error_message = wire::string(input, flexible)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -114,12 +94,7 @@ impl DescribeShareGroupOffsetsResponseTopic {
         out.string(Some(&self.topic_name), flexible)?;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -129,12 +104,7 @@ impl DescribeShareGroupOffsetsResponseTopic {
         this.topic_name = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| DescribeShareGroupOffsetsResponsePartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -181,12 +151,7 @@ impl DescribeShareGroupOffsetsResponsePartition {
         }
         out.put(&self.error_code.to_be_bytes());
         out.string(self.error_message.as_ref(), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -201,12 +166,7 @@ impl DescribeShareGroupOffsetsResponsePartition {
         }
         this.error_code = wire::int16(input)?;
         this.error_message = wire::string(input, flexible)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

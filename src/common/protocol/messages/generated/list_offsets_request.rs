@@ -39,12 +39,7 @@ impl ListOffsetsRequest {
         if version >= 10 {
             out.put(&self.timeout_ms.to_be_bytes());
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -59,12 +54,7 @@ impl ListOffsetsRequest {
         if version >= 10 {
             this.timeout_ms = wire::int32(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -83,12 +73,7 @@ impl ListOffsetsTopic {
         let flexible = version >= 6;
         out.string(Some(&self.name), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -97,12 +82,7 @@ impl ListOffsetsTopic {
         let mut this = Self::default();
         this.name = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.partitions = wire::some(wire::array(input, flexible, |input| ListOffsetsPartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -137,12 +117,7 @@ impl ListOffsetsPartition {
             out.put(&self.current_leader_epoch.to_be_bytes());
         }
         out.put(&self.timestamp.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -154,12 +129,7 @@ impl ListOffsetsPartition {
             this.current_leader_epoch = wire::int32(input)?;
         }
         this.timestamp = wire::int64(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

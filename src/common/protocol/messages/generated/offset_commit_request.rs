@@ -60,12 +60,7 @@ impl OffsetCommitRequest {
             out.put(&self.retention_time_ms.to_be_bytes());
         }
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -82,12 +77,7 @@ impl OffsetCommitRequest {
             this.retention_time_ms = wire::int64(input)?;
         }
         this.topics = wire::some(wire::array(input, flexible, |input| OffsetCommitRequestTopic::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -113,12 +103,7 @@ impl OffsetCommitRequestTopic {
             out.put(self.topic_id.as_bytes());
         }
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -132,12 +117,7 @@ impl OffsetCommitRequestTopic {
             this.topic_id = wire::uuid(input)?;
         }
         this.partitions = wire::some(wire::array(input, flexible, |input| OffsetCommitRequestPartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -176,12 +156,7 @@ impl OffsetCommitRequestPartition {
             out.put(&self.committed_leader_epoch.to_be_bytes());
         }
         out.string(self.committed_metadata.as_ref(), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -194,12 +169,7 @@ impl OffsetCommitRequestPartition {
             this.committed_leader_epoch = wire::int32(input)?;
         }
         this.committed_metadata = wire::string(input, flexible)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

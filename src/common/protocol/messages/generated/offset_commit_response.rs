@@ -29,12 +29,7 @@ impl OffsetCommitResponse {
             out.put(&self.throttle_time_ms.to_be_bytes());
         }
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -45,12 +40,7 @@ impl OffsetCommitResponse {
             this.throttle_time_ms = wire::int32(input)?;
         }
         this.topics = wire::some(wire::array(input, flexible, |input| OffsetCommitResponseTopic::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -76,12 +66,7 @@ impl OffsetCommitResponseTopic {
             out.put(self.topic_id.as_bytes());
         }
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -95,12 +80,7 @@ impl OffsetCommitResponseTopic {
             this.topic_id = wire::uuid(input)?;
         }
         this.partitions = wire::some(wire::array(input, flexible, |input| OffsetCommitResponsePartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -119,12 +99,7 @@ impl OffsetCommitResponsePartition {
         let flexible = version >= 8;
         out.put(&self.partition_index.to_be_bytes());
         out.put(&self.error_code.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -133,12 +108,7 @@ impl OffsetCommitResponsePartition {
         let mut this = Self::default();
         this.partition_index = wire::int32(input)?;
         this.error_code = wire::int16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -63,12 +63,7 @@ impl OffsetFetchRequest {
         } else if self.require_stable {
             return Err(unavailable("require_stable", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -88,12 +83,7 @@ impl OffsetFetchRequest {
         if version >= 7 {
             this.require_stable = wire::boolean(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -120,12 +110,7 @@ impl OffsetFetchRequestTopic {
         } else if !self.partition_indexes.is_empty() {
             return Err(unavailable("partition_indexes", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -138,12 +123,7 @@ impl OffsetFetchRequestTopic {
         if version <= 7 {
             this.partition_indexes = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -192,12 +172,7 @@ impl OffsetFetchRequestGroup {
         } else if self.topics.as_ref().is_none_or(|it| !it.is_empty()) {
             return Err(unavailable("topics", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -216,12 +191,7 @@ impl OffsetFetchRequestGroup {
         if version >= 8 {
             this.topics = wire::array(input, flexible, |input| OffsetFetchRequestTopics::read(input, version))?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -251,12 +221,7 @@ impl OffsetFetchRequestTopics {
         } else if !self.partition_indexes.is_empty() {
             return Err(unavailable("partition_indexes", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -272,12 +237,7 @@ impl OffsetFetchRequestTopics {
         if version >= 8 {
             this.partition_indexes = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

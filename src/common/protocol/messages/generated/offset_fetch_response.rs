@@ -46,12 +46,7 @@ impl OffsetFetchResponse {
         } else if !self.groups.is_empty() {
             return Err(unavailable("groups", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -70,12 +65,7 @@ impl OffsetFetchResponse {
         if version >= 8 {
             this.groups = wire::some(wire::array(input, flexible, |input| OffsetFetchResponseGroup::read(input, version))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -102,12 +92,7 @@ impl OffsetFetchResponseTopic {
         } else if !self.partitions.is_empty() {
             return Err(unavailable("partitions", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -120,12 +105,7 @@ impl OffsetFetchResponseTopic {
         if version <= 7 {
             this.partitions = wire::some(wire::array(input, flexible, |input| OffsetFetchResponsePartition::read(input, version))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -184,12 +164,7 @@ impl OffsetFetchResponsePartition {
         } else if self.error_code != 0 {
             return Err(unavailable("error_code", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -211,12 +186,7 @@ impl OffsetFetchResponsePartition {
         if version <= 7 {
             this.error_code = wire::int16(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -250,12 +220,7 @@ impl OffsetFetchResponseGroup {
         } else if self.error_code != 0 {
             return Err(unavailable("error_code", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -271,12 +236,7 @@ impl OffsetFetchResponseGroup {
         if version >= 8 {
             this.error_code = wire::int16(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -306,12 +266,7 @@ impl OffsetFetchResponseTopics {
         } else if !self.partitions.is_empty() {
             return Err(unavailable("partitions", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -327,12 +282,7 @@ impl OffsetFetchResponseTopics {
         if version >= 8 {
             this.partitions = wire::some(wire::array(input, flexible, |input| OffsetFetchResponsePartitions::read(input, version))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -391,12 +341,7 @@ impl OffsetFetchResponsePartitions {
         } else if self.error_code != 0 {
             return Err(unavailable("error_code", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -418,12 +363,7 @@ impl OffsetFetchResponsePartitions {
         if version >= 8 {
             this.error_code = wire::int16(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

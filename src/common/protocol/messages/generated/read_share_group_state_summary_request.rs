@@ -26,12 +26,7 @@ impl ReadShareGroupStateSummaryRequest {
         let flexible = true;
         out.string(Some(&self.group_id), flexible)?;
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -40,12 +35,7 @@ impl ReadShareGroupStateSummaryRequest {
         let mut this = Self::default();
         this.group_id = wire::some(wire::string(input, flexible)?)?;
         this.topics = wire::some(wire::array(input, flexible, |input| ReadStateSummaryData::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -64,12 +54,7 @@ impl ReadStateSummaryData {
         let flexible = true;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -78,12 +63,7 @@ impl ReadStateSummaryData {
         let mut this = Self::default();
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| PartitionData::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -102,12 +82,7 @@ impl PartitionData {
         let flexible = true;
         out.put(&self.partition.to_be_bytes());
         out.put(&self.leader_epoch.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -116,12 +91,7 @@ impl PartitionData {
         let mut this = Self::default();
         this.partition = wire::int32(input)?;
         this.leader_epoch = wire::int32(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

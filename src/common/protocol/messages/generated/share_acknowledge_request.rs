@@ -54,12 +54,7 @@ impl ShareAcknowledgeRequest {
             return Err(unavailable("is_renew_ack", version));
         }
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -73,12 +68,7 @@ impl ShareAcknowledgeRequest {
             this.is_renew_ack = wire::boolean(input)?;
         }
         this.topics = wire::some(wire::array(input, flexible, |input| AcknowledgeTopic::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -97,12 +87,7 @@ impl AcknowledgeTopic {
         let flexible = true;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -111,12 +96,7 @@ impl AcknowledgeTopic {
         let mut this = Self::default();
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| AcknowledgePartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -135,12 +115,7 @@ impl AcknowledgePartition {
         let flexible = true;
         out.put(&self.partition_index.to_be_bytes());
         out.array(Some(&self.acknowledgement_batches), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -149,12 +124,7 @@ impl AcknowledgePartition {
         let mut this = Self::default();
         this.partition_index = wire::int32(input)?;
         this.acknowledgement_batches = wire::some(wire::array(input, flexible, |input| AcknowledgementBatch::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -176,12 +146,7 @@ impl AcknowledgementBatch {
         out.put(&self.first_offset.to_be_bytes());
         out.put(&self.last_offset.to_be_bytes());
         out.array(Some(&self.acknowledge_types), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -191,12 +156,7 @@ impl AcknowledgementBatch {
         this.first_offset = wire::int64(input)?;
         this.last_offset = wire::int64(input)?;
         this.acknowledge_types = wire::some(wire::array(input, flexible, |input| wire::int8(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -41,12 +41,7 @@ impl ShareAcknowledgeResponse {
         }
         out.array(Some(&self.responses), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.node_endpoints), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -61,12 +56,7 @@ impl ShareAcknowledgeResponse {
         }
         this.responses = wire::some(wire::array(input, flexible, |input| ShareAcknowledgeTopicResponse::read(input, version))?)?;
         this.node_endpoints = wire::some(wire::array(input, flexible, |input| NodeEndpoint::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -85,12 +75,7 @@ impl ShareAcknowledgeTopicResponse {
         let flexible = true;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -99,12 +84,7 @@ impl ShareAcknowledgeTopicResponse {
         let mut this = Self::default();
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| PartitionData::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -129,12 +109,7 @@ impl PartitionData {
         out.put(&self.error_code.to_be_bytes());
         out.string(self.error_message.as_ref(), flexible)?;
         self.current_leader.write(out, version)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -145,12 +120,7 @@ impl PartitionData {
         this.error_code = wire::int16(input)?;
         this.error_message = wire::string(input, flexible)?;
         this.current_leader = LeaderIdAndEpoch::read(input, version)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -169,12 +139,7 @@ impl LeaderIdAndEpoch {
         let flexible = true;
         out.put(&self.leader_id.to_be_bytes());
         out.put(&self.leader_epoch.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -183,12 +148,7 @@ impl LeaderIdAndEpoch {
         let mut this = Self::default();
         this.leader_id = wire::int32(input)?;
         this.leader_epoch = wire::int32(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -213,12 +173,7 @@ impl NodeEndpoint {
         out.string(Some(&self.host), flexible)?;
         out.put(&self.port.to_be_bytes());
         out.string(self.rack.as_ref(), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -229,12 +184,7 @@ impl NodeEndpoint {
         this.host = wire::some(wire::string(input, flexible)?)?;
         this.port = wire::int32(input)?;
         this.rack = wire::string(input, flexible)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -84,12 +84,7 @@ impl ShareFetchRequest {
         }
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.forgotten_topics_data), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -112,12 +107,7 @@ impl ShareFetchRequest {
         }
         this.topics = wire::some(wire::array(input, flexible, |input| FetchTopic::read(input, version))?)?;
         this.forgotten_topics_data = wire::some(wire::array(input, flexible, |input| ForgottenTopic::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -136,12 +126,7 @@ impl FetchTopic {
         let flexible = true;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -150,12 +135,7 @@ impl FetchTopic {
         let mut this = Self::default();
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| FetchPartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -174,12 +154,7 @@ impl FetchPartition {
         let flexible = true;
         out.put(&self.partition_index.to_be_bytes());
         out.array(Some(&self.acknowledgement_batches), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -188,12 +163,7 @@ impl FetchPartition {
         let mut this = Self::default();
         this.partition_index = wire::int32(input)?;
         this.acknowledgement_batches = wire::some(wire::array(input, flexible, |input| AcknowledgementBatch::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -215,12 +185,7 @@ impl AcknowledgementBatch {
         out.put(&self.first_offset.to_be_bytes());
         out.put(&self.last_offset.to_be_bytes());
         out.array(Some(&self.acknowledge_types), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -230,12 +195,7 @@ impl AcknowledgementBatch {
         this.first_offset = wire::int64(input)?;
         this.last_offset = wire::int64(input)?;
         this.acknowledge_types = wire::some(wire::array(input, flexible, |input| wire::int8(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -254,12 +214,7 @@ impl ForgottenTopic {
         let flexible = true;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -268,12 +223,7 @@ impl ForgottenTopic {
         let mut this = Self::default();
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -39,12 +39,7 @@ impl ShareFetchResponse {
         out.put(&self.acquisition_lock_timeout_ms.to_be_bytes());
         out.array(Some(&self.responses), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.node_endpoints), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -57,12 +52,7 @@ impl ShareFetchResponse {
         this.acquisition_lock_timeout_ms = wire::int32(input)?;
         this.responses = wire::some(wire::array(input, flexible, |input| ShareFetchableTopicResponse::read(input, version))?)?;
         this.node_endpoints = wire::some(wire::array(input, flexible, |input| NodeEndpoint::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -81,12 +71,7 @@ impl ShareFetchableTopicResponse {
         let flexible = true;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -95,12 +80,7 @@ impl ShareFetchableTopicResponse {
         let mut this = Self::default();
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| PartitionData::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -137,12 +117,7 @@ impl PartitionData {
         self.current_leader.write(out, version)?;
         out.bytes(Some(&self.records), flexible)?;
         out.array(Some(&self.acquired_records), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -157,12 +132,7 @@ impl PartitionData {
         this.current_leader = LeaderIdAndEpoch::read(input, version)?;
         this.records = wire::some(wire::bytes(input, flexible)?)?;
         this.acquired_records = wire::some(wire::array(input, flexible, |input| AcquiredRecords::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -181,12 +151,7 @@ impl LeaderIdAndEpoch {
         let flexible = true;
         out.put(&self.leader_id.to_be_bytes());
         out.put(&self.leader_epoch.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -195,12 +160,7 @@ impl LeaderIdAndEpoch {
         let mut this = Self::default();
         this.leader_id = wire::int32(input)?;
         this.leader_epoch = wire::int32(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -222,12 +182,7 @@ impl AcquiredRecords {
         out.put(&self.first_offset.to_be_bytes());
         out.put(&self.last_offset.to_be_bytes());
         out.put(&self.delivery_count.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -237,12 +192,7 @@ impl AcquiredRecords {
         this.first_offset = wire::int64(input)?;
         this.last_offset = wire::int64(input)?;
         this.delivery_count = wire::int16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -267,12 +217,7 @@ impl NodeEndpoint {
         out.string(Some(&self.host), flexible)?;
         out.put(&self.port.to_be_bytes());
         out.string(self.rack.as_ref(), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -283,12 +228,7 @@ impl NodeEndpoint {
         this.host = wire::some(wire::string(input, flexible)?)?;
         this.port = wire::int32(input)?;
         this.rack = wire::string(input, flexible)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

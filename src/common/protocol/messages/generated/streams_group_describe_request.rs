@@ -34,12 +34,7 @@ impl StreamsGroupDescribeRequest {
         } else if self.include_topology_description {
             return Err(unavailable("include_topology_description", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -51,12 +46,7 @@ impl StreamsGroupDescribeRequest {
         if version >= 1 {
             this.include_topology_description = wire::boolean(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -27,12 +27,7 @@ impl StreamsGroupDescribeResponse {
         let flexible = true;
         out.put(&self.throttle_time_ms.to_be_bytes());
         out.array(Some(&self.groups), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -41,12 +36,7 @@ impl StreamsGroupDescribeResponse {
         let mut this = Self::default();
         this.throttle_time_ms = wire::int32(input)?;
         this.groups = wire::some(wire::array(input, flexible, |input| DescribedGroup::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -125,12 +115,7 @@ impl DescribedGroup {
         if version >= 1 {
             out.string(self.assignor_name.as_ref(), flexible)?;
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -155,12 +140,7 @@ impl DescribedGroup {
         if version >= 1 {
             this.assignor_name = wire::string(input, flexible)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -179,12 +159,7 @@ impl Topology {
         let flexible = true;
         out.put(&self.epoch.to_be_bytes());
         out.array(self.subtopologies.as_deref(), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -193,12 +168,7 @@ impl Topology {
         let mut this = Self::default();
         this.epoch = wire::int32(input)?;
         this.subtopologies = wire::array(input, flexible, |input| Subtopology::read(input, version))?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -226,12 +196,7 @@ impl Subtopology {
         out.array(Some(&self.repartition_sink_topics), flexible, |out, it| out.string(Some(it), flexible))?;
         out.array(Some(&self.state_changelog_topics), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.repartition_source_topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -243,12 +208,7 @@ impl Subtopology {
         this.repartition_sink_topics = wire::some(wire::array(input, flexible, |input| wire::some(wire::string(input, flexible)?.map(TopicName)))?)?;
         this.state_changelog_topics = wire::some(wire::array(input, flexible, |input| TopicInfo::read(input, version))?)?;
         this.repartition_source_topics = wire::some(wire::array(input, flexible, |input| TopicInfo::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -273,12 +233,7 @@ impl TopicInfo {
         out.put(&self.partitions.to_be_bytes());
         out.put(&self.replication_factor.to_be_bytes());
         out.array(Some(&self.topic_configs), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -289,12 +244,7 @@ impl TopicInfo {
         this.partitions = wire::int32(input)?;
         this.replication_factor = wire::int16(input)?;
         this.topic_configs = wire::some(wire::array(input, flexible, |input| KeyValue::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -313,12 +263,7 @@ impl KeyValue {
         let flexible = true;
         out.string(Some(&self.key), flexible)?;
         out.string(Some(&self.value), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -327,12 +272,7 @@ impl KeyValue {
         let mut this = Self::default();
         this.key = wire::some(wire::string(input, flexible)?)?;
         this.value = wire::some(wire::string(input, flexible)?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -390,12 +330,7 @@ impl Member {
         self.assignment.write(out, version)?;
         self.target_assignment.write(out, version)?;
         out.bool(self.is_classic);
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -417,12 +352,7 @@ impl Member {
         this.assignment = Assignment::read(input, version)?;
         this.target_assignment = Assignment::read(input, version)?;
         this.is_classic = wire::boolean(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -441,12 +371,7 @@ impl Endpoint {
         let flexible = true;
         out.string(Some(&self.host), flexible)?;
         out.put(&self.port.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -455,12 +380,7 @@ impl Endpoint {
         let mut this = Self::default();
         this.host = wire::some(wire::string(input, flexible)?)?;
         this.port = wire::uint16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -482,12 +402,7 @@ impl TaskOffset {
         out.string(Some(&self.subtopology_id), flexible)?;
         out.put(&self.partition.to_be_bytes());
         out.put(&self.offset.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -497,12 +412,7 @@ impl TaskOffset {
         this.subtopology_id = wire::some(wire::string(input, flexible)?)?;
         this.partition = wire::int32(input)?;
         this.offset = wire::int64(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -524,12 +434,7 @@ impl Assignment {
         out.array(Some(&self.active_tasks), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.standby_tasks), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.warmup_tasks), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -539,12 +444,7 @@ impl Assignment {
         this.active_tasks = wire::some(wire::array(input, flexible, |input| TaskIds::read(input, version))?)?;
         this.standby_tasks = wire::some(wire::array(input, flexible, |input| TaskIds::read(input, version))?)?;
         this.warmup_tasks = wire::some(wire::array(input, flexible, |input| TaskIds::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -563,12 +463,7 @@ impl TaskIds {
         let flexible = true;
         out.string(Some(&self.subtopology_id), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -577,12 +472,7 @@ impl TaskIds {
         let mut this = Self::default();
         this.subtopology_id = wire::some(wire::string(input, flexible)?)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -609,12 +499,7 @@ impl TopologyDescription {
         } else if !self.global_stores.is_empty() {
             return Err(unavailable("global_stores", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -627,12 +512,7 @@ impl TopologyDescription {
         if version >= 1 {
             this.global_stores = wire::some(wire::array(input, flexible, |input| TopologyDescriptionGlobalStore::read(input, version))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -659,12 +539,7 @@ impl TopologyDescriptionSubtopology {
         } else if !self.nodes.is_empty() {
             return Err(unavailable("nodes", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -677,12 +552,7 @@ impl TopologyDescriptionSubtopology {
         if version >= 1 {
             this.nodes = wire::some(wire::array(input, flexible, |input| TopologyDescriptionNode::read(input, version))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -737,12 +607,7 @@ impl TopologyDescriptionNode {
         } else if !self.successors.is_empty() {
             return Err(unavailable("successors", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -767,12 +632,7 @@ impl TopologyDescriptionNode {
         if version >= 1 {
             this.successors = wire::some(wire::array(input, flexible, |input| wire::some(wire::string(input, flexible)?))?)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -799,12 +659,7 @@ impl TopologyDescriptionGlobalStore {
         } else if self.processor != TopologyDescriptionNode::default() {
             return Err(unavailable("processor", version));
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -817,12 +672,7 @@ impl TopologyDescriptionGlobalStore {
         if version >= 1 {
             this.processor = TopologyDescriptionNode::read(input, version)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

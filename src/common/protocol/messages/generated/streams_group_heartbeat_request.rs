@@ -96,12 +96,7 @@ impl StreamsGroupHeartbeatRequest {
         out.array(self.task_offsets.as_deref(), flexible, |out, it| it.write(out, version))?;
         out.array(self.task_end_offsets.as_deref(), flexible, |out, it| it.write(out, version))?;
         out.bool(self.shutdown_application);
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -125,12 +120,7 @@ impl StreamsGroupHeartbeatRequest {
         this.task_offsets = wire::array(input, flexible, |input| TaskOffset::read(input, version))?;
         this.task_end_offsets = wire::array(input, flexible, |input| TaskOffset::read(input, version))?;
         this.shutdown_application = wire::boolean(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -149,12 +139,7 @@ impl Topology {
         let flexible = true;
         out.put(&self.epoch.to_be_bytes());
         out.array(Some(&self.subtopologies), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -163,12 +148,7 @@ impl Topology {
         let mut this = Self::default();
         this.epoch = wire::int32(input)?;
         this.subtopologies = wire::some(wire::array(input, flexible, |input| Subtopology::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -202,12 +182,7 @@ impl Subtopology {
         out.array(Some(&self.repartition_sink_topics), flexible, |out, it| out.string(Some(it), flexible))?;
         out.array(Some(&self.repartition_source_topics), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.copartition_groups), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -221,12 +196,7 @@ impl Subtopology {
         this.repartition_sink_topics = wire::some(wire::array(input, flexible, |input| wire::some(wire::string(input, flexible)?.map(TopicName)))?)?;
         this.repartition_source_topics = wire::some(wire::array(input, flexible, |input| TopicInfo::read(input, version))?)?;
         this.copartition_groups = wire::some(wire::array(input, flexible, |input| CopartitionGroup::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -251,12 +221,7 @@ impl TopicInfo {
         out.put(&self.partitions.to_be_bytes());
         out.put(&self.replication_factor.to_be_bytes());
         out.array(Some(&self.topic_configs), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -267,12 +232,7 @@ impl TopicInfo {
         this.partitions = wire::int32(input)?;
         this.replication_factor = wire::int16(input)?;
         this.topic_configs = wire::some(wire::array(input, flexible, |input| KeyValue::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -291,12 +251,7 @@ impl KeyValue {
         let flexible = true;
         out.string(Some(&self.key), flexible)?;
         out.string(Some(&self.value), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -305,12 +260,7 @@ impl KeyValue {
         let mut this = Self::default();
         this.key = wire::some(wire::string(input, flexible)?)?;
         this.value = wire::some(wire::string(input, flexible)?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -332,12 +282,7 @@ impl CopartitionGroup {
         out.array(Some(&self.source_topics), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
         out.array(Some(&self.source_topic_regex), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
         out.array(Some(&self.repartition_source_topics), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -347,12 +292,7 @@ impl CopartitionGroup {
         this.source_topics = wire::some(wire::array(input, flexible, |input| wire::int16(input))?)?;
         this.source_topic_regex = wire::some(wire::array(input, flexible, |input| wire::int16(input))?)?;
         this.repartition_source_topics = wire::some(wire::array(input, flexible, |input| wire::int16(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -371,12 +311,7 @@ impl TaskIds {
         let flexible = true;
         out.string(Some(&self.subtopology_id), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -385,12 +320,7 @@ impl TaskIds {
         let mut this = Self::default();
         this.subtopology_id = wire::some(wire::string(input, flexible)?)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -409,12 +339,7 @@ impl Endpoint {
         let flexible = true;
         out.string(Some(&self.host), flexible)?;
         out.put(&self.port.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -423,12 +348,7 @@ impl Endpoint {
         let mut this = Self::default();
         this.host = wire::some(wire::string(input, flexible)?)?;
         this.port = wire::uint16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -450,12 +370,7 @@ impl TaskOffset {
         out.string(Some(&self.subtopology_id), flexible)?;
         out.put(&self.partition.to_be_bytes());
         out.put(&self.offset.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -465,12 +380,7 @@ impl TaskOffset {
         this.subtopology_id = wire::some(wire::string(input, flexible)?)?;
         this.partition = wire::int32(input)?;
         this.offset = wire::int64(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -103,12 +103,7 @@ impl StreamsGroupHeartbeatResponse {
         }
         out.put(&self.endpoint_information_epoch.to_be_bytes());
         out.array(self.partitions_by_user_endpoint.as_deref(), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -137,12 +132,7 @@ impl StreamsGroupHeartbeatResponse {
         }
         this.endpoint_information_epoch = wire::int32(input)?;
         this.partitions_by_user_endpoint = wire::array(input, flexible, |input| EndpointToPartitions::read(input, version))?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -161,12 +151,7 @@ impl Status {
         let flexible = true;
         out.put(&self.status_code.to_be_bytes());
         out.string(Some(&self.status_detail), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -175,12 +160,7 @@ impl Status {
         let mut this = Self::default();
         this.status_code = wire::int8(input)?;
         this.status_detail = wire::some(wire::string(input, flexible)?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -199,12 +179,7 @@ impl TaskIds {
         let flexible = true;
         out.string(Some(&self.subtopology_id), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -213,12 +188,7 @@ impl TaskIds {
         let mut this = Self::default();
         this.subtopology_id = wire::some(wire::string(input, flexible)?)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -240,12 +210,7 @@ impl EndpointToPartitions {
         self.user_endpoint.write(out, version)?;
         out.array(Some(&self.active_partitions), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.standby_partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -255,12 +220,7 @@ impl EndpointToPartitions {
         this.user_endpoint = Endpoint::read(input, version)?;
         this.active_partitions = wire::some(wire::array(input, flexible, |input| TopicPartition::read(input, version))?)?;
         this.standby_partitions = wire::some(wire::array(input, flexible, |input| TopicPartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -279,12 +239,7 @@ impl Endpoint {
         let flexible = true;
         out.string(Some(&self.host), flexible)?;
         out.put(&self.port.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -293,12 +248,7 @@ impl Endpoint {
         let mut this = Self::default();
         this.host = wire::some(wire::string(input, flexible)?)?;
         this.port = wire::uint16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -317,12 +267,7 @@ impl TopicPartition {
         let flexible = true;
         out.string(Some(&self.topic), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -331,12 +276,7 @@ impl TopicPartition {
         let mut this = Self::default();
         this.topic = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.partitions = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -32,12 +32,7 @@ impl StreamsGroupTopologyDescriptionUpdateRequest {
         out.string(Some(&self.member_id), flexible)?;
         out.put(&self.topology_epoch.to_be_bytes());
         self.topology_description.write(out, version)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -48,12 +43,7 @@ impl StreamsGroupTopologyDescriptionUpdateRequest {
         this.member_id = wire::some(wire::string(input, flexible)?)?;
         this.topology_epoch = wire::int32(input)?;
         this.topology_description = TopologyDescription::read(input, version)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -72,12 +62,7 @@ impl TopologyDescription {
         let flexible = true;
         out.array(Some(&self.subtopologies), flexible, |out, it| it.write(out, version))?;
         out.array(Some(&self.global_stores), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -86,12 +71,7 @@ impl TopologyDescription {
         let mut this = Self::default();
         this.subtopologies = wire::some(wire::array(input, flexible, |input| TopologyDescriptionSubtopology::read(input, version))?)?;
         this.global_stores = wire::some(wire::array(input, flexible, |input| TopologyDescriptionGlobalStore::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -110,12 +90,7 @@ impl TopologyDescriptionSubtopology {
         let flexible = true;
         out.string(Some(&self.subtopology_id), flexible)?;
         out.array(Some(&self.nodes), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -124,12 +99,7 @@ impl TopologyDescriptionSubtopology {
         let mut this = Self::default();
         this.subtopology_id = wire::some(wire::string(input, flexible)?)?;
         this.nodes = wire::some(wire::array(input, flexible, |input| TopologyDescriptionNode::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -160,12 +130,7 @@ impl TopologyDescriptionNode {
         out.string(self.sink_topic.as_deref(), flexible)?;
         out.array(Some(&self.stores), flexible, |out, it| out.string(Some(it), flexible))?;
         out.array(Some(&self.successors), flexible, |out, it| out.string(Some(it), flexible))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -178,12 +143,7 @@ impl TopologyDescriptionNode {
         this.sink_topic = wire::string(input, flexible)?.map(TopicName);
         this.stores = wire::some(wire::array(input, flexible, |input| wire::some(wire::string(input, flexible)?))?)?;
         this.successors = wire::some(wire::array(input, flexible, |input| wire::some(wire::string(input, flexible)?))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -202,12 +162,7 @@ impl TopologyDescriptionGlobalStore {
         let flexible = true;
         self.source.write(out, version)?;
         self.processor.write(out, version)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -216,12 +171,7 @@ impl TopologyDescriptionGlobalStore {
         let mut this = Self::default();
         this.source = TopologyDescriptionNode::read(input, version)?;
         this.processor = TopologyDescriptionNode::read(input, version)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -74,12 +74,7 @@ impl TxnOffsetCommitRequest {
             return Err(unavailable("group_instance_id", version));
         }
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -100,12 +95,7 @@ impl TxnOffsetCommitRequest {
             this.group_instance_id = wire::string(input, flexible)?;
         }
         this.topics = wire::some(wire::array(input, flexible, |input| TxnOffsetCommitRequestTopic::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -131,12 +121,7 @@ impl TxnOffsetCommitRequestTopic {
             out.put(self.topic_id.as_bytes());
         }
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -150,12 +135,7 @@ impl TxnOffsetCommitRequestTopic {
             this.topic_id = wire::uuid(input)?;
         }
         this.partitions = wire::some(wire::array(input, flexible, |input| TxnOffsetCommitRequestPartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -194,12 +174,7 @@ impl TxnOffsetCommitRequestPartition {
             out.put(&self.committed_leader_epoch.to_be_bytes());
         }
         out.string(self.committed_metadata.as_ref(), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -212,12 +187,7 @@ impl TxnOffsetCommitRequestPartition {
             this.committed_leader_epoch = wire::int32(input)?;
         }
         this.committed_metadata = wire::string(input, flexible)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -27,12 +27,7 @@ impl TxnOffsetCommitResponse {
         let flexible = version >= 3;
         out.put(&self.throttle_time_ms.to_be_bytes());
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -41,12 +36,7 @@ impl TxnOffsetCommitResponse {
         let mut this = Self::default();
         this.throttle_time_ms = wire::int32(input)?;
         this.topics = wire::some(wire::array(input, flexible, |input| TxnOffsetCommitResponseTopic::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -72,12 +62,7 @@ impl TxnOffsetCommitResponseTopic {
             out.put(self.topic_id.as_bytes());
         }
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -91,12 +76,7 @@ impl TxnOffsetCommitResponseTopic {
             this.topic_id = wire::uuid(input)?;
         }
         this.partitions = wire::some(wire::array(input, flexible, |input| TxnOffsetCommitResponsePartition::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -115,12 +95,7 @@ impl TxnOffsetCommitResponsePartition {
         let flexible = version >= 3;
         out.put(&self.partition_index.to_be_bytes());
         out.put(&self.error_code.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -129,12 +104,7 @@ impl TxnOffsetCommitResponsePartition {
         let mut this = Self::default();
         this.partition_index = wire::int32(input)?;
         this.error_code = wire::int16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

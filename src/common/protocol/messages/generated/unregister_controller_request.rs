@@ -22,12 +22,7 @@ impl UnregisterControllerRequest {
     fn write<S: Sink>(&self, out: &mut S, _version: i16) -> Result<()> {
         let flexible = true;
         out.put(&self.controller_id.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -35,12 +30,7 @@ impl UnregisterControllerRequest {
         let flexible = true;
         let mut this = Self::default();
         this.controller_id = wire::int32(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

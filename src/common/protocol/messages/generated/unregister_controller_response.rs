@@ -39,12 +39,7 @@ impl UnregisterControllerResponse {
         out.put(&self.throttle_time_ms.to_be_bytes());
         out.put(&self.error_code.to_be_bytes());
         out.string(self.error_message.as_ref(), flexible)?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -54,12 +49,7 @@ impl UnregisterControllerResponse {
         this.throttle_time_ms = wire::int32(input)?;
         this.error_code = wire::int16(input)?;
         this.error_message = wire::string(input, flexible)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -26,12 +26,7 @@ impl WriteShareGroupStateRequest {
         let flexible = true;
         out.string(Some(&self.group_id), flexible)?;
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -40,12 +35,7 @@ impl WriteShareGroupStateRequest {
         let mut this = Self::default();
         this.group_id = wire::some(wire::string(input, flexible)?)?;
         this.topics = wire::some(wire::array(input, flexible, |input| WriteStateData::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -64,12 +54,7 @@ impl WriteStateData {
         let flexible = true;
         out.put(self.topic_id.as_bytes());
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -78,12 +63,7 @@ impl WriteStateData {
         let mut this = Self::default();
         this.topic_id = wire::uuid(input)?;
         this.partitions = wire::some(wire::array(input, flexible, |input| PartitionData::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -130,12 +110,7 @@ impl PartitionData {
             out.put(&self.delivery_complete_count.to_be_bytes());
         }
         out.array(Some(&self.state_batches), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -150,12 +125,7 @@ impl PartitionData {
             this.delivery_complete_count = wire::int32(input)?;
         }
         this.state_batches = wire::some(wire::array(input, flexible, |input| StateBatch::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -180,12 +150,7 @@ impl StateBatch {
         out.put(&self.last_offset.to_be_bytes());
         out.put(&self.delivery_state.to_be_bytes());
         out.put(&self.delivery_count.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -196,12 +161,7 @@ impl StateBatch {
         this.last_offset = wire::int64(input)?;
         this.delivery_state = wire::int8(input)?;
         this.delivery_count = wire::int16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -23,12 +23,7 @@ impl WriteTxnMarkersRequest {
     fn write<S: Sink>(&self, out: &mut S, version: i16) -> Result<()> {
         let flexible = true;
         out.array(Some(&self.markers), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -36,12 +31,7 @@ impl WriteTxnMarkersRequest {
         let flexible = true;
         let mut this = Self::default();
         this.markers = wire::some(wire::array(input, flexible, |input| WritableTxnMarker::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -74,12 +64,7 @@ impl WritableTxnMarker {
         if version >= 2 {
             out.put(&self.transaction_version.to_be_bytes());
         }
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -94,12 +79,7 @@ impl WritableTxnMarker {
         if version >= 2 {
             this.transaction_version = wire::int8(input)?;
         }
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -118,12 +98,7 @@ impl WritableTxnMarkerTopic {
         let flexible = true;
         out.string(Some(&self.name), flexible)?;
         out.array(Some(&self.partition_indexes), flexible, |out, it| { out.put(&it.to_be_bytes()); Ok(()) })?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -132,12 +107,7 @@ impl WritableTxnMarkerTopic {
         let mut this = Self::default();
         this.name = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.partition_indexes = wire::some(wire::array(input, flexible, |input| wire::int32(input))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }

@@ -23,12 +23,7 @@ impl WriteTxnMarkersResponse {
     fn write<S: Sink>(&self, out: &mut S, version: i16) -> Result<()> {
         let flexible = true;
         out.array(Some(&self.markers), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -36,12 +31,7 @@ impl WriteTxnMarkersResponse {
         let flexible = true;
         let mut this = Self::default();
         this.markers = wire::some(wire::array(input, flexible, |input| WritableTxnMarkerResult::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -60,12 +50,7 @@ impl WritableTxnMarkerResult {
         let flexible = true;
         out.put(&self.producer_id.0.to_be_bytes());
         out.array(Some(&self.topics), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -74,12 +59,7 @@ impl WritableTxnMarkerResult {
         let mut this = Self::default();
         this.producer_id = ProducerId(wire::int64(input)?);
         this.topics = wire::some(wire::array(input, flexible, |input| WritableTxnMarkerTopicResult::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -98,12 +78,7 @@ impl WritableTxnMarkerTopicResult {
         let flexible = true;
         out.string(Some(&self.name), flexible)?;
         out.array(Some(&self.partitions), flexible, |out, it| it.write(out, version))?;
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -112,12 +87,7 @@ impl WritableTxnMarkerTopicResult {
         let mut this = Self::default();
         this.name = wire::some(wire::string(input, flexible)?.map(TopicName))?;
         this.partitions = wire::some(wire::array(input, flexible, |input| WritableTxnMarkerPartitionResult::read(input, version))?)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
@@ -136,12 +106,7 @@ impl WritableTxnMarkerPartitionResult {
         let flexible = true;
         out.put(&self.partition_index.to_be_bytes());
         out.put(&self.error_code.to_be_bytes());
-        if flexible {
-            out.varint(self.unknown_tagged_fields.len() as u32);
-            for (tag, value) in &self.unknown_tagged_fields {
-                out.tagged(*tag as u32, value)?;
-            }
-        }
+        out.tagged_fields(&self.unknown_tagged_fields, flexible)?;
         Ok(())
     }
 
@@ -150,12 +115,7 @@ impl WritableTxnMarkerPartitionResult {
         let mut this = Self::default();
         this.partition_index = wire::int32(input)?;
         this.error_code = wire::int16(input)?;
-        if flexible {
-            for _ in 0..wire::varint(input)? {
-                let (tag, value) = wire::tagged(input)?;
-                this.unknown_tagged_fields.insert(tag as i32, value);
-            }
-        }
+        wire::tagged_fields(input, flexible, &mut this.unknown_tagged_fields)?;
         Ok(this)
     }
 }
