@@ -323,5 +323,7 @@ fn principals_are_constructed_only_in_this_module() {
     );
     found.sort();
     let found: Vec<(&str, usize)> = found.iter().map(|(name, made)| (&**name, *made)).collect();
-    assert_eq!(found, MADE_IN);
+    let mut expected = MADE_IN.to_vec();
+    expected.sort_unstable();
+    assert_eq!(found, expected);
 }
