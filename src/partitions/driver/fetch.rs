@@ -219,6 +219,9 @@ pub(super) async fn read_all(
             if !in_sync && exceeded.until(throttled).is_some() {
                 outcome.hold_back();
             }
+            if partition.withholds_records(fetch) {
+                result = Err(ErrorCode::NotLeaderOrFollower);
+            }
         }
         if let Ok(ReadOutcome {
             slice: Some(slice), ..

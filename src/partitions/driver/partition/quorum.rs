@@ -12,7 +12,9 @@ use dohle_controller::PartitionState;
 use dohle_controller::quorum::QuorumChange;
 use dohle_host::monotonic_clock;
 use dohle_partition_logic::repair::FollowerAlert;
-use dohle_partition_logic::replicas::{QuorumInputs, QuorumRequest, QuorumStatus, Replicas};
+use dohle_partition_logic::replicas::{
+    FollowerFetch, QuorumInputs, QuorumRequest, QuorumStatus, Replicas,
+};
 
 #[derive(Debug, Default)]
 pub(super) struct QuorumState {
@@ -173,6 +175,17 @@ impl Partition {
         let state = self.state.lock();
         (state.quorum.is_unconfirmed && state.replicating_epoch() == Ok(epoch))
             .then(|| state.log.log_start_offset())
+    }
+
+    /// See `Replicas::withholds_records`. Call this after `on_pipelined_fetch`.
+    pub fn withholds_records(&self, fetch: FollowerFetch) -> bool {
+        // Ordinary fetches do not take the lock.
+        if FollowerAlert::of(fetch.log_start) != Some(FollowerAlert::Unproven) {
+            return false;
+        }
+        let state = self.state.lock();
+        let (leading, log) = (state.replicated.as_ref(), state.leader_log());
+        leading.is_some_and(|leading| leading.replicas.withholds_records(fetch.node, log))
     }
 
     pub fn has_unconfirmed_leader(&self) -> bool {

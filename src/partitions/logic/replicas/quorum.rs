@@ -170,6 +170,19 @@ impl Replicas {
         }
     }
 
+    /// Whether this unconfirmed leader must send no records to a member that has restarted with an empty log. That member may have lost its files
+    /// before their first checkpoint. With a copy of the leader's log, it would confirm the leader although an absent member has more committed records.
+    pub fn withholds_records(&self, node: NodeId, log: LeaderLog) -> bool {
+        let is_empty = |member: &Follower| {
+            member.node == node && member.acknowledged == Some(Offset::ZERO) && !is_proven(member)
+        };
+        // If the leader's log is empty too, the member is a witness.
+        self.quorum.is_unconfirmed
+            && self.other_members().any(is_empty)
+            && self.witnesses(log).next().is_none()
+            && !self.other_members().all(has_matched)
+    }
+
     /// Call this with the old high watermark before it advances. A follower's lag starts then, and not when its waiting fetch arrived.
     pub fn before_commit(&mut self, high_watermark: Offset, now: Tick) {
         for follower in &mut self.followers {
@@ -193,7 +206,12 @@ impl Replicas {
             return Some(current);
         }
         let target = self.target(inputs);
-        if !target.is_set && !self.may_have_quorum_set() {
+        // `in_sync` would wait for such a follower. It needs no help, because it can rejoin as the lagging member.
+        let is_removed =
+            |follower: &Follower| follower.was_removed_early && !self.isr.contains(&follower.node);
+        let has_removed =
+            || inputs.is_enabled && self.quorum.is_allowed && self.followers.iter().any(is_removed);
+        if !target.is_set && !self.may_have_quorum_set() && !has_removed() {
             return None;
         }
         let all_of = |nodes: &NodeList| Rule {
@@ -474,4 +492,51 @@ fn has_matched(follower: &Follower) -> bool {
 
 fn is_proven(follower: &Follower) -> bool {
     FollowerAlert::of(follower.log_start) != Some(FollowerAlert::Unproven)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::FollowerFetch;
+    use dohle_base::types::LeaderEpoch;
+
+    #[test]
+    fn a_removed_follower_delays_no_commit_and_rejoins_under_load() {
+        let state = PartitionState::new([1, 2, 3].into(), [1, 2].into(), NodeId(1), LeaderEpoch(0));
+        // Follower 3 needs `lag_ms` to reach offset 10. The log has grown to 30 by then.
+        for (lag_ms, change) in [(900, None), (100, Some(QuorumChange::Replace))] {
+            let mut replicas = Replicas::new(NodeId(1), &state, 30_000, Tick(0));
+            replicas.expire_lag_time(NodeId(3), 2);
+            for (node, offset, end, at) in [(3, 0, 10, 0), (3, 10, 30, lag_ms), (2, 30, 30, lag_ms)]
+            {
+                let fetch = FollowerFetch {
+                    node: NodeId(node),
+                    broker_epoch: 1,
+                    offset: Offset(offset),
+                    log_start: Offset::ZERO,
+                };
+                replicas.on_pipelined_fetch(fetch, None, Offset(end), Tick(at));
+            }
+            let mut inputs = QuorumInputs {
+                log: LeaderLog {
+                    log_end: Offset(30),
+                    high_watermark: Offset(20),
+                    reign_start: Offset::ZERO,
+                    is_on_disk: true,
+                },
+                durable: Offset(25),
+                min_insync: 2,
+                is_enabled: true,
+                is_unproven: false,
+                lease_ms: 0,
+                now: Tick(lag_ms),
+                is_away: &|_| false,
+            };
+            assert_eq!(replicas.quorum_high_watermark(&inputs), Some(Offset(25)));
+            let request = replicas.wanted_quorum(&inputs);
+            assert_eq!(request.and_then(|request| request.change), change);
+            inputs.is_enabled = false;
+            assert_eq!(replicas.quorum_high_watermark(&inputs), None);
+        }
+    }
 }

@@ -289,6 +289,9 @@ impl SimNode {
                 log_start: position.log_start,
             };
             partition.on_pipelined_fetch(fetch, request.durable.filter(|_| !self.is_old_release));
+            if partition.withholds_records(fetch) {
+                return None;
+            }
         }
         Some(SimFetchResponse {
             topic: request.topic,

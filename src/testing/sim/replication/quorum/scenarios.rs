@@ -29,6 +29,7 @@ enum Step {
     Request(usize),
     LoseRequest(usize),
     Fence(usize),
+    Unfence(usize),
     Elect(i32),
     Reassign(&'static [i32]),
     Switch(bool),
@@ -82,6 +83,7 @@ fn apply(world: &mut World, step: Step) {
             partition.isr_unanswered();
         }
         Fence(id) => cluster.fence(id - 1, true),
+        Unfence(id) => cluster.fence(id - 1, false),
         Elect(id) => cluster.elect(id),
         Reassign(replicas) => cluster.move_to(replicas),
         Switch(is_enabled) => cluster.switch_quorum_acks(is_enabled),
@@ -223,4 +225,19 @@ fn the_third_member_reveals_an_unnoticed_loss() {
     let loses = [LoseLog(3), Elect(2), LEARN, Replicate(3), Request(2)];
     let yields = [Replicate(1), Request(2), IsUnconfirmed];
     play(&[SKIP_2, &loses, &yields], None).unwrap();
+}
+
+#[test]
+fn a_member_that_restarts_with_an_empty_log_confirms_no_leader_with_records() {
+    let first = [Produce(1), Flush(1), Replicate(2), Replicate(3)];
+    let loses = [LoseLog(3), Unfence(3), Fence(1), LEARN];
+    let waits = [Wait(120), Replicate(3), Request(2), IsUnconfirmed];
+    play(&[&first, SKIP_2, &loses, &waits], None).unwrap();
+}
+
+#[test]
+fn two_members_of_an_empty_partition_confirm_a_leader_after_a_restart() {
+    let restarts = [PowerCut(3), Unfence(3), Fence(1), LEARN];
+    let confirms = [Wait(120), Replicate(3), Request(2), Serves(2)];
+    play(&[&restarts, &confirms], None).unwrap();
 }
