@@ -31,7 +31,9 @@ fn slow_replicas_field(
         && (topic.is_empty() || ctx.authorize(Operation::Describe, ResourceType::Topic, topic));
     let report = is_allowed.then(|| {
         dohle_host::long_work::for_partitions(ctx.node.metadata().partition_count(), || {
-            dohle_node::monitoring::slow_replicas::report(&ctx.node, topic)
+            dohle_node::monitoring::slow_replicas::report(&ctx.node, topic, |name| {
+                ctx.may(Operation::Describe, ResourceType::Topic, name)
+            })
         })
     })?;
     Some((slow_replicas::TAG, json(report)?.into()))

@@ -1,5 +1,6 @@
 //! The lag of in-sync replicas and the speed of this node's disks, for metrics and `dohle explain`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::Node;
@@ -18,6 +19,8 @@ use dohle_partition_driver::partition::Partition;
 
 /// The most quorum sets without a leader in one report.
 const MAX_LEADERLESS_SETS: usize = 10;
+/// The most topic names for one obstacle.
+const MAX_NAMED_TOPICS: usize = 5;
 
 fn lags(partitions: &[Arc<Partition>]) -> Report {
     let mut report = Report::default();
@@ -53,8 +56,8 @@ pub(super) fn collect(partitions: &[Arc<Partition>], samples: &mut Samples) {
     }
 }
 
-/// The report on one topic, or on all if `topic` is empty. It contains no topic names.
-pub fn report(node: &Node, topic: &str) -> Report {
+/// The report on one topic, or on all if `topic` is empty. It names only the topics that `is_visible` accepts.
+pub fn report(node: &Node, topic: &str, is_visible: impl Fn(&str) -> bool) -> Report {
     let (image, config) = (node.metadata(), node.config());
     let is_selected = |name: &str| topic.is_empty() || name == topic;
     let mut partitions = node.partitions.all();
@@ -89,13 +92,36 @@ pub fn report(node: &Node, topic: &str) -> Report {
             report.leaderless.extend(leaderless_set(&image, state));
         }
     }
+    let mut obstacles = BTreeMap::<String, Vec<&str>>::new();
+    for topic in &topics {
+        if let Some(reason) = topic_obstacle(&image, &config, topic, release) {
+            obstacles.entry(reason).or_default().push(&topic.name);
+        }
+    }
     Report {
         disks: disks.filter(|_| delays_writes).collect(),
-        obstacles: topics
-            .iter()
-            .filter_map(|topic| topic_obstacle(&image, &config, topic, release))
+        obstacles: obstacles
+            .into_iter()
+            .map(|(reason, names)| with_topic_names(reason, names, &is_visible))
             .collect(),
         ..report
+    }
+}
+
+/// The names are sorted, so that all brokers report the same text.
+fn with_topic_names(
+    reason: String,
+    mut names: Vec<&str>,
+    is_visible: impl Fn(&str) -> bool,
+) -> String {
+    names.retain(|name| is_visible(name));
+    names.sort_unstable();
+    let more = names.len().saturating_sub(MAX_NAMED_TOPICS);
+    names.truncate(MAX_NAMED_TOPICS);
+    match more {
+        _ if names.is_empty() => reason,
+        0 => format!("{reason} (topics: {})", names.join(", ")),
+        _ => format!("{reason} (topics: {} and {more} more)", names.join(", ")),
     }
 }
 
@@ -143,7 +169,9 @@ fn topic_obstacle(
     let minimum = usize::try_from(config.min_insync_replicas).unwrap_or(1);
     let is_explicit = own_value(own).is_some();
     if topic.replication_factor() <= minimum.max(2) {
-        return is_explicit
+        let is_default_too_high =
+            topic.replication_factor() > 2 && !own.contains_key("min.insync.replicas");
+        return (is_explicit || is_default_too_high)
             .then(|| "the replication factor does not exceed min.insync.replicas".to_owned());
     }
     let opts_out = !config.durable_acks
@@ -161,5 +189,23 @@ pub fn warn_if_default_is_unused(node: &Node) {
         && let Some(reason) = obstacle(release, &config, &ConfigOverrides::new())
     {
         dohle_base::warn!(%reason, "log.quorum.acks has no effect on topics with default options");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_obstacle_names_and_counts_only_visible_topics() {
+        for (names, expected) in [
+            ("secret", "x"),
+            ("b secret a", "x (topics: a, b)"),
+            ("f e d secret c b a", "x (topics: a, b, c, d, e and 1 more)"),
+        ] {
+            let names = names.split(' ').collect();
+            let text = with_topic_names("x".to_owned(), names, |name| name != "secret");
+            assert_eq!(text, expected);
+        }
     }
 }
