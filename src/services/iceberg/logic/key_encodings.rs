@@ -13,7 +13,7 @@ use crate::rows::{KeyDecoder, SchemaId};
 
 const MAX_SCHEMAS: usize = 64;
 const MAX_SAMPLE_BYTES: usize = 4096;
-const UNDECODED_PREFIX: &str = "the key's schema changed while keys were compared as bytes, so updates and deletes can miss older rows; register the key's schema under the subject TOPIC-key, and rebuild the table";
+const UNDECODED_PREFIX: &str = "the key's schema changed while keys were compared as bytes, so updates and deletes can miss older rows; if producers serialize keys with the registry, register their schema under the subject TOPIC-key, and rebuild the table. Never do so for plain binary keys";
 const ID_IN_HEADER: &str = "the key's encoding changed, and keys with a schema id in a header are compared as bytes, so updates and deletes can miss older rows";
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
