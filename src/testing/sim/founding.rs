@@ -17,7 +17,7 @@ use dohle_zab::{Hello, Peer, Voters};
 /// Mutations and the seeds that detect them, in the same format as in `mutations`.
 pub(crate) const FOUND: &[(Mutation, i32, u64)] = &[
     (Mutation::FoundsWithoutAllVoters, 3, 6),
-    (Mutation::AnyDiskVotes, 3, 19),
+    (Mutation::AnyDiskVotes, 3, 25),
     (Mutation::FoundingUnmarked, 3, 103),
     (Mutation::LinksJudgedOnce, 1, 9),
 ];

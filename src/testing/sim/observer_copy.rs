@@ -127,8 +127,8 @@ fn an_observer_serves_no_deleted_key() {
 #[test]
 fn mutations_are_detected() {
     SIMULATION.detect(&[
-        (Some(Mutation::KeepCopy), 0, ""),
-        (Some(Mutation::IgnoreTerms), 0, ""),
-        (Some(Mutation::ExpireDespiteObserver), 0, ""),
+        (Some(Mutation::KeepCopy), 5, ""),
+        (Some(Mutation::IgnoreTerms), 6, ""),
+        (Some(Mutation::ExpireDespiteObserver), 1, ""),
     ]);
 }

@@ -205,7 +205,7 @@ fn every_mutation_is_detected() {
     SIMULATION.detect(&[
         (Some(Mutation::NoFence), 0, ""),
         (Some(Mutation::RespondBeforeCommit), 0, ""),
-        (Some(Mutation::NoHighestIdRecord), 0, ""),
+        (Some(Mutation::NoHighestIdRecord), 4, ""),
         (Some(Mutation::IgnoreRestores), 0, ""),
     ]);
 }

@@ -22,7 +22,7 @@ fn partitions_have_one_owner_and_offsets_stay_committed() {
 #[test]
 fn known_mistakes_are_found() {
     SIMULATION.detect(&[
-        (Mutation::AnswerBeforeCommit, 1, ""),
+        (Mutation::AnswerBeforeCommit, 2, ""),
         (Mutation::AnswerBeforeLoad, 1, ""),
         (Mutation::ReadAnotherDialect, 1, "the pattern"),
     ]);

@@ -393,7 +393,7 @@ fn a_task_counts_as_given_back_when_the_coordinator_hears_of_it() {
 #[test]
 fn known_mistakes_are_found() {
     SIMULATION.detect(&[
-        (Mutation::AnswerBeforeLoad, 1, "has task"),
+        (Mutation::AnswerBeforeLoad, 10, "has task"),
         (Mutation::AssignBeforeRevocation, 1, "still runs"),
     ]);
 }

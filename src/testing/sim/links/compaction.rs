@@ -217,8 +217,8 @@ fn only_mirrors_with_deleted_keys_are_rejected() {
 #[test]
 fn mutations_are_detected() {
     SIMULATION.detect(&[
-        (Some(Mutation::TrustGaps), 0, KEPT_DELETED_KEY),
-        (Some(Mutation::KeepStaleVerdict), 0, REJECTED_GOOD_MIRROR),
-        (Some(Mutation::IgnoreNewerRecords), 0, REJECTED_GOOD_MIRROR),
+        (Some(Mutation::TrustGaps), 5, KEPT_DELETED_KEY),
+        (Some(Mutation::KeepStaleVerdict), 61, REJECTED_GOOD_MIRROR),
+        (Some(Mutation::IgnoreNewerRecords), 61, REJECTED_GOOD_MIRROR),
     ]);
 }

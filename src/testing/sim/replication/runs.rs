@@ -33,17 +33,17 @@ fn a_seed_is_the_same_run_every_time() {
 #[test]
 fn known_mistakes_are_found() {
     SIMULATION.detect(&[
-        (Mutation::TruncateToHighWatermark, 28, ANY_FAILURE),
+        (Mutation::TruncateToHighWatermark, 31, ANY_FAILURE),
         (Mutation::TruncateNothing, 3, ANY_FAILURE),
-        (Mutation::TruncateToEndOfEpoch, 24, ANY_FAILURE),
-        (Mutation::AnswerBeforeFlush, 21, ANY_FAILURE),
-        (Mutation::ReportBeforeFlush, 26, ANY_FAILURE),
+        (Mutation::TruncateToEndOfEpoch, 28, ANY_FAILURE),
+        (Mutation::AnswerBeforeFlush, 44, ANY_FAILURE),
+        (Mutation::ReportBeforeFlush, 33, ANY_FAILURE),
         (Mutation::CommitInMemory, 38, ANY_FAILURE),
         (Mutation::ReplaceDiskUnseen, 61, ANY_FAILURE),
         (Mutation::ForgetSequences, 1, ANY_FAILURE),
         (Mutation::ShowEverything, 1, ANY_FAILURE),
         (Mutation::EndWaitsWithEpoch, 6, ANY_FAILURE),
-        (Mutation::BelieveNames, 295, ANY_FAILURE),
+        (Mutation::BelieveNames, 296, ANY_FAILURE),
         (Mutation::WaitForTheReplaced, 3, "still waits"),
     ]);
 }

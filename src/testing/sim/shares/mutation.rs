@@ -26,12 +26,12 @@ impl Mutation {
     /// Each mutation, with the seed that last detected it and part of the failing check's message.
     pub(super) const FOUND: [(Mutation, u64, &str); 8] = [
         (Mutation::ConfirmBeforeStoring, 1, "confirmed"),
-        (Mutation::LoadWithoutEpoch, 3, "confirmed"),
-        (Mutation::AcquireWithoutLease, 70, "is given"),
+        (Mutation::LoadWithoutEpoch, 30, "confirmed"),
+        (Mutation::AcquireWithoutLease, 118, "is given"),
         (Mutation::ForgetRenewals, 1, "whose lock holds"),
         (Mutation::LockForEver, 4, "not finished"),
         (Mutation::StoreWhatWasGiven, 2, "is lost"),
-        (Mutation::ArchiveBeforeBurial, 13, "no dead letter"),
-        (Mutation::LetLateWritesGoBack, 2, "next leader would"),
+        (Mutation::ArchiveBeforeBurial, 17, "no dead letter"),
+        (Mutation::LetLateWritesGoBack, 7, "next leader would"),
     ];
 }

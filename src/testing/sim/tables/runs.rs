@@ -205,17 +205,17 @@ fn every_mutation_is_detected() {
     SIMULATION.detect(&[
         (
             Mutation::UnconditionalCommit,
-            1,
+            2,
             "a round was committed twice",
         ),
         (
             Mutation::DeleteAfterConflict,
-            1,
+            2,
             "a referenced file was deleted",
         ),
         (
             Mutation::IgnoreFailedUpload,
-            2,
+            3,
             "a referenced file is missing",
         ),
         (Mutation::StaleKeyIndex, 1, "an unexpected row"),

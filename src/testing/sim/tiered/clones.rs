@@ -413,10 +413,10 @@ fn a_clone_changes_nothing_until_it_takes_the_bucket_over() {
 #[test]
 fn a_clone_that_does_not_watch_the_bucket_is_detected() {
     let problem = "the clone changed the bucket";
-    SIMULATION.detect(&[(Mutation::CloneHasSameMount, 1, problem)]);
+    SIMULATION.detect(&[(Mutation::CloneHasSameMount, 4, problem)]);
 }
 
 #[test]
 fn brokers_that_see_no_claims_are_detected() {
-    SIMULATION.detect(&[(Mutation::ListNoClaims, 1, "is stuck")]);
+    SIMULATION.detect(&[(Mutation::ListNoClaims, 3, "is stuck")]);
 }

@@ -65,7 +65,7 @@ fn every_mutation_is_detected() {
             2,
             "a former leader changed the head",
         ),
-        (Mutation::IgnoreRevision, 2, "a listed object is missing"),
+        (Mutation::IgnoreRevision, 4, "a listed object is missing"),
         (Mutation::ReleaseUnverified, 2, "without an intact copy"),
         (
             Mutation::PublishBeforeUpload,
@@ -74,10 +74,10 @@ fn every_mutation_is_detected() {
         ),
         (
             Mutation::ForgetWithoutPurge,
-            2,
+            7,
             "an orphaned object remains",
         ),
-        (Mutation::NoSweep, 2, "an orphaned object remains"),
+        (Mutation::NoSweep, 3, "an orphaned object remains"),
         (Mutation::NoProducerState, 2, "is stored twice"),
     ]);
 }

@@ -26,10 +26,10 @@ fn a_transaction_is_read_as_a_whole_or_not_at_all() {
 #[test]
 fn known_mistakes_are_found() {
     SIMULATION.detect(&[
-        (Mutation::MarkBeforeCommit, 1, ""),
+        (Mutation::MarkBeforeCommit, 81, ""),
         (Mutation::ForgetDecisions, 1, ""),
         (Mutation::SkipVerification, 1, ""),
-        (Mutation::AbortOnce, 1, ""),
-        (Mutation::LateWithoutEpochs, 1, ""),
+        (Mutation::AbortOnce, 7, ""),
+        (Mutation::LateWithoutEpochs, 2, ""),
     ]);
 }

@@ -51,8 +51,8 @@ fn every_mutation_is_found() {
         (Mutation::UploadTwice, 1, "were uploaded"),
     ]);
     STORE_FAULTS.detect(&[
-        (Mutation::SkipChecksum, 1, "differs"),
-        (Mutation::WaitForStore, 1, "delayed"),
+        (Mutation::SkipChecksum, 3, "differs"),
+        (Mutation::WaitForStore, 2, "delayed"),
         (Mutation::NoSweep, 1, "in the store"),
         (Mutation::UploadWithoutLeader, 1, "not for its leader"),
         (Mutation::NeverOutOfRange, 1, "keeps the invalid"),
@@ -62,15 +62,15 @@ fn every_mutation_is_found() {
         (Mutation::IgnoreHeartbeats, 1, "shows a proxy"),
     ]);
     ALL_FAULTS.detect(&[
-        (Mutation::BypassForwarder, 1, "reordered"),
+        (Mutation::BypassForwarder, 2, "reordered"),
         (Mutation::ContinueAfterUnresolved, 1, "reordered"),
-        (Mutation::ResendAfterFailure, 1, "duplicated"),
+        (Mutation::ResendAfterFailure, 2, "duplicated"),
         (Mutation::AcknowledgeEarly, 1, "is lost"),
         (Mutation::IgnoreDisconnects, 9, "torn"),
         (Mutation::NoExpiry, 1, "in the cache"),
         (Mutation::AlwaysDelay, 1, "can be overtaken"),
         (Mutation::NoExpedite, 1, "can be overtaken"),
-        (Mutation::AdmitUnknownProducers, 1, "reordered"),
+        (Mutation::AdmitUnknownProducers, 3, "reordered"),
         (Mutation::ForgetRejections, 1, "hangs"),
         (Mutation::TrustProxyEnd, 5, "resets the valid"),
         (Mutation::ExemptOnce, 18, "cannot find"),

@@ -321,11 +321,11 @@ type Episode = fn(u64, InjectedBug) -> Result<(), String>;
 /// Each episode with the bug that it detects, the seed that last detected the bug, and part of the failing check's message.
 #[rustfmt::skip]
 const EPISODES: [(Episode, InjectedBug, u64, &str); 5] = [
-    (lost_first_segment, InjectedBug::LostSegmentExpires, 3, "unexpired records"),
+    (lost_first_segment, InjectedBug::LostSegmentExpires, 4, "unexpired records"),
     (zeroed_time_index, InjectedBug::UncheckedTimeIndex, 2, "unexpired records"),
     (lost_middle_segment, InjectedBug::HolesAccepted, 1, "skips"),
-    (lost_transaction_index, InjectedBug::UncheckedTransactionIndex, 27, "aborted record"),
-    (no_good_copy, InjectedBug::DamageConfirmsGap, 1, "skips"),
+    (lost_transaction_index, InjectedBug::UncheckedTransactionIndex, 33, "aborted record"),
+    (no_good_copy, InjectedBug::DamageConfirmsGap, 2, "skips"),
 ];
 
 static SIMULATION: Simulation<InjectedBug> =

@@ -293,14 +293,14 @@ type Episode = fn(&mut HealthWorld) -> Result<(), String>;
 /// Each episode with the mutation that it detects, the first seed to try, and part of the failing check's message.
 #[rustfmt::skip]
 const EPISODES: [(Episode, HealthMutation, u64, &str); 8] = [
-    (one_bad_disk, HealthMutation::IgnoreStalls, 1, "the producer waits"),
+    (one_bad_disk, HealthMutation::IgnoreStalls, 4, "the producer waits"),
     (equally_slow_disks, HealthMutation::ReportOnlyStalls, 1, "flap"),
     (one_full_disk, HealthMutation::IgnoreFullDisks, 1, "the producer waits"),
     (cut_off_leader, HealthMutation::KeepProducersWhenCutOff, 1, "the producer waits"),
     (silent_followers, HealthMutation::RejoinWithoutFetch, 1, "without a fetch"),
     (planned_handovers, HealthMutation::HandOverWithoutDraining, 1, "duplicate"),
     (overtaken_election, HealthMutation::DrainOnlyPredictedLeaders, 1, "duplicate"),
-    (overlapping_handovers, HealthMutation::ShareOnePause, 1, "duplicate"),
+    (overlapping_handovers, HealthMutation::ShareOnePause, 2, "duplicate"),
 ];
 
 fn play(episode: Episode, seed: u64, mutation: HealthMutation) -> Result<(), String> {

@@ -353,7 +353,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn lagging_proxies_lose_no_record_and_reset_no_consumer() {
-    SIMULATION.check(1..=6).require(&[
+    SIMULATION.check(1..=12).require(&[
         ("records through proxies", 20),
         ("batches staged for a quorum set", 10),
         ("forwarded pointers", 10),
