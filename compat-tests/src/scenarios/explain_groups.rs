@@ -54,7 +54,10 @@ struct Group<'a> {
 impl<'a> Group<'a> {
     /// Creates a group that has committed the start offsets of both partitions.
     fn new(asker: &'a Asker, name: &'static str) -> Result<Self> {
-        asker.types(&format!("topics create {name} --partitions 2"))?;
+        // Some records have ancient timestamps, and a slow run reaches the first retention check.
+        asker.types(&format!(
+            "topics create {name} --partitions 2 --config retention.ms=-1"
+        ))?;
         let reset = format!("groups reset {name} --topic {name} --to start --yes");
         wait::until("the coordinator is there", wait::SOON, || {
             Ok(asker.types(&reset).ok())
