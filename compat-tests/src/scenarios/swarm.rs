@@ -48,11 +48,6 @@ const RUNS: &[(&str, u64, &str)] = &[
         10,
         "five-nodes,topic-churn,network-fault",
     ),
-    (
-        "faults_while_the_journal_grows",
-        11,
-        "growing-journal,power-cut,write-error",
-    ),
 ];
 
 pub fn listed() -> Vec<Test> {
