@@ -12,14 +12,13 @@ from random import Random
 from typing import Any
 
 from serve import serve
+from tables import avro_schemas, json_schemas, protobuf_schemas
 from tables.avro_schemas import encode, record_schema
 from tables.catalog_proxy import CLIENT, FAULTS, SECRET, CatalogProxy
 from tables.checks import check_filters, check_rows
 from tables.readers import S3, DuckDB, Java, PyIceberg, Table
 from tables.topic import Broker, Record, Topic
 from tables.values import Generated
-
-from tables import avro_schemas, json_schemas, protobuf_schemas
 
 COMPACTED = {"cleanup.policy": "compact"}
 ACCOUNT = record_schema("Account", {"region": ["null", "string"], "balance": "long"})
