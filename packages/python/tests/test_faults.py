@@ -148,8 +148,13 @@ def test_a_share_group_consumes_from_its_start(kafka, reset, count):
         consumer.subscribe(["t"])
         kafka.delay("ShareFetch", 0, times=10).wait(poll=lambda: seen.extend(consumer.poll(0.01)))
         if reset == "latest":
-            with pytest.raises(dohle.Error, match="share.auto.offset.reset"):
-                kafka.wait_until_consumed("g", "t", timeout=0)
+            # Without a timeout there is only one brief attempt, which a busy machine can miss.
+            for _ in range(30):
+                with pytest.raises(dohle.Error) as raised:
+                    kafka.wait_until_consumed("g", "t", timeout=0)
+                if "does not respond" not in str(raised.value):
+                    break
+            raised.match("share.auto.offset.reset")
         # The group may not have stored its start offset yet.
         while len(seen) < count:
             producer.produce("t", b"new", partition=0)
