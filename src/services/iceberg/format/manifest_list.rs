@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::avro::{FileWriter, Node, Record, read_file, record_schema};
 use crate::{Datum, Field, FormatError, Result, Snapshot, Type};
-use dohle_registry_formats::avro_binary::Writer;
+use dohle_registry_formats::avro::binary::Writer;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ManifestFile {

@@ -2,6 +2,7 @@
 //!
 //! A schema is a table of types that refer to each other by index, so recursive types need no special handling.
 
+pub mod binary;
 mod compatibility;
 mod decode;
 mod encode;

@@ -3,8 +3,7 @@
 //! The registry, record validation, the console and the command line all use this crate. It never reads a file or opens a connection, and
 //! it bounds the depth, size and work of every operation (`limits`).
 
-mod avro;
-pub mod avro_binary;
+pub mod avro;
 mod comparison;
 mod json;
 mod json_schema;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use bytes::Bytes;
-use dohle_registry_formats::avro_binary::{ReadError, Reader, Writer};
+use dohle_registry_formats::avro::binary::{ReadError, Reader, Writer};
 
-use super::decode::{Decoder, Shape};
+use super::record::{Decoder, Shape};
 use super::{Record, invalid};
 use crate::{FormatError, Result};
 

@@ -9,7 +9,7 @@ use crate::{
     Content, DataFile, Datum, Entry, Field, FieldSummary, FormatError, ManifestFile, Partition,
     PartitionSpec, Result, Schema, Snapshot, Status, TableMetadata, Type,
 };
-use dohle_registry_formats::avro_binary::Writer;
+use dohle_registry_formats::avro::binary::Writer;
 
 /// `entries` are all data files or all delete files. Only the id and the sequence number of `snapshot` are used.
 pub fn write_manifest(

@@ -4,9 +4,9 @@ mod typed;
 
 use std::fmt::{Debug, Write as _};
 
+use super::binary::Reader;
 use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
 use crate::ValueError;
-use crate::avro_binary::Reader;
 use crate::json::{self, separator};
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 

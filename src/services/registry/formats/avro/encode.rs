@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
+use super::binary::Writer;
 use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
 use crate::ValueError;
-use crate::avro_binary::Writer;
 use crate::json::{self, Decimal, Json, Kind, excerpt};
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 

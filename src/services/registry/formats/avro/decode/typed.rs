@@ -23,7 +23,7 @@ impl Schema {
         let mut reader = Reader {
             input: Decoder {
                 schema: self,
-                data: crate::avro_binary::Reader(payload),
+                data: crate::avro::binary::Reader(payload),
                 steps: 0,
                 out: None,
             },

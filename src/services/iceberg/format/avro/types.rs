@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dohle_registry_formats::avro_binary::Writer;
+use dohle_registry_formats::avro::binary::Writer;
 use serde_json::{Value as Json, json};
 
 use crate::datum::{decimal_bytes, encode_decimal};

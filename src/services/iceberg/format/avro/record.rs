@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use dohle_registry_formats::avro_binary::{ReadError, Reader};
+use dohle_registry_formats::avro::binary::{ReadError, Reader};
 use serde_json::Value as Json;
 
 use super::invalid;
