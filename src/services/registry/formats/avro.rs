@@ -17,14 +17,16 @@ use crate::mismatch::Mismatch;
 use crate::{Dependency, Direction, Incompatibility, SchemaError, Strictness, ValueError};
 use logical::Logical;
 
-type TypeId = usize;
+pub type TypeId = usize;
 /// Attributes that Avro does not define, in their original order.
 type Properties = Vec<(String, Json)>;
 
-#[derive(Debug)]
-pub(crate) struct Schema {
+#[derive(Debug, Default)]
+pub struct Schema {
     types: Vec<Type>,
-    root: TypeId,
+    pub root: TypeId,
+    /// Set by [`Self::parse_layout`].
+    is_layout: bool,
     /// The top-level types of the dependencies. The canonical text contains only their names.
     referenced: BTreeSet<TypeId>,
 }
@@ -70,10 +72,12 @@ struct Named {
     aliases: Vec<Name>,
 }
 
-#[derive(Debug)]
-struct Field {
+#[derive(Debug, Default)]
+pub struct Field {
     name: String,
-    type_id: TypeId,
+    /// The attribute `field-id`, which a layout has instead of the name.
+    pub id: Option<i32>,
+    pub type_id: TypeId,
     doc: Option<String>,
     default: Option<Json>,
     /// Absent for the default order, `ascending`.
@@ -102,10 +106,12 @@ impl Name {
     }
 
     fn simple(&self) -> &str {
-        self.0
-            .rsplit_once('.')
-            .map_or(&self.0, |(_, simple)| simple)
+        simple_name(&self.0)
     }
+}
+
+fn simple_name(name: &str) -> &str {
+    name.rsplit_once('.').map_or(name, |(_, simple)| simple)
 }
 
 impl Shape {
@@ -144,6 +150,11 @@ impl Shape {
 }
 
 impl Type {
+    fn property(&self, name: &str) -> Option<&Json> {
+        let (_, value) = self.properties.iter().find(|(key, _)| key == name)?;
+        Some(value)
+    }
+
     /// The name that identifies this type among the branches of a union.
     fn branch_name(&self) -> &str {
         self.named
@@ -199,23 +210,15 @@ impl Schema {
         compatibility::check(self, writer, direction)
     }
 
-    pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, ValueError> {
-        decode::decode(self, payload)
-    }
-
-    pub(crate) fn validate(&self, payload: &[u8]) -> Result<(), ValueError> {
-        decode::validate(self, payload)
-    }
-
     pub(crate) fn encode(&self, json: &str) -> Result<Vec<u8>, ValueError> {
-        // Allow two JSON levels per level of the value, because each may be wrapped in an object that names its union branch.
-        encode::encode(self, &Json::parse_nested(json, 2).map_err(ValueError)?)
+        encode::encode(self, json)
     }
 
     #[expect(
         clippy::indexing_slicing,
         reason = "the parser creates every id as an index into this table"
     )]
+    #[inline]
     fn get(&self, id: TypeId) -> &Type {
         &self.types[id]
     }

@@ -43,10 +43,10 @@ pub(crate) struct Style {
 
 impl Json {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
-        Self::parse_nested(text, 1)
+        Self::parse_nested(text, MAX_DEPTH)
     }
 
-    /// For formats in which one level of nesting takes up to `levels` arrays and objects.
+    /// Allows `levels` nested arrays and objects, for formats in which one level of nesting takes several.
     pub(crate) fn parse_nested(text: &str, levels: usize) -> Result<Self, String> {
         // Skipping a value does not recurse, so any depth is safe here.
         serde_json::from_str::<IgnoredAny>(text)
@@ -57,7 +57,7 @@ impl Json {
             values: 0,
         };
         builder
-            .value(MAX_DEPTH * levels)
+            .value(levels)
             .map_err(|cause| format!("{cause} {}", position(text, builder.offset)))
     }
 

@@ -1,12 +1,12 @@
 //! Avro container files: the header, blocks and compression.
 
-use std::collections::BTreeMap;
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use dohle_registry_formats::avro::Schema;
 use dohle_registry_formats::avro::binary::{ReadError, Reader, Writer};
 
-use super::record::{Decoder, Shape};
+use super::record::Decoder;
 use super::{Record, invalid};
 use crate::{FormatError, Result};
 
@@ -106,10 +106,8 @@ pub(crate) fn read_file(
     if schema.len() > MAX_SCHEMA_BYTES {
         return Err(invalid("the Avro schema is too large"));
     }
-    let shape = serde_json::from_slice(schema)
-        .ok()
-        .and_then(|json| Shape::parse(&json, &mut BTreeMap::new()))
-        .ok_or_else(|| invalid("the Avro schema is invalid"))?;
+    let layout =
+        Schema::parse_layout(schema).ok_or_else(|| invalid("the Avro schema is invalid"))?;
     let sync = input.take(SYNC_BYTES)?;
     let mut used_bytes = 0;
     while !input.0.is_empty() {
@@ -122,10 +120,11 @@ pub(crate) fn read_file(
         let mut rest = block.as_slice();
         for _ in 0..records {
             let mut decoder = Decoder {
+                layout: &layout,
                 data: Reader(rest),
                 budget_bytes: MAX_RECORD_BYTES,
             };
-            let node = decoder.value(&shape, 0)?;
+            let node = decoder.value(layout.root, 0)?;
             rest = decoder.data.0;
             used_bytes += RECORD_OVERHEAD_BYTES + MAX_RECORD_BYTES - decoder.budget_bytes;
             if used_bytes > MAX_FILE_BYTES {

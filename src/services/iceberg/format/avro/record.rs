@@ -1,10 +1,9 @@
-//! Decodes Avro values with the writer's schema, within limits on depth and memory.
+//! Collects the tokens of an Avro record for lookups by field id, within limits on depth and memory.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
-use dohle_registry_formats::avro::binary::{ReadError, Reader};
-use serde_json::Value as Json;
+use dohle_registry_formats::avro::binary::{ReadError, Reader, Token};
+use dohle_registry_formats::avro::{Schema, TypeId};
 
 use super::invalid;
 use crate::{FormatError, Result};
@@ -14,73 +13,8 @@ const MAX_DEPTH: usize = 32;
 const VALUE_BYTES: usize = 16;
 const NO_ID: i32 = -1;
 
-/// The part of a schema that determines the encoding.
-pub(super) enum Shape {
-    Null,
-    Boolean,
-    Long,
-    Float,
-    Double,
-    Bytes,
-    Fixed(usize),
-    Array(Rc<Shape>),
-    Union(Vec<Rc<Shape>>),
-    Record(Vec<(i32, Rc<Shape>)>),
-}
-
-impl Shape {
-    /// A name is defined only after its type, so recursive types are rejected.
-    pub fn parse(json: &Json, named: &mut BTreeMap<String, Rc<Self>>) -> Option<Rc<Self>> {
-        if let Some(branches) = json.as_array() {
-            let branches = branches.iter().map(|branch| Self::parse(branch, named));
-            return Some(Rc::new(Self::Union(branches.collect::<Option<_>>()?)));
-        }
-        let kind = json.get("type").unwrap_or(json);
-        let Some(kind) = kind.as_str() else {
-            return Self::parse(json.get("type")?, named);
-        };
-        let shape = Rc::new(match kind {
-            "null" => Self::Null,
-            "boolean" => Self::Boolean,
-            "int" | "long" | "enum" => Self::Long,
-            "float" => Self::Float,
-            "double" => Self::Double,
-            "bytes" | "string" => Self::Bytes,
-            "fixed" => Self::Fixed(json.get("size")?.as_u64()?.try_into().ok()?),
-            "array" => Self::Array(Self::parse(json.get("items")?, named)?),
-            "map" => {
-                let value = Self::parse(json.get("values")?, named)?;
-                Self::Array(Rc::new(Self::Record(vec![
-                    (NO_ID, Rc::new(Self::Bytes)),
-                    (NO_ID, value),
-                ])))
-            }
-            "record" => {
-                let mut fields = Vec::new();
-                for field in json.get("fields")?.as_array()? {
-                    let id = field
-                        .get("field-id")
-                        .and_then(|id| id.as_i64()?.try_into().ok());
-                    fields.push((id.unwrap_or(NO_ID), Self::parse(field.get("type")?, named)?));
-                }
-                Self::Record(fields)
-            }
-            name => return named.get(name.rsplit('.').next()?).cloned(),
-        });
-        if let Some(name) = json.get("name").and_then(Json::as_str) {
-            named.insert(name.rsplit('.').next()?.to_owned(), Rc::clone(&shape));
-        }
-        Some(shape)
-    }
-}
-
 pub(crate) enum Node<'a> {
-    Null,
-    Boolean(bool),
-    Long(i64),
-    Float(f32),
-    Double(f64),
-    Bytes(&'a [u8]),
+    Scalar(Token<'a, 'a>),
     Array(Vec<Node<'a>>),
     Record(Record<'a>),
 }
@@ -91,14 +25,14 @@ pub(crate) struct Record<'a>(Vec<(i32, Node<'a>)>);
 impl<'a> Node<'a> {
     pub fn boolean(&self) -> Option<bool> {
         match self {
-            Self::Boolean(value) => Some(*value),
+            Self::Scalar(Token::Boolean(value)) => Some(*value),
             _ => None,
         }
     }
 
     pub fn long(&self) -> Option<i64> {
         match self {
-            Self::Long(value) => Some(*value),
+            Self::Scalar(Token::Long(value)) => Some(*value),
             _ => None,
         }
     }
@@ -109,7 +43,7 @@ impl<'a> Node<'a> {
 
     pub fn bytes(&self) -> Option<Vec<u8>> {
         match self {
-            Self::Bytes(value) => Some(value.to_vec()),
+            Self::Scalar(Token::Bytes(value)) => Some(value.to_vec()),
             _ => None,
         }
     }
@@ -147,7 +81,7 @@ impl<'a> Node<'a> {
             } else {
                 (second, first)
             };
-            if !matches!(value, Self::Null) {
+            if !matches!(value, Self::Scalar(Token::Null)) {
                 map.insert(key.int()?, convert(value)?);
             }
         }
@@ -169,7 +103,7 @@ impl<'a> Record<'a> {
         convert: impl FnOnce(&'r Node<'a>) -> Option<T>,
     ) -> Result<Option<T>> {
         match self.get(id) {
-            None | Some(Node::Null) => Ok(None),
+            None | Some(Node::Scalar(Token::Null)) => Ok(None),
             Some(node) => convert(node)
                 .map(Some)
                 .ok_or_else(|| FormatError(format!("field {id} has an invalid value"))),
@@ -187,31 +121,20 @@ impl<'a> Record<'a> {
 }
 
 pub(super) struct Decoder<'a> {
+    pub layout: &'a Schema,
     pub data: Reader<'a>,
     /// The memory that further values may use. The input's length is no limit, because a value can have zero bytes.
     pub budget_bytes: usize,
 }
 
 impl<'a> Decoder<'a> {
-    pub fn value(&mut self, shape: &Shape, depth: usize) -> Result<Node<'a>> {
+    pub fn value(&mut self, id: TypeId, depth: usize) -> Result<Node<'a>> {
         if depth > MAX_DEPTH {
             return Err(invalid("a value is nested too deeply"));
         }
-        let node = match shape {
-            Shape::Null => Node::Null,
-            Shape::Boolean => Node::Boolean(self.data.fixed::<1>()? != [0]),
-            Shape::Long => Node::Long(self.data.long()?),
-            Shape::Float => Node::Float(f32::from_le_bytes(self.data.fixed()?)),
-            Shape::Double => Node::Double(f64::from_le_bytes(self.data.fixed()?)),
-            Shape::Bytes => Node::Bytes(self.data.bytes()?),
-            Shape::Fixed(length) => Node::Bytes(self.data.take(*length)?),
-            Shape::Union(branches) => {
-                let branch = branches
-                    .get(self.data.length()?)
-                    .ok_or_else(|| invalid("a union index is out of range"))?;
-                return self.value(branch, depth + 1);
-            }
-            Shape::Array(item) => {
+        let node = match self.data.token::<FormatError>(self.layout, id)? {
+            Token::Branch(_, branch) => return self.value(branch, depth + 1),
+            Token::Array(item) => {
                 let mut items = Vec::new();
                 while let (count @ 1.., _) = self.data.block()? {
                     for _ in 0..count {
@@ -220,16 +143,19 @@ impl<'a> Decoder<'a> {
                 }
                 Node::Array(items)
             }
-            Shape::Record(fields) => {
+            Token::Record(fields) => {
                 let mut values = Vec::with_capacity(fields.len());
-                for (id, field) in fields {
-                    values.push((*id, self.value(field, depth + 1)?));
+                for field in fields {
+                    let value = self.value(field.type_id, depth + 1)?;
+                    values.push((field.id.unwrap_or(NO_ID), value));
                 }
                 Node::Record(Record(values))
             }
+            // A layout has no maps.
+            scalar => Node::Scalar(scalar),
         };
         let cost = match node {
-            Node::Bytes(bytes) => 2 * VALUE_BYTES + bytes.len(),
+            Node::Scalar(Token::Bytes(bytes)) => 2 * VALUE_BYTES + bytes.len(),
             _ => VALUE_BYTES,
         };
         self.budget_bytes = self
@@ -237,6 +163,12 @@ impl<'a> Decoder<'a> {
             .checked_sub(cost)
             .ok_or_else(|| invalid("a record is too large"))?;
         Ok(node)
+    }
+}
+
+impl From<String> for FormatError {
+    fn from(cause: String) -> Self {
+        Self(cause)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Reads a manifest of any engine. The numbers are the specification's field ids; `write` lists their names.
 
+use dohle_registry_formats::avro::binary::Token;
+
 use super::partition_fields;
 use crate::avro::{Node, Record, read_file};
 use crate::datum::decode_decimal;
@@ -121,15 +123,18 @@ fn data_file(record: &Record<'_>, fields: &[Field]) -> Result<DataFile> {
 }
 
 fn datum(node: &Node<'_>, kind: &Type) -> Option<Datum> {
-    let value = match (node, kind) {
-        (Node::Boolean(value), _) => Value::Boolean(*value),
-        (Node::Long(_), Type::Int | Type::Date) => Value::Int(node.int()?),
-        (Node::Long(value), _) => Value::Long(*value),
-        (Node::Float(value), _) => Value::Float(*value),
-        (Node::Double(value), _) => Value::Double(*value),
-        (Node::Bytes(bytes), Type::Decimal { .. }) => Value::Decimal(decode_decimal(bytes)?),
-        (Node::Bytes(bytes), _) => Value::Bytes((*bytes).into()),
-        (Node::Null | Node::Array(_) | Node::Record(_), _) => return None,
+    let Node::Scalar(token) = node else {
+        return None;
+    };
+    let value = match (token, kind) {
+        (Token::Boolean(value), _) => Value::Boolean(*value),
+        (Token::Long(_), Type::Int | Type::Date) => Value::Int(node.int()?),
+        (Token::Long(value), _) => Value::Long(*value),
+        (Token::Float(value), _) => Value::Float(*value),
+        (Token::Double(value), _) => Value::Double(*value),
+        (Token::Bytes(bytes), Type::Decimal { .. }) => Value::Decimal(decode_decimal(bytes)?),
+        (Token::Bytes(bytes), _) => Value::Bytes((*bytes).into()),
+        _ => return None,
     };
     Datum::of(&value)?.promote(kind)
 }

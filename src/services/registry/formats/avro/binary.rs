@@ -1,5 +1,6 @@
-//! Avro's binary encoding, for records and for Iceberg's manifests. Callers follow the schema, and limit depth and memory.
+//! Avro's binary encoding, for records and for Iceberg's manifests. Callers build their values from tokens, and limit depth and memory.
 
+use super::{Field, Schema, Shape, TypeId};
 use crate::typed::{Mismatch, from_zigzag};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -18,21 +19,76 @@ impl From<ReadError> for Mismatch {
     }
 }
 
+/// A scalar value, or the types that the caller must read next.
+pub enum Token<'s, 'a> {
+    Null,
+    Boolean(bool),
+    Int(i32),
+    Long(i64),
+    Float(f32),
+    Double(f64),
+    Bytes(&'a [u8]),
+    /// May be invalid UTF-8.
+    String(&'a [u8]),
+    Symbol(&'s str),
+    /// The index and the type of a union's branch.
+    Branch(usize, TypeId),
+    Array(TypeId),
+    Map(TypeId),
+    Record(&'s [Field]),
+}
+
 /// The unread bytes.
 pub struct Reader<'a>(pub &'a [u8]);
 
 impl<'a> Reader<'a> {
+    /// Consumes no bytes for an array, a map or a record. Inlining lets the compiler merge this match with the caller's.
+    #[inline(always)]
+    pub fn token<'s, E>(&mut self, schema: &'s Schema, id: TypeId) -> Result<Token<'s, 'a>, E>
+    where
+        E: From<ReadError> + From<String>,
+    {
+        Ok(match &schema.get(id).shape {
+            Shape::Null => Token::Null,
+            Shape::Boolean => match self.fixed::<1>()? {
+                [byte] if byte <= 1 || schema.is_layout => Token::Boolean(byte != 0),
+                [byte] => return Err(format!("invalid boolean: {byte}").into()),
+            },
+            Shape::Int => {
+                let value = self.long()?;
+                let out_of_range = |_| format!("{value} is out of range for an int");
+                Token::Int(i32::try_from(value).map_err(out_of_range)?)
+            }
+            Shape::Long => Token::Long(self.long()?),
+            Shape::Float => Token::Float(f32::from_le_bytes(self.fixed()?)),
+            Shape::Double => Token::Double(f64::from_le_bytes(self.fixed()?)),
+            Shape::Bytes => Token::Bytes(self.bytes()?),
+            Shape::Fixed(size) => Token::Bytes(self.take(*size)?),
+            Shape::String => Token::String(self.bytes()?),
+            Shape::Enum { symbols, .. } => {
+                Token::Symbol(choose(symbols, self.long()?, "enum")?.as_str())
+            }
+            Shape::Union(branches) => {
+                let index = self.long()?;
+                Token::Branch(index as usize, *choose(branches, index, "union")?)
+            }
+            Shape::Array(items) => Token::Array(*items),
+            Shape::Map(values) => Token::Map(*values),
+            Shape::Record { fields, .. } => Token::Record(fields),
+        })
+    }
+
     #[inline]
     pub fn take(&mut self, length: usize) -> Result<&'a [u8], ReadError> {
         self.0.split_off(..length).ok_or(ReadError::Truncated)
     }
 
-    pub fn fixed<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
+    fn fixed<const N: usize>(&mut self) -> Result<[u8; N], ReadError> {
         self.take(N)?.try_into().map_err(|_| ReadError::Truncated)
     }
 
     #[inline]
-    pub fn long(&mut self) -> Result<i64, ReadError> {
+    fn long(&mut self) -> Result<i64, ReadError> {
         let mut zigzag = 0_u64;
         for shift in (0..64).step_by(7) {
             let [byte] = self.fixed()?;
@@ -47,10 +103,12 @@ impl<'a> Reader<'a> {
         Err(ReadError::LongVarint)
     }
 
+    #[inline]
     pub fn length(&mut self) -> Result<usize, ReadError> {
         usize::try_from(self.long()?).map_err(|_| ReadError::NegativeLength)
     }
 
+    #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], ReadError> {
         let length = self.length()?;
         self.take(length)
@@ -62,6 +120,12 @@ impl<'a> Reader<'a> {
         let size = (count < 0).then(|| self.length()).transpose()?;
         Ok((count.unsigned_abs(), size))
     }
+}
+
+#[inline]
+fn choose<'c, T>(choices: &'c [T], index: i64, kind: &str) -> Result<&'c T, String> {
+    let chosen = choices.get(usize::try_from(index).unwrap_or(usize::MAX));
+    chosen.ok_or_else(|| format!("{kind} index {index} is out of range"))
 }
 
 #[derive(Default)]

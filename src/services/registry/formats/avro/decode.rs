@@ -1,40 +1,35 @@
-//! Reads Avro's binary encoding, to print it as JSON or only to validate it. Validation does not allocate.
+//! Prints the tokens of a value as JSON, or only validates them. Validation does not allocate.
 
 mod typed;
 
 use std::fmt::{Debug, Write as _};
 
-use super::binary::Reader;
-use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
+use super::binary::{Reader, Token};
+use super::{Field, Mismatch, Schema, Shape, TypeId, logical};
 use crate::ValueError;
 use crate::json::{self, separator};
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
+use crate::typed::Budget;
 
-pub(super) fn decode(schema: &Schema, payload: &[u8]) -> Result<String, ValueError> {
-    Ok(read(schema, payload, Some(String::new()))?.unwrap_or_default())
-}
-
-pub(super) fn validate(schema: &Schema, payload: &[u8]) -> Result<(), ValueError> {
-    read(schema, payload, None)?;
-    Ok(())
-}
-
-fn read(schema: &Schema, payload: &[u8], out: Option<String>) -> Result<Option<String>, Mismatch> {
-    let mut decoder = Decoder {
-        schema,
-        data: Reader(payload),
-        steps: 0,
-        out,
-    };
-    if schema.is_bare_bytes() {
-        decoder.binary(schema.get(schema.root), payload.len())?;
-    } else {
-        decoder.value(schema.root, 0)?;
+impl Schema {
+    pub(crate) fn decode(&self, payload: &[u8]) -> Result<String, ValueError> {
+        Ok(self.read(payload, Some(String::new()))?.unwrap_or_default())
     }
-    decoder.check_output(0)?;
-    match decoder.data.0.len() {
-        0 => Ok(decoder.out),
-        count => Err(format!("trailing bytes after the value: {count}").into()),
+
+    pub(crate) fn validate(&self, payload: &[u8]) -> Result<(), ValueError> {
+        Ok(self.read(payload, None).map(drop)?)
+    }
+
+    fn read(&self, payload: &[u8], out: Option<String>) -> Result<Option<String>, Mismatch> {
+        let mut decoder = Decoder::new(self, payload, out);
+        if self.is_bare_bytes() {
+            let bytes = decoder.data.take(payload.len())?;
+            decoder.binary(self.root, bytes)?;
+        } else {
+            decoder.value(self.root, 0)?;
+        }
+        decoder.check_output(0)?;
+        decoder.check_end().map(|()| decoder.out)
     }
 }
 
@@ -42,74 +37,51 @@ struct Decoder<'s, 'a> {
     schema: &'s Schema,
     data: Reader<'a>,
     steps: usize,
-    /// Absent during validation.
+    /// Counts typed values.
+    budget: Budget,
+    /// Present while a value is printed as JSON.
     out: Option<String>,
 }
 
-impl<'a> Decoder<'_, 'a> {
+impl<'s, 'a> Decoder<'s, 'a> {
+    fn new(schema: &'s Schema, payload: &'a [u8], out: Option<String>) -> Self {
+        Self {
+            schema,
+            data: Reader(payload),
+            steps: 0,
+            budget: Budget::default(),
+            out,
+        }
+    }
+
+    fn check_end(&self) -> Result<(), Mismatch> {
+        match self.data.0.len() {
+            0 => Ok(()),
+            count => Err(format!("trailing bytes after the value: {count}").into()),
+        }
+    }
+
     fn value(&mut self, id: TypeId, depth: usize) -> Result<(), Mismatch> {
         self.steps += 1;
         if self.steps > MAX_STEPS {
             return Err(format!("the value exceeds the limit of {MAX_STEPS} elements").into());
         }
         self.check_output(0)?;
-        let read = self.schema.get(id);
-        match &read.shape {
-            Shape::Array(_) | Shape::Map(_) | Shape::Record { .. } if depth >= MAX_DEPTH => {
-                Err(json::too_deep().into())
-            }
-            Shape::Array(items) => self.collection(*items, false, depth + 1),
-            Shape::Map(values) => self.collection(*values, true, depth + 1),
-            Shape::Record { fields, .. } => self.record(fields, depth + 1),
-            Shape::Union(branches) => {
-                let branch = self.choice(branches, "union")?;
-                self.value(*branch, depth)
-            }
-            _ => self.scalar(read),
-        }
-    }
-
-    fn scalar(&mut self, read: &Type) -> Result<(), Mismatch> {
-        match &read.shape {
-            Shape::Boolean => match self.data.fixed()? {
-                [0] => self.push("false"),
-                [1] => self.push("true"),
-                [other] => return Err(format!("invalid boolean: {other}").into()),
-            },
-            Shape::Int | Shape::Long => {
-                let value = self.data.long()?;
-                if matches!(read.shape, Shape::Int) && i32::try_from(value).is_err() {
-                    return Err(format!("{value} is out of range for an int").into());
-                }
-                if let Some(out) = &mut self.out {
-                    match read
-                        .logical
-                        .and_then(|logical| logical.format_integer(value))
-                    {
-                        Some(text) => out.push_str(&text),
-                        None => _ = write!(out, "{value}"),
-                    }
-                }
-            }
-            Shape::Float => {
-                let value = f32::from_le_bytes(self.data.fixed()?);
-                self.push_float(value.into(), &value);
-            }
-            Shape::Double => {
-                let value = f64::from_le_bytes(self.data.fixed()?);
-                self.push_float(value, &value);
-            }
-            Shape::String => _ = self.string()?,
-            Shape::Bytes => {
-                let len = self.data.length()?;
-                self.binary(read, len)?;
-            }
-            Shape::Fixed(size) => self.binary(read, *size)?,
-            Shape::Enum { symbols, .. } => {
-                let symbol = self.choice(symbols, "enum")?;
-                self.push_string(symbol);
-            }
-            _ => self.push("null"),
+        match self.data.token::<Mismatch>(self.schema, id)? {
+            Token::Null => self.push("null"),
+            Token::Boolean(value) => self.push(if value { "true" } else { "false" }),
+            Token::Int(value) => self.push_integer(id, value.into()),
+            Token::Long(value) => self.push_integer(id, value),
+            Token::Float(value) => self.push_float(value.into(), &value),
+            Token::Double(value) => self.push_float(value, &value),
+            Token::Symbol(symbol) => self.push_string(symbol),
+            Token::Bytes(bytes) => return self.binary(id, bytes),
+            Token::String(bytes) => return self.string(bytes),
+            Token::Branch(_, branch) => return self.value(branch, depth),
+            _ if depth >= MAX_DEPTH => return Err(json::too_deep().into()),
+            Token::Array(items) => return self.collection(items, false, depth + 1),
+            Token::Map(values) => return self.collection(values, true, depth + 1),
+            Token::Record(fields) => return self.record(fields, depth + 1),
         }
         Ok(())
     }
@@ -135,7 +107,8 @@ impl<'a> Decoder<'_, 'a> {
             for _ in 0..count {
                 self.push(separator(index));
                 if is_map {
-                    let key = self.string()?;
+                    let key = self.data.bytes()?;
+                    self.string(key)?;
                     self.push(":");
                     self.value(id, depth)
                         .map_err(|error| error.in_field(&String::from_utf8_lossy(key)))?;
@@ -154,35 +127,25 @@ impl<'a> Decoder<'_, 'a> {
     }
 
     /// Invalid UTF-8 fails validation, but is shown with replacement characters.
-    fn string(&mut self) -> Result<&'a [u8], Mismatch> {
-        let len = self.data.length()?;
-        let bytes = self.data.take(len)?;
-        self.check_output(len)?;
+    fn string(&mut self, bytes: &[u8]) -> Result<(), Mismatch> {
+        self.check_output(bytes.len())?;
         match &mut self.out {
             Some(out) => json::write_string(&String::from_utf8_lossy(bytes), out),
             None => _ = std::str::from_utf8(bytes).map_err(|_| "the string is not valid UTF-8")?,
         }
-        Ok(bytes)
+        Ok(())
     }
 
-    fn binary(&mut self, read: &Type, len: usize) -> Result<(), Mismatch> {
-        let bytes = self.data.take(len)?;
-        self.check_output(len)?;
+    fn binary(&mut self, id: TypeId, bytes: &[u8]) -> Result<(), Mismatch> {
+        self.check_output(bytes.len())?;
         if let Some(out) = &mut self.out {
+            let read = self.schema.get(id);
             out.push_str(&match read.logical {
                 Some(logical) => logical.format_bytes(bytes),
                 None => logical::format_bytes(bytes, matches!(read.shape, Shape::Fixed(_))),
             });
         }
         Ok(())
-    }
-
-    fn choice<'c, T>(&mut self, choices: &'c [T], kind: &str) -> Result<&'c T, Mismatch> {
-        let index = self.data.long()?;
-        let chosen = usize::try_from(index)
-            .ok()
-            .and_then(|index| choices.get(index));
-        chosen.ok_or_else(|| format!("{kind} index {index} is out of range").into())
     }
 
     fn check_output(&self, additional: usize) -> Result<(), Mismatch> {
@@ -208,6 +171,16 @@ impl<'a> Decoder<'_, 'a> {
     fn push_string(&mut self, text: &str) {
         if let Some(out) = &mut self.out {
             json::write_string(text, out);
+        }
+    }
+
+    #[inline]
+    fn push_integer(&mut self, id: TypeId, value: i64) {
+        let Some(out) = &mut self.out else { return };
+        let logical = self.schema.get(id).logical;
+        match logical.and_then(|logical| logical.format_integer(value)) {
+            Some(text) => out.push_str(&text),
+            None => _ = write!(out, "{value}"),
         }
     }
 

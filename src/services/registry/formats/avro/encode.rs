@@ -10,7 +10,9 @@ use crate::ValueError;
 use crate::json::{self, Decimal, Json, Kind, excerpt};
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 
-pub(super) fn encode(schema: &Schema, value: &Json) -> Result<Vec<u8>, ValueError> {
+pub(super) fn encode(schema: &Schema, json: &str) -> Result<Vec<u8>, ValueError> {
+    // Allow two JSON levels per level of the value, because each may be wrapped in an object that names its union branch.
+    let value = &Json::parse_nested(json, 2 * MAX_DEPTH).map_err(ValueError)?;
     let mut encoder = Encoder {
         schema,
         out: Writer::default(),

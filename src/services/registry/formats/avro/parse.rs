@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Field, Logical, Name, Named, Properties, Schema, Shape, Type, TypeId, print};
+use super::{
+    Field, Logical, Name, Named, Properties, Schema, Shape, Type, TypeId, print, simple_name,
+};
 use crate::json::{self, Json, Kind, excerpt, quote};
 use crate::limits::{MAX_DEPTH, MAX_STEPS};
 use crate::{Dependency, Strictness};
@@ -21,7 +23,8 @@ const TYPE_ATTRIBUTES: [&str; 10] = [
 ];
 const FIELD_ATTRIBUTES: [&str; 6] = ["aliases", "default", "doc", "name", "order", "type"];
 /// One level of nested records takes up to four JSON levels: the record's object, its array of fields, the field, and a union.
-const JSON_LEVELS_PER_TYPE: usize = 4;
+const MAX_JSON_DEPTH: usize = 4 * MAX_DEPTH;
+const MAX_LAYOUT_JSON_DEPTH: usize = 127;
 /// Every full name repeats its namespace, so the memory of a schema grows with the length of its names.
 const MAX_NAME_BYTES: usize = 1024;
 
@@ -37,20 +40,7 @@ pub(super) fn parse(
     dependencies: &[Dependency],
     strictness: Strictness,
 ) -> Result<Schema, String> {
-    let schema = Schema {
-        types: Vec::new(),
-        root: 0,
-        referenced: BTreeSet::new(),
-    };
-    let mut parser = Parser {
-        schema,
-        strictness: Strictness::Stored,
-        names: BTreeMap::new(),
-        undefined: BTreeMap::new(),
-        unions: Vec::new(),
-        first_own_type: 0,
-        has_forward_reference: false,
-    };
+    let mut parser = Parser::new();
     for Dependency { name, text } in dependencies {
         let id = parser
             .document(text)
@@ -63,12 +53,26 @@ pub(super) fn parse(
     if parser.has_forward_reference || !dependencies.is_empty() {
         let canonical = print::print(&parser.schema, print::Form::Canonical);
         if print::depth(&parser.schema) > MAX_DEPTH
-            || Json::parse_nested(&canonical, JSON_LEVELS_PER_TYPE).is_err()
+            || Json::parse_nested(&canonical, MAX_JSON_DEPTH).is_err()
         {
             return Err(json::too_deep());
         }
     }
     Ok(parser.schema)
+}
+
+impl Schema {
+    /// Parses only what determines the encoding, because some writers of container files omit or repeat names. A reference finds the last
+    /// complete definition of its simple name, so recursive types are rejected.
+    ///
+    /// Ints and enums become longs, strings become bytes, and maps become arrays of pairs. Any byte is a valid boolean.
+    pub fn parse_layout(text: &[u8]) -> Option<Self> {
+        let json = Json::parse_nested(str::from_utf8(text).ok()?, MAX_LAYOUT_JSON_DEPTH).ok()?;
+        let mut parser = Parser::new();
+        parser.schema.is_layout = true;
+        parser.schema.root = parser.any_type(&json, "", 0).ok()?;
+        Some(parser.schema)
+    }
 }
 
 struct Parser {
@@ -85,6 +89,18 @@ struct Parser {
 }
 
 impl Parser {
+    fn new() -> Self {
+        Self {
+            schema: Schema::default(),
+            strictness: Strictness::Stored,
+            names: BTreeMap::new(),
+            undefined: BTreeMap::new(),
+            unions: Vec::new(),
+            first_own_type: 0,
+            has_forward_reference: false,
+        }
+    }
+
     fn document(&mut self, text: &str) -> Result<TypeId, String> {
         let text = json::blank_comments(text.strip_prefix('\u{feff}').unwrap_or(text));
         // Some registries store a primitive type without quotes.
@@ -95,7 +111,7 @@ impl Parser {
         } else {
             text
         };
-        let json = Json::parse_nested(&text, JSON_LEVELS_PER_TYPE)?;
+        let json = Json::parse_nested(&text, MAX_JSON_DEPTH)?;
         self.first_own_type = self.schema.types.len();
         let root = self.any_type(&json, "", 0);
         root.and_then(|root| self.check_document().map(|()| root))
@@ -171,39 +187,74 @@ impl Parser {
         self.schema.types.len() - 1
     }
 
+    fn add_shape(&mut self, shape: Shape) -> TypeId {
+        self.add(Type {
+            shape,
+            ..Type::default()
+        })
+    }
+
     fn any_type(&mut self, json: &Json, namespace: &str, depth: usize) -> Result<TypeId, Invalid> {
+        let is_layout = self.schema.is_layout;
         let keyword = match &json.kind {
+            Kind::String(name) if is_layout => name.as_str(),
             Kind::String(name) => return self.reference(json, name, namespace),
             Kind::Array(branches) => return self.union(json, branches, namespace, depth),
+            Kind::Object(_) if is_layout && required_text(json, "type").is_err() => {
+                return self.any_type(required(json, "type")?, namespace, depth);
+            }
             Kind::Object(_) => required_text(json, "type")?,
             _ => return invalid(json, "expected a type name, an object or a union"),
         };
         let is_container = matches!(keyword, "record" | "error" | "array" | "map");
-        if is_container && depth >= MAX_DEPTH {
+        if is_container && depth >= MAX_DEPTH && !is_layout {
             return invalid(json, json::too_deep());
         }
+        let mut child = |name: &str| self.any_type(required(json, name)?, namespace, depth + 1);
         let shape = match keyword {
-            "record" | "error" | "enum" | "fixed" => {
+            "array" => Shape::Array(child("items")?),
+            "map" => Shape::Map(child("values")?),
+            "record" | "error" | "enum" | "fixed" if !is_layout => {
                 return self.named_type(json, keyword, namespace, depth);
             }
-            "array" => {
-                Shape::Array(self.any_type(required(json, "items")?, namespace, depth + 1)?)
-            }
-            "map" => Shape::Map(self.any_type(required(json, "values")?, namespace, depth + 1)?),
+            "record" => record(self.fields(json, namespace, depth)?, false),
+            "enum" => Shape::Long,
+            "fixed" => fixed(json)?,
             _ => match Shape::primitive(keyword) {
                 Some(shape) => shape,
                 None => return self.reference(json, keyword, namespace),
             },
         };
+        if is_layout {
+            return Ok(self.add_layout(shape, json));
+        }
         Ok(self.add(annotated(shape, json)))
+    }
+
+    fn add_layout(&mut self, shape: Shape, json: &Json) -> TypeId {
+        let shape = match shape {
+            Shape::Int => Shape::Long,
+            Shape::String => Shape::Bytes,
+            Shape::Map(values) => {
+                let pair = [self.add_shape(Shape::Bytes), values].map(|id| unnamed_field(None, id));
+                Shape::Array(self.add_shape(record(pair.into(), false)))
+            }
+            other => other,
+        };
+        let id = self.add_shape(shape);
+        if let Some(name) = json.get("name").and_then(Json::as_str) {
+            self.names.insert(Name(simple_name(name).to_owned()), id);
+        }
+        id
     }
 
     fn reference(&mut self, json: &Json, text: &str, namespace: &str) -> Result<TypeId, Invalid> {
         if let Some(shape) = Shape::primitive(text) {
-            return Ok(self.add(Type {
-                shape,
-                ..Type::default()
-            }));
+            return Ok(self.add_shape(shape));
+        }
+        if self.schema.is_layout {
+            let id = self.names.get(&Name(simple_name(text).to_owned()));
+            return id.map_or_else(|| invalid(json, "undefined type"), |id| Ok(*id));
         }
         let name = bounded_name(json, text, namespace)?;
         // A simple name also finds a type in the null namespace.
@@ -230,15 +281,12 @@ impl Parser {
     ) -> Result<TypeId, Invalid> {
         let mut ids = Vec::new();
         for branch in branches {
-            if branch.as_array().is_some() {
+            if branch.as_array().is_some() && !self.schema.is_layout {
                 return invalid(branch, "a union cannot directly contain another union");
             }
             ids.push(self.any_type(branch, namespace, depth)?);
         }
-        let id = self.add(Type {
-            shape: Shape::Union(ids),
-            ..Type::default()
-        });
+        let id = self.add_shape(Shape::Union(ids));
         self.unions.push((id, json.offset));
         Ok(id)
     }
@@ -387,6 +435,12 @@ impl Parser {
     ) -> Result<Vec<Field>, Invalid> {
         let (mut fields, mut seen) = (Vec::new(), BTreeSet::new());
         for item in required_array(json, "fields")? {
+            if self.schema.is_layout {
+                let id = item.get("field-id").and_then(Json::as_i32);
+                let type_id = self.any_type(required(item, "type")?, namespace, depth + 1)?;
+                fields.push(unnamed_field(id, type_id));
+                continue;
+            }
             let name = required_text(item, "name")?;
             self.check_name(item.nearest("/name"), name)?;
             if !seen.insert(name) {
@@ -422,6 +476,7 @@ impl Parser {
         }
         Ok(Field {
             name: name.to_owned(),
+            id: None,
             type_id,
             doc: optional_text(json, "doc"),
             default,
@@ -438,6 +493,18 @@ fn quoted_double(text: &str) -> Option<f64> {
     json::non_finite_name(number)
         .is_none_or(|name| name == text)
         .then_some(number)
+}
+
+fn record(fields: Vec<Field>, is_error: bool) -> Shape {
+    Shape::Record { fields, is_error }
+}
+
+fn unnamed_field(id: Option<i32>, type_id: TypeId) -> Field {
+    Field {
+        id,
+        type_id,
+        ..Field::default()
+    }
 }
 
 fn fixed(json: &Json) -> Result<Shape, Invalid> {

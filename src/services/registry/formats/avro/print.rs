@@ -297,14 +297,8 @@ impl<'a> Printer<'a> {
 
 /// The attributes that define the logical type. Empty if Java's parser ignores the logical type.
 fn logical_attributes(printed: &Type) -> &'static [&'static str] {
-    let property = |wanted: &str| {
-        printed
-            .properties
-            .iter()
-            .find_map(|(name, value)| (name == wanted).then_some(value))
-    };
     match (printed.logical, &printed.shape) {
-        (Some(Logical::Decimal { .. }), _) if property("precision").is_none() => &[],
+        (Some(Logical::Decimal { .. }), _) if printed.property("precision").is_none() => &[],
         (Some(Logical::Decimal { precision, .. }), Shape::Fixed(size))
             if f64::from(precision) > (8.0 * *size as f64 - 1.0) * std::f64::consts::LOG10_2 =>
         {
@@ -314,7 +308,7 @@ fn logical_attributes(printed: &Type) -> &'static [&'static str] {
         (Some(Logical::Decimal { .. }), _) => &["logicalType", "precision", "scale"],
         (Some(_), _) => &["logicalType"],
         (None, Shape::Bytes)
-            if property("logicalType").and_then(Json::as_str) == Some("big-decimal") =>
+            if printed.property("logicalType").and_then(Json::as_str) == Some("big-decimal") =>
         {
             &["logicalType"]
         }

@@ -2,9 +2,10 @@
 
 use super::Decoder;
 use crate::ValueError;
-use crate::avro::{Logical as Declared, Schema, Shape, Type, TypeId};
+use crate::avro::binary::Token;
+use crate::avro::{Logical as Declared, Schema, Shape, Type, TypeId, simple_name};
 use crate::json::Json;
-use crate::typed::{Budget, Expansion, Kind, Logical, Member, Mismatch, Origin, Value};
+use crate::typed::{Expansion, Kind, Logical, Member, Mismatch, Origin, Value};
 
 impl Schema {
     pub(crate) fn kind(&self) -> Result<Kind, ValueError> {
@@ -20,20 +21,9 @@ impl Schema {
         if self.is_bare_bytes() {
             return Ok(Value::Bytes(payload.into()));
         }
-        let mut reader = Reader {
-            input: Decoder {
-                schema: self,
-                data: crate::avro::binary::Reader(payload),
-                steps: 0,
-                out: None,
-            },
-            budget: Budget::default(),
-        };
-        let value = reader.value(self.root, kind)?;
-        match reader.input.data.0.len() {
-            0 => Ok(value),
-            count => Err(format!("trailing bytes after the value: {count}").into()),
-        }
+        let mut decoder = Decoder::new(self, payload, None);
+        let value = decoder.typed(self.root, kind)?;
+        decoder.check_end().map(|()| value)
     }
 
     fn is_null(&self, id: TypeId) -> bool {
@@ -107,18 +97,12 @@ impl Schema {
                 Kind::Struct(members)
             }
             Shape::Union(branches) => {
-                let simple_name = |id: TypeId| {
-                    self.get(id)
-                        .branch_name()
-                        .rsplit('.')
-                        .next()
-                        .unwrap_or_default()
-                };
+                let name_of = |id: TypeId| simple_name(self.get(id).branch_name());
                 for &id in branches {
-                    let (branch, simple) = (self.get(id), simple_name(id));
+                    let (branch, simple) = (self.get(id), name_of(id));
                     let is_ambiguous = branches
                         .iter()
-                        .any(|other| *other != id && simple_name(*other) == simple);
+                        .any(|other| *other != id && name_of(*other) == simple);
                     let aliases = branch.named.iter().flat_map(|named| &named.aliases);
                     let mut aliases: Vec<_> =
                         aliases.map(|alias| alias.simple().to_owned()).collect();
@@ -138,13 +122,7 @@ impl Schema {
 }
 
 fn logical(found: &Type, base: &Kind) -> Option<Logical> {
-    let property = |name: &str| {
-        found
-            .properties
-            .iter()
-            .find(|(key, _)| key == name)
-            .map(|(_, json)| json)
-    };
+    let property = |name: &str| found.property(name);
     let parameter = |name: &str| {
         property("connect.parameters")?
             .get(name)?
@@ -174,99 +152,77 @@ fn logical(found: &Type, base: &Kind) -> Option<Logical> {
     })
 }
 
-struct Reader<'s, 'a> {
-    input: Decoder<'s, 'a>,
-    budget: Budget,
-}
-
-impl<'a> Reader<'_, 'a> {
-    fn value(&mut self, id: TypeId, kind: &Kind) -> Result<Value<'a>, Mismatch> {
-        let input = &mut self.input;
-        let found = input.schema.get(id);
-        Ok(match (&found.shape, kind) {
-            (Shape::Null, _) => Value::Null,
-            (Shape::Union(branches), _) => return self.union(branches, kind),
-            (_, Kind::Json) => return self.json(id),
-            (Shape::Boolean, _) => match input.data.fixed()? {
-                [byte @ (0 | 1)] => Value::Boolean(byte == 1),
-                [other] => return Err(format!("invalid boolean: {other}").into()),
-            },
-            (Shape::Int, _) => Value::Int(
-                input
-                    .data
-                    .long()?
-                    .try_into()
-                    .map_err(|_| "the value is out of range for an int")?,
-            ),
-            (Shape::Long, _) => Value::Long(input.data.long()?),
-            (Shape::Float, _) => Value::Float(f32::from_le_bytes(input.data.fixed()?)),
-            (Shape::Double, _) => Value::Double(f64::from_le_bytes(input.data.fixed()?)),
-            (Shape::String, _) => Value::Bytes(input.string()?.into()),
-            (Shape::Bytes, _) => Value::Bytes(input.data.bytes()?.into()),
-            (Shape::Fixed(size), _) => return self.fixed(*size, found.logical),
-            (Shape::Enum { symbols, .. }, _) => {
-                self.budget.text(input.choice(symbols, "enum")?.clone())?
+impl<'a> Decoder<'_, 'a> {
+    fn typed(&mut self, id: TypeId, kind: &Kind) -> Result<Value<'a>, Mismatch> {
+        let found = self.schema.get(id);
+        if matches!(kind, Kind::Json) && !matches!(found.shape, Shape::Null | Shape::Union(_)) {
+            return self.json(id);
+        }
+        let token = self.data.token::<Mismatch>(self.schema, id)?;
+        Ok(match (token, kind) {
+            (Token::Null, _) => Value::Null,
+            (Token::Boolean(value), _) => Value::Boolean(value),
+            (Token::Int(value), _) => Value::Int(value),
+            (Token::Long(value), _) => Value::Long(value),
+            (Token::Float(value), _) => Value::Float(value),
+            (Token::Double(value), _) => Value::Double(value),
+            (Token::String(text), _) => self.string(text).map(|()| Value::Bytes(text.into()))?,
+            (Token::Bytes(bytes), _) => return self.bytes(bytes, found.logical),
+            (Token::Symbol(symbol), _) => self.budget.text(symbol.to_owned())?,
+            (Token::Branch(index, id), Kind::Union(members)) if !self.schema.is_null(id) => {
+                self.budget.spend(members.len())?;
+                let mut values = vec![Value::Null; members.len()];
+                if let Some((member, slot)) = members.get(index).zip(values.get_mut(index)) {
+                    *slot = self.typed(id, &member.kind)?;
+                }
+                Value::Struct(values)
             }
-            (Shape::Record { fields, .. }, Kind::Struct(members)) => {
+            (Token::Branch(_, id), _) => return self.typed(id, kind),
+            (Token::Record(fields), Kind::Struct(members)) => {
                 self.budget.spend(fields.len())?;
                 let mut values = Vec::with_capacity(fields.len());
                 for (field, member) in fields.iter().zip(members) {
                     values.push(
-                        self.value(field.type_id, &member.kind)
+                        self.typed(field.type_id, &member.kind)
                             .map_err(|error| error.in_field(&field.name))?,
                     );
                 }
                 Value::Struct(values)
             }
             // Debezium's `VariableScaleDecimal`
-            (Shape::Record { fields, .. }, Kind::Logical(_)) => {
+            (Token::Record(fields), Kind::Logical(_)) => {
                 self.budget.spend(fields.len())?;
                 let values = fields
                     .iter()
-                    .map(|field| self.value(field.type_id, &Kind::Null));
+                    .map(|field| self.typed(field.type_id, &Kind::Null));
                 Value::Struct(values.collect::<Result<_, _>>()?)
             }
-            (Shape::Array(id), Kind::List(element)) => {
+            (Token::Array(id), Kind::List(element)) => {
                 let mut items = Vec::new();
                 while let count @ 1.. = self.block(1)? {
-                    items.reserve(count.min(self.input.data.0.len()));
+                    items.reserve(count.min(self.data.0.len()));
                     for _ in 0..count {
                         items.push(
-                            self.value(*id, element)
+                            self.typed(id, element)
                                 .map_err(|error| error.in_item(items.len()))?,
                         );
                     }
                 }
                 Value::List(items)
             }
-            (Shape::Map(id), Kind::Map(_, element)) => return self.map(*id, element),
+            (Token::Map(id), Kind::Map(_, element)) => return self.map(id, element),
             _ => return self.json(id),
         })
-    }
-
-    fn union(&mut self, branches: &[TypeId], kind: &Kind) -> Result<Value<'a>, Mismatch> {
-        let chosen = *self.input.choice(branches, "union")?;
-        match kind {
-            Kind::Union(members) if !self.input.schema.is_null(chosen) => {
-                self.budget.spend(members.len())?;
-                let mut values = vec![Value::Null; members.len()];
-                let mut slots = branches.iter().zip(members.iter().zip(&mut values));
-                if let Some((_, (member, slot))) = slots.find(|(id, _)| **id == chosen) {
-                    *slot = self.value(chosen, &member.kind)?;
-                }
-                Ok(Value::Struct(values))
-            }
-            _ => self.value(chosen, kind),
-        }
     }
 
     fn map(&mut self, id: TypeId, element: &Kind) -> Result<Value<'a>, Mismatch> {
         let mut entries = Vec::new();
         while let count @ 1.. = self.block(2)? {
             for _ in 0..count {
-                let key = self.input.string()?;
+                let key = self.data.bytes()?;
+                self.string(key)?;
                 let value = self
-                    .value(id, element)
+                    .typed(id, element)
                     .map_err(|error| error.in_field(&String::from_utf8_lossy(key)))?;
                 entries.push((Value::Bytes(key.into()), value));
             }
@@ -274,9 +230,8 @@ impl<'a> Reader<'_, 'a> {
         Ok(Value::Map(entries))
     }
 
-    fn fixed(&mut self, size: usize, declared: Option<Declared>) -> Result<Value<'a>, Mismatch> {
-        let bytes = self.input.data.take(size)?;
-        Ok(match declared {
+    fn bytes(&mut self, bytes: &'a [u8], logical: Option<Declared>) -> Result<Value<'a>, Mismatch> {
+        Ok(match logical {
             Some(Declared::Uuid) => self
                 .budget
                 .text(Declared::Uuid.format_bytes(bytes).replace('"', ""))?,
@@ -294,14 +249,14 @@ impl<'a> Reader<'_, 'a> {
 
     /// The number of items in the next block of an array or map.
     fn block(&mut self, values_per_item: usize) -> Result<usize, Mismatch> {
-        let count = usize::try_from(self.input.data.block()?.0).unwrap_or(usize::MAX);
+        let count = usize::try_from(self.data.block()?.0).unwrap_or(usize::MAX);
         self.budget.spend(count.saturating_mul(values_per_item))?;
         Ok(count)
     }
 
     fn json(&mut self, id: TypeId) -> Result<Value<'a>, Mismatch> {
-        self.input.out = Some(String::new());
-        self.input.value(id, 0)?;
-        self.budget.text(self.input.out.take().unwrap_or_default())
+        self.out = Some(String::new());
+        self.value(id, 0)?;
+        self.budget.text(self.out.take().unwrap_or_default())
     }
 }
