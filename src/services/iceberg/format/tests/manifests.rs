@@ -4,7 +4,7 @@
 //! pyiceberg 0.12 wrote the rows with Zstandard manifests, and Iceberg Java 1.12 rewrote the manifest with Snappy.
 
 use super::*;
-use crate::avro::{FileWriter, read_file};
+use crate::avro::{FileWriter, Node, read_file};
 
 fn added(partition: Partition) -> Entry {
     let metrics = Metrics {
@@ -187,4 +187,35 @@ fn empty_values_cannot_exhaust_memory() {
         read_file(&writer.finish(), &mut |_| Ok(())).unwrap_err().0,
         "a record is too large"
     );
+}
+
+/// Reads a record that has `data` as a field of type `kind`, and checks the position of the next field.
+fn read_field(kind: &str, data: &[u8]) -> Result<()> {
+    let kind: serde_json::Value = serde_json::from_str(&kind.replace('\'', "\"")).unwrap();
+    let fields = json!([{"type": kind, "order": 1, "aliases": 1}, {"type": "int", "field-id": 7}]);
+    let mut writer = FileWriter::new(&json!({"type": "record", "fields": fields}), &[]);
+    writer
+        .record()
+        .0
+        .extend(data.iter().copied().chain([42_u8]));
+    read_file(&writer.finish(), &mut |record| {
+        assert_eq!(record.required(7, Node::int)?, 21);
+        Ok(())
+    })
+}
+
+#[test]
+fn only_the_layout_of_a_schema_must_be_valid() {
+    let redefined = "[{'type':'int','name':'a.1'},{'type':'fixed','name':'b.1','size':2},'a.1']";
+    read_field(redefined, &[4, 0, 0]).unwrap();
+    read_field("{'type':{'type':[['null','null']]}}", &[0, 2]).unwrap();
+    read_field("{'type':'enum'}", &[9]).unwrap();
+    read_field("{'type':'map','values':'boolean'}", &[2, 2, 255, 9, 0]).unwrap();
+    read_field("'int'", &[255, 255, 255, 255, 255, 1]).unwrap();
+    let nested = |depth| format!("{}'null'{}", "[".repeat(depth), "]".repeat(depth));
+    read_field(&nested(31), &[0; 31]).unwrap();
+    let error = |kind: &str| read_field(kind, &[0; 32]).unwrap_err().0;
+    assert_eq!(error(&nested(32)), "a value is nested too deeply");
+    let recursive = "{'type':'record','name':'r','fields':[{'type':['null','r']}]}";
+    assert_eq!(error(recursive), "the Avro schema is invalid");
 }
