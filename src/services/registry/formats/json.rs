@@ -5,9 +5,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use num_bigint::{BigInt, Sign};
 use serde::de::IgnoredAny;
 
 use crate::limits::{MAX_DEPTH, MAX_STEPS};
+
+/// Decimals with a larger scale are shown with an exponent.
+const MAX_PLAIN_SCALE: i64 = 100;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Json {
@@ -383,6 +387,16 @@ pub(crate) fn non_finite_name(value: f64) -> Option<&'static str> {
     }
 }
 
+/// JSON does not distinguish 1000 from 1e3 or 1000.0.
+pub(crate) fn parse_integer(text: &str) -> Option<i64> {
+    text.parse().ok().or_else(|| {
+        let number = Decimal::parse(text)?.reduced();
+        let factor = 10_i64.checked_pow(u32::try_from(-number.scale).ok()?)?;
+        let digits: i64 = number.digits.parse().ok()?;
+        digits.checked_mul(if number.is_negative { -factor } else { factor })
+    })
+}
+
 /// An exact number: `digits` times ten to the power of `-scale`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Decimal {
@@ -409,6 +423,23 @@ impl Decimal {
         })
     }
 
+    /// `unscaled` is big-endian two's complement. The caller bounds its length, because the conversion takes quadratic time.
+    pub(crate) fn from_bytes(unscaled: &[u8], scale: i32) -> Self {
+        let unscaled = BigInt::from_signed_bytes_be(unscaled);
+        Self {
+            is_negative: unscaled.sign() == Sign::Minus,
+            digits: unscaled.magnitude().to_string(),
+            scale: scale.into(),
+        }
+    }
+
+    /// The shortest two's complement form of the unscaled value. The caller bounds the number of digits.
+    pub(crate) fn to_bytes(&self) -> Option<Vec<u8>> {
+        let digits: BigInt = self.digits.parse().ok()?;
+        let unscaled = if self.is_negative { -digits } else { digits };
+        Some(unscaled.to_signed_bytes_be())
+    }
+
     /// Removes trailing zeros, so that equal numbers have equal fields.
     pub(crate) fn reduced(mut self) -> Self {
         while self.digits.len() > 1 && self.digits.ends_with('0') {
@@ -419,6 +450,13 @@ impl Decimal {
             self.scale = 0;
         }
         self
+    }
+
+    pub(crate) fn to_text(&self) -> String {
+        match self.scale {
+            0..=MAX_PLAIN_SCALE => self.to_plain_text(),
+            _ => self.to_java_text(),
+        }
     }
 
     /// The text without an exponent. The caller bounds `scale`, which must not be negative.

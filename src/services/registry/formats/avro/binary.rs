@@ -88,7 +88,7 @@ impl<'a> Reader<'a> {
     }
 
     #[inline]
-    fn long(&mut self) -> Result<i64, ReadError> {
+    pub(crate) fn long(&mut self) -> Result<i64, ReadError> {
         let mut zigzag = 0_u64;
         for shift in (0..64).step_by(7) {
             let [byte] = self.fixed()?;

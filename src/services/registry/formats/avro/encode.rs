@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::binary::Writer;
 use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
 use crate::ValueError;
-use crate::json::{self, Decimal, Json, Kind, excerpt};
+use crate::json::{self, Json, Kind, excerpt};
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 
 pub(super) fn encode(schema: &Schema, json: &str) -> Result<Vec<u8>, ValueError> {
@@ -303,20 +303,7 @@ fn integer(written: &Type, value: &Json) -> Option<i64> {
     if let Some(text) = value.as_str() {
         return written.logical?.parse_integer(text);
     }
-    let text = value.as_number()?;
-    text.parse().ok().or_else(|| {
-        // JSON does not distinguish 1000 from 1e3 or 1000.0.
-        let Decimal {
-            is_negative,
-            digits,
-            scale,
-        } = Decimal::parse(text)?.reduced();
-        let factor = 10_i64.checked_pow(u32::try_from(-scale).ok()?)?;
-        digits
-            .parse::<i64>()
-            .ok()?
-            .checked_mul(if is_negative { -factor } else { factor })
-    })
+    json::parse_integer(value.as_number()?)
 }
 
 fn float_text(value: &Json) -> Option<&str> {

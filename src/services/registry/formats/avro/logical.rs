@@ -5,7 +5,6 @@
 use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::Offset;
-use num_bigint::{BigInt, Sign};
 
 use super::Shape;
 use crate::json::{Decimal, Json, quote};
@@ -13,8 +12,6 @@ use crate::json::{Decimal, Json, quote};
 /// Converting a decimal takes quadratic time, so longer ones are shown as bytes.
 const MAX_DECIMAL_BYTES: usize = 1024;
 const MAX_DECIMAL_DIGITS: usize = 2500;
-/// Decimals with a larger scale are shown with an exponent.
-const MAX_PLAIN_SCALE: i32 = 100;
 const NANOS_PER_DAY: i128 = 86_400_000_000_000;
 pub(super) const DURATION_PARTS: [&str; 3] = ["months", "days", "milliseconds"];
 
@@ -118,17 +115,7 @@ impl Logical {
     pub(super) fn format_bytes(self, bytes: &[u8]) -> String {
         match self {
             Self::Decimal { scale, .. } if (1..=MAX_DECIMAL_BYTES).contains(&bytes.len()) => {
-                let unscaled = BigInt::from_signed_bytes_be(bytes);
-                let decimal = Decimal {
-                    is_negative: unscaled.sign() == Sign::Minus,
-                    digits: unscaled.magnitude().to_string(),
-                    scale: scale.into(),
-                };
-                quote(&if scale <= MAX_PLAIN_SCALE {
-                    decimal.to_plain_text()
-                } else {
-                    decimal.to_java_text()
-                })
+                quote(&Decimal::from_bytes(bytes, scale).to_text())
             }
             Self::Uuid => {
                 let groups = [0..4, 4..6, 6..8, 8..10, 10..16]
@@ -192,7 +179,7 @@ pub(super) fn parse_uuid(text: &str) -> Option<Vec<u8>> {
 }
 
 fn unscaled_bytes(
-    decimal: Decimal,
+    mut decimal: Decimal,
     precision: i32,
     scale: i32,
     size: Option<usize>,
@@ -207,13 +194,9 @@ fn unscaled_bytes(
     {
         return None;
     }
-    let magnitude: BigInt = (decimal.digits + &"0".repeat(zeros)).parse().ok()?;
-    let (unscaled, padding) = if decimal.is_negative {
-        (-magnitude, 0xff)
-    } else {
-        (magnitude, 0)
-    };
-    let bytes = unscaled.to_signed_bytes_be();
+    decimal.digits.push_str(&"0".repeat(zeros));
+    let bytes = decimal.to_bytes()?;
+    let padding = if decimal.is_negative { 0xff } else { 0 };
     let size = size
         .or(Some(bytes.len()))
         .filter(|size| *size <= MAX_DECIMAL_BYTES)?;

@@ -7,13 +7,12 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use num_bigint::BigInt;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::logical::MAX_DECIMAL_BYTES;
 use super::{Budget, Decoded, Kind, Logical, Member, Mismatch, Origin, Value};
-use crate::json::{Decimal, excerpt, quote};
+use crate::json::{Decimal, excerpt, parse_integer, quote};
 
 pub(super) fn decode<'a>(kind: &Kind, payload: &'a [u8]) -> Result<Decoded<'a>, Mismatch> {
     let text = crate::json_schema::payload_text(payload).map_err(|error| error.0)?;
@@ -171,21 +170,8 @@ fn binary(text: &str) -> Result<Value<'static>, Mismatch> {
     ))
 }
 
-/// JSON Schema also counts `1.0` and `1e3` as integers.
 fn integer(text: &str) -> Result<i64, Mismatch> {
-    let exact = || {
-        let number = Decimal::parse(text)?.reduced();
-        let factor = 10_i64.checked_pow((-number.scale).try_into().ok()?)?;
-        number
-            .digits
-            .parse::<i64>()
-            .ok()?
-            .checked_mul(if number.is_negative { -factor } else { factor })
-    };
-    text.parse()
-        .ok()
-        .or_else(exact)
-        .ok_or_else(|| expected("a 64-bit integer", text))
+    parse_integer(text).ok_or_else(|| expected("a 64-bit integer", text))
 }
 
 /// Connect writes a decimal as base64 or as a number, and Debezium also as an object with a scale.
@@ -202,15 +188,9 @@ fn decimal(text: &str) -> Option<Value<'static>> {
         _ => {
             let number = Decimal::parse(text)
                 .filter(|number| number.digits.len() <= 2 * MAX_DECIMAL_BYTES)?;
-            let magnitude: BigInt = number.digits.parse().ok()?;
-            let unscaled = if number.is_negative {
-                -magnitude
-            } else {
-                magnitude
-            };
             (
                 number.scale.try_into().ok()?,
-                Value::Bytes(unscaled.to_signed_bytes_be().into()),
+                Value::Bytes(number.to_bytes()?.into()),
             )
         }
     };

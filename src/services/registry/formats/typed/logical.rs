@@ -4,16 +4,15 @@
 
 use jiff::civil::{Date, DateTime, Time, date};
 use jiff::fmt::temporal::Pieces;
-use num_bigint::{BigInt, Sign};
 use serde::{Deserialize, Serialize};
 
 use super::{Budget, Kind, Mismatch, Value};
+use crate::avro::binary::Reader;
 use crate::json::Decimal;
 
 const MAX_PRECISION: u32 = 38;
 /// Printing a decimal takes quadratic time.
 pub(super) const MAX_DECIMAL_BYTES: usize = 1024;
-const MAX_PLAIN_SCALE: i32 = 100;
 const MICROS_PER_DAY: i64 = 86_400_000_000;
 const EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
 /// 0001-01-01 and 9999-12-31. A single value outside this range fails queries in ClickHouse and in Python.
@@ -268,14 +267,8 @@ fn decimal_parts<'a>(value: &'a Value<'_>, scale: i32) -> Option<(&'a [u8], i32)
 }
 
 fn big_decimal_parts<'a>(value: &'a Value<'_>) -> Option<(&'a [u8], i32)> {
-    let read = |rest: &mut &[u8]| {
-        prost_reflect::prost::encoding::decode_varint(rest)
-            .ok()
-            .map(super::from_zigzag)
-    };
-    let (mut rest, _) = decimal_parts(value, 0)?;
-    let len = usize::try_from(read(&mut rest)?).ok()?;
-    Some((rest.split_off(..len)?, read(&mut rest)?.try_into().ok()?))
+    let mut data = Reader(decimal_parts(value, 0)?.0);
+    Some((data.bytes().ok()?, data.long().ok()?.try_into().ok()?))
 }
 
 /// Fails instead of rounding.
@@ -297,15 +290,5 @@ fn to_unscaled(value: &Value<'_>, scale: i32) -> Option<i128> {
 }
 
 fn decimal_text((bytes, scale): (&[u8], i32)) -> Option<String> {
-    let unscaled =
-        (bytes.len() <= MAX_DECIMAL_BYTES).then(|| BigInt::from_signed_bytes_be(bytes))?;
-    let decimal = Decimal {
-        is_negative: unscaled.sign() == Sign::Minus,
-        digits: unscaled.magnitude().to_string(),
-        scale: scale.into(),
-    };
-    Some(match scale {
-        0..=MAX_PLAIN_SCALE => decimal.to_plain_text(),
-        _ => decimal.to_java_text(),
-    })
+    (bytes.len() <= MAX_DECIMAL_BYTES).then(|| Decimal::from_bytes(bytes, scale).to_text())
 }
