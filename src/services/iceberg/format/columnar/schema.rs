@@ -6,6 +6,7 @@ use parquet::basic::{LogicalType, Repetition, TimeUnit, Type as Physical};
 use parquet::errors::{ParquetError, Result};
 use parquet::schema::types::{SchemaDescPtr, SchemaDescriptor, Type as ParquetType, TypePtr};
 
+use crate::datum::decimal_bytes;
 use crate::{Field, Schema, Type};
 
 pub(crate) const DELETE_PATH_ID: i32 = i32::MAX - 101;
@@ -98,7 +99,7 @@ fn convert(field: &Field, name: &str, depth: usize) -> Result<TypePtr> {
             let builder = match precision {
                 ..=9 => leaf(Physical::INT32, logical),
                 10..=18 => leaf(Physical::INT64, logical),
-                19..=38 => fixed(signed_bytes(10_i128.pow(precision)) as i32, logical),
+                19..=38 => fixed(decimal_bytes(precision) as i32, logical),
                 _ => return Err(unsupported(name, "has more than 38 digits")),
             };
             builder
@@ -119,12 +120,6 @@ fn convert(field: &Field, name: &str, depth: usize) -> Result<TypePtr> {
         }
     };
     builder.build().map(Arc::new)
-}
-
-/// The length of the shortest two's complement form.
-pub(crate) fn signed_bytes(number: i128) -> usize {
-    let sign_bits = number.leading_zeros().max(number.leading_ones());
-    (129 - sign_bits as usize).div_ceil(8)
 }
 
 /// Decodes up to 16 bytes of big-endian two's complement.

@@ -5,8 +5,8 @@ use parquet::data_type::ByteArray;
 use parquet::file::statistics::{Statistics, ValueStatistics};
 
 use crate::columnar::buffer::Buffer;
-use crate::columnar::schema::{DELETE_PATH_ID, from_big_endian, signed_bytes};
-use crate::{Metrics, Type};
+use crate::columnar::schema::{DELETE_PATH_ID, from_big_endian};
+use crate::{Datum, Metrics, Type};
 
 /// The lengths of truncated bounds, in code points for strings and otherwise in bytes.
 const FILE_BOUND_LENGTH: usize = 16;
@@ -214,12 +214,7 @@ fn binary_upper_bound(value: &[u8], length: usize) -> Option<Vec<u8>> {
 }
 
 fn decimal_bound(value: &[u8]) -> Vec<u8> {
-    let number = decimal(value);
-    number
-        .to_be_bytes()
-        .split_at(16 - signed_bytes(number))
-        .1
-        .to_vec()
+    Datum::Decimal(decimal(value)).to_bytes()
 }
 
 fn int(value: &[u8]) -> i32 {
