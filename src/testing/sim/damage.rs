@@ -302,7 +302,7 @@ soak_and_replay!(SIMULATION);
 fn one_bad_disk_loses_nothing_and_heals() {
     SIMULATION
         .check_steps(1, 400_000)
-        .require(&[("damaged files", 50)]);
+        .require(&[("damaged files", 51)]);
 }
 
 #[test]

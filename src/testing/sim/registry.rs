@@ -192,12 +192,12 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Check {
     Ok(())
 }
 
-static SIMULATION: Simulation<Option<Mutation>> = Simulation::new(&run);
+static SIMULATION: Simulation<Option<Mutation>> = Simulation::searching(200, &run);
 soak_and_replay!(SIMULATION);
 
 #[test]
 fn an_id_is_never_given_to_two_schemas() {
-    SIMULATION.check(0..40).require(&[("ids", 100)]);
+    SIMULATION.check(0..40).require(&[("ids", 101)]);
 }
 
 #[test]

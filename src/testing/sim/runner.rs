@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 pub(crate) type Check<T = ()> = Result<T, String>;
 
-/// As an expected error, matches every error and every panic. Other texts match no panic.
+/// As an expected error, matches every error and every panic. With any other text, a panic fails the test.
 pub(crate) const ANY_FAILURE: &str = "*";
 const PANIC: &str = "panic: ";
 const FAILURE_TRACE_LINES: usize = 120;
@@ -176,8 +176,14 @@ impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
     /// A panic does not show that the expected check works.
     fn detection(&self, seed: u64, mutation: M, expected: &str) -> Option<String> {
         let error = self.execute(seed, mutation, false).result.err()?;
-        let is_expected = error.contains(expected) && !error.contains(PANIC);
-        (is_expected || expected == ANY_FAILURE).then_some(error)
+        if expected == ANY_FAILURE {
+            return Some(error);
+        }
+        assert!(
+            !error.contains(PANIC),
+            "not detected by a check: seed {seed}: {error}"
+        );
+        error.contains(expected).then_some(error)
     }
 
     /// Finds a seed that fails with each mutation, and passes without it. An entry has the first seed to try, and a part of the expected error.

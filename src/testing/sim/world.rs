@@ -575,11 +575,10 @@ impl World {
 
     /// Records a leader's appends in its own epoch as broadcasts.
     fn observe_broadcasts(&mut self, node: NodeId, writes: &[Write]) -> Result<(), Violation> {
-        if writes
-            .iter()
-            .any(|write| matches!(write, Write::Truncate(_)))
-        {
-            count("truncations", 1);
+        for write in writes {
+            if matches!(write, Write::Truncate(_)) {
+                count("truncations", 1);
+            }
         }
         let Some(running) = self
             .running(node)

@@ -7,15 +7,15 @@ use crate::runner::{Simulation, soak_and_replay};
 const STEPS: u64 = 15_000;
 
 static SIMULATION: Simulation<Mutation> =
-    Simulation::new(&|seed, mutation| World::new(seed, mutation).run(STEPS));
+    Simulation::searching(200, &|seed, mutation| World::new(seed, mutation).run(STEPS));
 soak_and_replay!(SIMULATION);
 
 #[test]
 fn partitions_have_one_owner_and_offsets_stay_committed() {
     SIMULATION.check(1..=16).require(&[
-        ("offset commits", 3_000),
-        ("coordinator loads", 60),
-        ("topic changes", 20),
+        ("offset commits", 3_001),
+        ("coordinator loads", 61),
+        ("topic changes", 21),
     ]);
 }
 

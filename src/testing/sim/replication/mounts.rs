@@ -185,7 +185,7 @@ soak_and_replay!(SIMULATION);
 fn no_start_harms_or_blames_a_good_disk() {
     SIMULATION
         .check(1..=30)
-        .require(&[("starts", 150), ("refused starts", 60)]);
+        .require(&[("starts", 151), ("refused starts", 61)]);
 }
 
 #[test]

@@ -20,11 +20,11 @@ fn run(seed: u64, mutation: Mutation) -> Check {
 #[test]
 fn a_record_is_acknowledged_once_or_delivered_again() {
     SIMULATION.check(1..=12).require(&[
-        ("deliveries", 2_000),
-        ("confirmed", 1_200),
-        ("dead letters", 60),
-        ("leader loads", 50),
-        ("coordinator loads", 30),
+        ("deliveries", 2_001),
+        ("confirmed", 1_201),
+        ("dead letters", 61),
+        ("leader loads", 51),
+        ("coordinator loads", 31),
     ]);
 }
 

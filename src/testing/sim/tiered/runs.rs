@@ -35,8 +35,8 @@ fn run(seed: u64, mutation: Mutation) -> Check {
 #[test]
 fn records_stay_readable_and_no_orphan_remains() {
     SIMULATION.check(2..=10).require(&[
-        ("lists", 30),
-        ("remote reads", 30),
+        ("lists", 31),
+        ("remote reads", 31),
         ("late requests", 4),
         ("damaged objects", 4),
     ]);

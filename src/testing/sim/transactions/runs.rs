@@ -6,7 +6,7 @@ use crate::runner::{Check, Simulation, count, soak_and_replay};
 
 const STEPS: u64 = 5_000;
 
-static SIMULATION: Simulation<Mutation> = Simulation::new(&run);
+static SIMULATION: Simulation<Mutation> = Simulation::searching(200, &run);
 soak_and_replay!(SIMULATION);
 
 fn run(seed: u64, mutation: Mutation) -> Check {
@@ -20,7 +20,7 @@ fn run(seed: u64, mutation: Mutation) -> Check {
 fn a_transaction_is_read_as_a_whole_or_not_at_all() {
     SIMULATION
         .check(1..=60)
-        .require(&[("committed", 3_000), ("moves", 1_000)]);
+        .require(&[("committed", 3_001), ("moves", 1_001)]);
 }
 
 #[test]

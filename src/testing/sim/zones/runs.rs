@@ -25,7 +25,10 @@ fn run(seed: u64, faults: Faults, mutation: Mutation) -> Check {
 
 fn failed_transfers(simulation: &Simulation<'_, Mutation>, seeds: u64) -> u64 {
     let counts = simulation.check(1..=seeds);
-    counts.require(&[("acknowledged", 100 * seeds), ("uploaded", 50 * seeds)]);
+    counts.require(&[
+        ("acknowledged", 100 * seeds + 1),
+        ("uploaded", 50 * seeds + 1),
+    ]);
     counts.get("failed transfers")
 }
 

@@ -18,7 +18,8 @@ fn run(seed: u64, bug: InjectedBug, has_quorum_acks: bool) -> Check {
     Ok(())
 }
 
-static SIMULATION: Simulation<InjectedBug> = Simulation::new(&|seed, bug| run(seed, bug, false));
+static SIMULATION: Simulation<InjectedBug> =
+    Simulation::searching(200, &|seed, bug| run(seed, bug, false));
 static QUORUM: Simulation<InjectedBug> = Simulation::new(&|seed, bug| run(seed, bug, true));
 soak_and_replay!(SIMULATION);
 soak_and_replay!(QUORUM, quorum_soak, quorum_replay);
@@ -27,7 +28,7 @@ soak_and_replay!(QUORUM, quorum_soak, quorum_replay);
 fn one_damaged_node_costs_no_record_and_heals() {
     SIMULATION
         .check(1..=30)
-        .require(&[("damaged files", 100), ("repairs", 20)]);
+        .require(&[("damaged files", 101), ("repairs", 21)]);
 }
 
 #[test]

@@ -409,5 +409,5 @@ fn producers_wait_briefly_and_write_no_duplicates() {
 fn bad_disks_lose_no_record_together_with_other_faults() {
     Simulation::new(&|seed, ()| random_run(seed, false))
         .check(1..=8)
-        .require(&[("health reports", 50)]);
+        .require(&[("health reports", 51)]);
 }

@@ -43,8 +43,8 @@ soak_and_replay!(SIMULATION);
 #[test]
 fn lagging_members_lose_no_record() {
     SIMULATION.check(1..=12).require(&[
-        ("acknowledged", 500),
-        ("lagging members", 2_000),
-        ("unconfirmed leaders", 20),
+        ("acknowledged", 501),
+        ("lagging members", 2_001),
+        ("unconfirmed leaders", 21),
     ]);
 }
