@@ -75,11 +75,120 @@ impl Counts {
     }
 }
 
-#[derive(Clone, PartialEq)]
+#[derive(PartialEq)]
 struct Outcome {
     result: Check,
     counts: Counts,
     trace: Vec<String>,
+}
+
+/// Runs a seed. It hides the type of the mutations, so that the functions below are compiled once for all simulations.
+type Play<'a> = &'a dyn Fn(u64) -> Check;
+
+fn execute(play: Play<'_>, seed: u64, is_traced: bool) -> Outcome {
+    COUNTS.set(Counts::default());
+    count("seeds", 1);
+    TRACE.set(is_traced.then(Vec::new));
+    let result = catch_panic(|| play(seed));
+    Outcome {
+        result,
+        counts: COUNTS.take(),
+        trace: TRACE.take().unwrap_or_default(),
+    }
+}
+
+/// Requires that two traced runs of a seed are identical.
+fn execute_twice(play: Play<'_>, seed: u64) -> Outcome {
+    let [first, second] = [(); 2].map(|()| execute(play, seed, true));
+    for (one, other) in first.trace.iter().zip(&second.trace) {
+        assert_eq!(one, other, "seed {seed}");
+    }
+    assert!(first == second && !first.trace.is_empty(), "seed {seed}");
+    first
+}
+
+/// Runs a seed, and prints the end of its trace.
+fn print_trace(play: Play<'_>, seed: u64, lines: usize) -> Check {
+    let outcome = execute(play, seed, true);
+    let lines = from_environment("DOHLE_SIM_LINES").unwrap_or(lines);
+    let end = outcome.trace[outcome.trace.len().saturating_sub(lines)..].join("\n");
+    println!("{end}\n{:?}", outcome.counts);
+    outcome.result
+}
+
+fn explain(play: Play<'_>, seed: u64, error: &str) -> String {
+    let remark = match print_trace(play, seed, FAILURE_TRACE_LINES) {
+        Ok(()) => " (passed when repeated)",
+        Err(_) => "",
+    };
+    format!("DOHLE_SIM_SEED={seed} {error}{remark}")
+}
+
+/// A panic does not show that the expected check works.
+fn detection(play: Play<'_>, seed: u64, expected: &str) -> Option<String> {
+    let error = execute(play, seed, false).result.err()?;
+    if expected == ANY_FAILURE {
+        return Some(error);
+    }
+    assert!(
+        !error.contains(PANIC),
+        "not detected by a check: seed {seed}: {error}"
+    );
+    error.contains(expected).then_some(error)
+}
+
+fn search(play: Play<'_>, hint: u64, seeds: u64, expected: &str) -> Option<(u64, String)> {
+    let first = from_environment("DOHLE_SIM_SEED").unwrap_or(hint);
+    (first..first + seeds).find_map(|seed| Some((seed, detection(play, seed, expected)?)))
+}
+
+/// By default, starts at a seed that no earlier soak has reached.
+fn soak(play: &(dyn Fn(u64) -> Check + Sync)) {
+    let seconds = from_environment("DOHLE_SIM_SECONDS").unwrap_or(60);
+    let first: u64 = from_environment("DOHLE_SIM_SEED")
+        .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() << 20);
+    let threads: u64 = from_environment("DOHLE_SIM_THREADS").unwrap_or(1);
+    println!("from seed {first}, {seconds} s, {threads} threads");
+    let until = Instant::now() + Duration::from_secs(seconds);
+    let (seeds, total) = (Mutex::new(first..), Mutex::new(Counts::default()));
+    let failed = Mutex::new(Vec::<u64>::new());
+    let work = || {
+        while Instant::now() < until && failed.lock().len() < MAX_SOAK_FAILURES {
+            let seed = seeds.lock().next().unwrap();
+            let outcome = execute(play, seed, false);
+            total.lock().merge(&outcome.counts);
+            if let Err(error) = outcome.result {
+                println!("{}", explain(play, seed, &error));
+                failed.lock().push(seed);
+            }
+        }
+    };
+    std::thread::scope(|scope| {
+        for _ in 0..threads {
+            scope.spawn(work);
+        }
+    });
+    let (total, failed) = (total.into_inner(), failed.into_inner());
+    println!(
+        "{total:?}\n{} seeds, {} failed",
+        total.get("seeds"),
+        failed.len()
+    );
+    assert!(failed.is_empty(), "failed seeds: {failed:?}");
+}
+
+/// The runs without a mutation, by seed. The tests that share a `static` simulation run each seed once.
+struct Baselines(Mutex<BTreeMap<u64, Arc<OnceLock<Outcome>>>>);
+
+impl Baselines {
+    fn check(&self, play: Play<'_>, seed: u64) -> Counts {
+        let baseline = Arc::clone(self.0.lock().entry(seed).or_default());
+        let outcome = baseline.get_or_init(|| execute(play, seed, false));
+        if let Err(error) = &outcome.result {
+            panic!("{}", explain(play, seed, error));
+        }
+        outcome.counts.clone()
+    }
 }
 
 /// `M` is the type of the mutations. Its default is the correct code.
@@ -87,8 +196,7 @@ pub(crate) struct Simulation<'a, M = ()> {
     run: &'a (dyn Fn(u64, M) -> Check + Sync),
     /// The number of seeds to try before a mutation counts as undetected.
     search_seeds: u64,
-    /// The runs without a mutation, by seed. The tests that share a `static` simulation run each seed once.
-    baselines: Mutex<BTreeMap<u64, Arc<OnceLock<Outcome>>>>,
+    baselines: Baselines,
 }
 
 impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
@@ -103,52 +211,19 @@ impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
         Self {
             run,
             search_seeds,
-            baselines: Mutex::new(BTreeMap::new()),
+            baselines: Baselines(Mutex::new(BTreeMap::new())),
         }
     }
 
-    fn execute(&self, seed: u64, mutation: M, is_traced: bool) -> Outcome {
-        COUNTS.set(Counts([("seeds", 1)].into()));
-        TRACE.set(is_traced.then(Vec::new));
-        let result = catch_panic(|| (self.run)(seed, mutation));
-        Outcome {
-            result,
-            counts: COUNTS.take(),
-            trace: TRACE.take().unwrap_or_default(),
-        }
-    }
-
-    /// Runs a seed, and prints the end of its trace.
-    fn print_trace(&self, seed: u64, lines: usize) -> Check {
-        let Outcome {
-            result,
-            counts,
-            trace,
-        } = self.execute(seed, M::default(), true);
-        let lines = from_environment("DOHLE_SIM_LINES").unwrap_or(lines);
-        let end = trace[trace.len().saturating_sub(lines)..].join("\n");
-        println!("{end}\n{counts:?}");
-        result
-    }
-
-    fn explain(&self, seed: u64, error: &str) -> String {
-        let remark = match self.print_trace(seed, FAILURE_TRACE_LINES) {
-            Ok(()) => " (passed when repeated)",
-            Err(_) => "",
-        };
-        format!("DOHLE_SIM_SEED={seed} {error}{remark}")
+    fn run_baseline(&self, seed: u64) -> Check {
+        (self.run)(seed, M::default())
     }
 
     /// Requires that these seeds pass, and returns their total counts.
     pub(crate) fn check(&self, seeds: impl IntoIterator<Item = u64>) -> Counts {
         let mut total = Counts::default();
         for seed in seeds {
-            let baseline = Arc::clone(self.baselines.lock().entry(seed).or_default());
-            let outcome = baseline.get_or_init(|| self.execute(seed, M::default(), false));
-            if let Err(error) = &outcome.result {
-                panic!("{}", self.explain(seed, error));
-            }
-            total.merge(&outcome.counts);
+            total.merge(&self.baselines.check(&|seed| self.run_baseline(seed), seed));
         }
         total
     }
@@ -164,47 +239,31 @@ impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
 
     /// Requires that a seed repeats its trace, and that tracing changes no count. Returns the length of the trace.
     pub(crate) fn check_determinism(&self, seed: u64) -> usize {
-        let [first, second] = [(); 2].map(|()| self.execute(seed, M::default(), true));
-        for (one, other) in first.trace.iter().zip(&second.trace) {
-            assert_eq!(one, other, "seed {seed}");
-        }
-        assert!(first == second && !first.trace.is_empty(), "seed {seed}");
+        let first = execute_twice(&|seed| self.run_baseline(seed), seed);
         assert_eq!(self.check([seed]), first.counts, "seed {seed}");
         first.trace.len()
-    }
-
-    /// A panic does not show that the expected check works.
-    fn detection(&self, seed: u64, mutation: M, expected: &str) -> Option<String> {
-        let error = self.execute(seed, mutation, false).result.err()?;
-        if expected == ANY_FAILURE {
-            return Some(error);
-        }
-        assert!(
-            !error.contains(PANIC),
-            "not detected by a check: seed {seed}: {error}"
-        );
-        error.contains(expected).then_some(error)
     }
 
     /// Finds a seed that fails with each mutation, and passes without it. An entry has the first seed to try, and a part of the expected error.
     #[track_caller]
     pub(crate) fn detect(&self, mutations: &[(M, u64, &str)]) {
+        let file = Location::caller().file();
         let only: String = from_environment("DOHLE_SIM_MUTATION").unwrap_or_default();
         let seeds = from_environment("DOHLE_SIM_SEEDS").unwrap_or(self.search_seeds);
-        let (file, mut missed) = (Location::caller().file(), Vec::new());
+        let mut missed = Vec::new();
         for &(mutation, hint, expected) in mutations {
-            if !format!("{mutation:?}").contains(&only) {
+            let name = format!("{mutation:?}");
+            if !name.contains(&only) {
                 continue;
             }
-            let first = from_environment("DOHLE_SIM_SEED").unwrap_or(hint);
-            let detects = |seed| Some((seed, self.detection(seed, mutation, expected)?));
-            let Some((seed, error)) = (first..first + seeds).find_map(detects) else {
-                missed.push(mutation);
+            let play = |seed: u64| (self.run)(seed, mutation);
+            let Some((seed, error)) = search(&play, hint, seeds, expected) else {
+                missed.push(name);
                 continue;
             };
-            println!("{mutation:?} is detected by seed {seed}: {error:.200}");
+            println!("{name} is detected by seed {seed}: {error:.200}");
             if seed != hint {
-                println!("stale hint: {file}: {mutation:?} {hint} -> {seed}");
+                println!("stale hint: {file}: {name} {hint} -> {seed}");
             }
             self.check([seed]);
         }
@@ -216,42 +275,12 @@ impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
 
     pub(crate) fn replay(&self) {
         let seed = from_environment("DOHLE_SIM_SEED").unwrap_or(1);
-        assert_eq!(self.print_trace(seed, usize::MAX), Ok(()));
+        let result = print_trace(&|seed| self.run_baseline(seed), seed, usize::MAX);
+        assert_eq!(result, Ok(()));
     }
 
-    /// By default, starts at a seed that no earlier soak has reached.
     pub(crate) fn soak(&self) {
-        let seconds = from_environment("DOHLE_SIM_SECONDS").unwrap_or(60);
-        let first: u64 = from_environment("DOHLE_SIM_SEED")
-            .unwrap_or_else(|| UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() << 20);
-        let threads: u64 = from_environment("DOHLE_SIM_THREADS").unwrap_or(1);
-        println!("from seed {first}, {seconds} s, {threads} threads");
-        let until = Instant::now() + Duration::from_secs(seconds);
-        let (seeds, total) = (Mutex::new(first..), Mutex::new(Counts::default()));
-        let failed = Mutex::new(Vec::<u64>::new());
-        let work = || {
-            while Instant::now() < until && failed.lock().len() < MAX_SOAK_FAILURES {
-                let seed = seeds.lock().next().unwrap();
-                let outcome = self.execute(seed, M::default(), false);
-                total.lock().merge(&outcome.counts);
-                if let Err(error) = outcome.result {
-                    println!("{}", self.explain(seed, &error));
-                    failed.lock().push(seed);
-                }
-            }
-        };
-        std::thread::scope(|scope| {
-            for _ in 0..threads {
-                scope.spawn(work);
-            }
-        });
-        let (total, failed) = (total.into_inner(), failed.into_inner());
-        println!(
-            "{total:?}\n{} seeds, {} failed",
-            total.get("seeds"),
-            failed.len()
-        );
-        assert!(failed.is_empty(), "failed seeds: {failed:?}");
+        soak(&|seed| self.run_baseline(seed));
     }
 }
 
@@ -262,10 +291,8 @@ pub(crate) fn check_script<M: Copy + Debug + Default>(
     script: impl Fn(M) -> Check + Sync,
 ) {
     println!("the script for {mutation:?}");
-    let run = |_: u64, mutation: M| script(mutation);
-    let simulation = Simulation::new(&run);
-    simulation.check([0]);
-    let error = simulation.detection(0, mutation, expected);
+    Simulation::new(&|_, ()| script(M::default())).check([0]);
+    let error = detection(&|_| script(mutation), 0, expected);
     println!("{:.200}", error.expect("the mutation is not detected"));
 }
 
