@@ -6,6 +6,7 @@ use dohle_base::fairness::{Admission, Change, Client, Demand, Holder, Level, Slo
 use dohle_base::types::TimestampMs;
 
 use crate::chance::Chance;
+use crate::runner::{Check, Simulation, check_seeds, soak_and_replay};
 
 const SHARE_BYTES: usize = 16 << 20;
 
@@ -111,37 +112,43 @@ impl Broker {
     }
 }
 
-#[test]
-fn small_holders_are_admitted_and_state_stays_bounded() {
-    for seed in 0..21 {
-        let (mut chance, mut broker) = (Chance::new(seed), Broker::default());
-        for _ in 0..4 {
-            let bound = SHARE_BYTES.max(broker.level().used_bytes + SHARE_BYTES / 4);
-            let mut rejections = 0;
-            while rejections < 50 {
-                let (leak, neighbor) = neighbors(seed, &mut chance);
-                let bytes = chance.between(500, 60_000) as usize;
-                rejections += usize::from(!broker.create(&leak, bytes, chance.between(1, 2)));
-                assert!(broker.create(&neighbor, 1000, 1), "seed {seed}");
-                broker.remove(broker.entries.len() - 1);
-                assert!(broker.level().used_bytes <= bound, "seed {seed}");
-            }
-            assert!(broker.level().is_full(), "seed {seed}");
-            assert!((1..8).contains(&broker.admission.largest()().len()));
-            let entries = broker.entries.clone();
-            match chance.below(3) {
-                0 => (0..entries.len() / 3).for_each(|index| broker.remove(index)),
-                // This broker takes over from one that was equally full.
-                1 => broker.load(entries, chance.permille(500)),
-                _ => {
-                    broker = Broker::default();
-                    broker.load(entries, chance.permille(500));
-                }
+fn run(seed: u64) -> Check {
+    let (mut chance, mut broker) = (Chance::new(seed), Broker::default());
+    for _ in 0..4 {
+        let bound = SHARE_BYTES.max(broker.level().used_bytes + SHARE_BYTES / 4);
+        let mut rejections = 0;
+        while rejections < 50 {
+            let (leak, neighbor) = neighbors(seed, &mut chance);
+            let bytes = chance.between(500, 60_000) as usize;
+            rejections += usize::from(!broker.create(&leak, bytes, chance.between(1, 2)));
+            assert!(broker.create(&neighbor, 1000, 1));
+            broker.remove(broker.entries.len() - 1);
+            assert!(broker.level().used_bytes <= bound);
+        }
+        assert!(broker.level().is_full());
+        assert!((1..8).contains(&broker.admission.largest()().len()));
+        let entries = broker.entries.clone();
+        match chance.below(3) {
+            0 => (0..entries.len() / 3).for_each(|index| broker.remove(index)),
+            // This broker takes over from one that was equally full.
+            1 => broker.load(entries, chance.permille(500)),
+            _ => {
+                broker = Broker::default();
+                broker.load(entries, chance.permille(500));
             }
         }
-        (0..broker.entries.len()).for_each(|_| broker.remove(0));
-        assert_eq!(broker.level().used_bytes, 0);
     }
+    (0..broker.entries.len()).for_each(|_| broker.remove(0));
+    assert_eq!(broker.level().used_bytes, 0);
+    Ok(())
+}
+
+static SIMULATION: Simulation = Simulation::new(&|seed, ()| run(seed));
+soak_and_replay!(SIMULATION);
+
+#[test]
+fn small_holders_are_admitted_and_state_stays_bounded() {
+    SIMULATION.check(0..21);
 }
 
 #[test]
@@ -240,7 +247,7 @@ fn a_leak_without_a_mask_spares_other_client_ids_and_existing_groups() {
 #[test]
 fn a_full_table_evicts_only_leaked_entries() {
     const LEAKED: u64 = 500;
-    for seed in 0..21 {
+    check_seeds(0..21, |seed| {
         let (mut chance, mut slots) = (Chance::new(seed), Slots::default());
         for key in 0..LEAKED {
             slots.insert(key, neighbors(seed, &mut chance).0, 1);
@@ -248,12 +255,12 @@ fn a_full_table_evicts_only_leaked_entries() {
         for key in LEAKED..LEAKED + 5 {
             let (leak, neighbor) = neighbors(seed, &mut chance);
             let victim = slots.victim_for(&neighbor, 1).unwrap();
-            assert!(victim < LEAKED, "seed {seed}");
+            assert!(victim < LEAKED);
             slots.remove(&victim);
             slots.insert(key, neighbor, 1);
-            assert!(slots.victim_for(&leak, 1) < Some(LEAKED), "seed {seed}");
+            assert!(slots.victim_for(&leak, 1) < Some(LEAKED));
         }
         (0..LEAKED + 5).for_each(|key| slots.remove(&key));
         assert_eq!((slots.victim(), slots.largest()), (None, Vec::new()));
-    }
+    });
 }

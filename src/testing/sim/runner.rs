@@ -284,6 +284,15 @@ impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
     }
 }
 
+/// Runs the seeds of a scenario that fails by panicking.
+pub(crate) fn check_seeds(seeds: impl IntoIterator<Item = u64>, scenario: fn(u64)) {
+    let run = |seed: u64, (): ()| -> Check {
+        scenario(seed);
+        Ok(())
+    };
+    Simulation::new(&run).check(seeds);
+}
+
 /// Requires that a scripted run passes without the mutation, and fails with it.
 pub(crate) fn check_script<M: Copy + Debug + Default>(
     mutation: M,

@@ -2,6 +2,7 @@
 
 use super::world::{DAY, GIB, HOUR, MINUTE};
 use crate::chance::Chance;
+use crate::runner::check_seeds;
 use dohle_base::config::BrokerConfig;
 use dohle_base::state_machine::Tick;
 use dohle_controller::balance::directories::{DirectoryBalancer, LocalLog};
@@ -77,20 +78,19 @@ impl Broker {
 
 #[test]
 fn disks_of_different_sizes_become_equally_full_and_daily_peaks_move_nothing() {
-    for seed in 0..8 {
+    check_seeds(0..8, |seed| {
         let mut broker = Broker::new(seed, false);
         let necessary: f64 = broker
             .shares()
             .iter()
             .map(|(used, share)| (share - used).max(0.0))
             .sum();
-        assert!(broker.run_for(DAY) as f64 <= 1.3 * necessary, "seed {seed}");
+        assert!(broker.run_for(DAY) as f64 <= 1.3 * necessary);
         assert!(
             broker
                 .shares()
                 .iter()
-                .all(|(used, share)| (used / share - 1.0).abs() <= 0.1),
-            "seed {seed}"
+                .all(|(used, share)| (used / share - 1.0).abs() <= 0.1)
         );
         for _ in 0..2 {
             broker.logs[0].bytes += 30 << 30;
@@ -98,7 +98,7 @@ fn disks_of_different_sizes_become_equally_full_and_daily_peaks_move_nothing() {
             broker.logs[0].bytes -= 30 << 30;
             assert_eq!(broker.run_for(12 * HOUR), 0);
         }
-    }
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use super::world::{GIB, Load, MIB, MINUTE, World};
 use crate::chance::Chance;
-use crate::runner::from_environment;
+use crate::runner::{Simulation, check_seeds, from_environment, soak_and_replay};
 
 /// Between 1 and `10^decades`, with every decade equally likely.
 fn skewed(chance: &mut Chance, decades: f64) -> f64 {
@@ -91,8 +91,20 @@ fn meets_goal([bytes, traffic, cost]: [f64; 3]) -> bool {
     bytes <= 0.1 && traffic <= 0.1 && cost <= 1.3
 }
 
+static SIMULATION: Simulation = Simulation::new(&|seed, ()| match grow(seed, "load") {
+    result if meets_goal(result) => Ok(()),
+    result => Err(format!("the balance misses the goal: {result:.3?}")),
+});
+soak_and_replay!(SIMULATION);
+
 #[test]
 fn new_brokers_get_their_share_of_bytes_and_traffic() {
+    SIMULATION.check(0..16);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn measure_balance_and_cost() {
     let first = from_environment("DOHLE_SIM_SEED").unwrap_or(0);
     let seeds = first..first + from_environment("DOHLE_SIM_SEEDS").unwrap_or(16);
     let mut results: Vec<[f64; 3]> = seeds.map(|seed| grow(seed, "load")).collect();
@@ -116,12 +128,12 @@ fn new_brokers_get_their_share_of_bytes_and_traffic() {
 
 #[test]
 fn balancing_by_counts_misses_the_goal() {
-    assert!((0..3).all(|seed| !meets_goal(grow(seed, "count"))));
+    check_seeds(0..3, |seed| assert!(!meets_goal(grow(seed, "count"))));
 }
 
 #[test]
 #[ignore = "a measurement"]
-fn planning_time() {
+fn measure_planning_time() {
     for (brokers, partitions) in [(3, 1_000), (3, 100_000), (100, 100_000)] {
         let mut world = World::new(1, &vec![1e6 * GIB; brokers], 0);
         add_skewed_topics(&mut world, partitions, 3);

@@ -3,7 +3,7 @@
 use super::runs::add_skewed_topics;
 use super::world::{DAY, GIB, HOUR, Load, MIB, MINUTE, World};
 use crate::chance::mix;
-use crate::runner::from_environment;
+use crate::runner::{check_seeds, from_environment};
 use dohle_base::types::NodeId;
 use dohle_controller::balance::overview::Reason;
 use dohle_controller::balance::rebalancer::Rebalancer;
@@ -120,7 +120,8 @@ fn daily_load_moves_nothing() {
 /// Each topic of a new cluster peaks at its own time of day, and its size follows its traffic.
 #[test]
 fn a_skewed_cluster_with_daily_load_comes_to_rest() {
-    for seed in 0..from_environment("DOHLE_SIM_SEEDS").unwrap_or(2) {
+    let seeds: u64 = from_environment("DOHLE_SIM_SEEDS").unwrap_or(2);
+    check_seeds(0..seeds, |seed| {
         let mut world = World::new(seed, &[DISK; 4], 0);
         add_skewed_topics(&mut world, 80, 1 + (seed % 3) as i16);
         world.step_ms = 30 * MINUTE;
@@ -140,8 +141,8 @@ fn a_skewed_cluster_with_daily_load_comes_to_rest() {
             hours.sum()
         });
         println!("seed {seed}: reassignments per day: {per_day:?}");
-        assert_eq!(per_day[5..], [0; 5], "seed {seed}");
-    }
+        assert_eq!(per_day[5..], [0; 5]);
+    });
 }
 
 #[test]

@@ -5,7 +5,7 @@ use super::phases::TINY_PERMIT_BYTES;
 use super::process::Process;
 use super::topic::Kind;
 use super::world::{MAIN, MAX_DELAY_MS, Outage, World};
-use crate::runner::{Check, Simulation, count, soak_and_replay};
+use crate::runner::{Check, Simulation, check_seeds, count, soak_and_replay};
 use dohle_iceberg_logic::KeyScope;
 
 const STEPS: u64 = 100;
@@ -87,7 +87,7 @@ fn a_permanent_failure_leaves_bounded_garbage() {
 
 #[test]
 fn keys_that_move_between_lagging_partitions_keep_one_row() {
-    for seed in [1, 3, 9] {
+    check_seeds([1, 3, 9], |seed| {
         let world = World::start(seed, Mutation::None);
         world.state().settings.key_scope = Some(KeyScope::Topic);
         world.state().fault_permille = 4;
@@ -108,8 +108,8 @@ fn keys_that_move_between_lagging_partitions_keep_one_row() {
             .and_then(|()| world.run_for(MAX_DELAY_MS))
             .and_then(|()| world.settle());
         world.stop();
-        assert_eq!(result, Ok(()), "seed {seed}");
-    }
+        assert_eq!(result, Ok(()));
+    });
 }
 
 #[test]

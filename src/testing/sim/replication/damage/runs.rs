@@ -3,7 +3,7 @@
 use super::harm::overwrite;
 use super::{DamageWorld, InjectedBug};
 use crate::disk::CrashOutcome;
-use crate::runner::{ANY_FAILURE, Check, Simulation, count, soak_and_replay};
+use crate::runner::{ANY_FAILURE, Check, Simulation, check_seeds, count, soak_and_replay};
 use dohle_protocol::record_batch::Batches;
 
 const STEPS: u64 = 6_000;
@@ -55,7 +55,7 @@ fn the_faults_of_earlier_releases_are_found() {
 
 #[test]
 fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
-    for seed in 1..=12 {
+    check_seeds(1..=12, |seed| {
         let mut world = DamageWorld::new(seed, InjectedBug::None);
         (0..1_500).for_each(|_| world.step().unwrap());
         world.run_until_stable().unwrap();
@@ -103,7 +103,7 @@ fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
                 overwrite(disk, &path, &bytes);
             }
         }
-        assert_eq!(world.run_until_stable(), Ok(()), "seed {seed}");
-        assert!(world.repairs > 0, "seed {seed}");
-    }
+        assert_eq!(world.run_until_stable(), Ok(()));
+        assert!(world.repairs > 0);
+    });
 }
