@@ -18,11 +18,12 @@ use crate::history::{History, Observation, Violation, violated};
 use crate::network::NetworkEvent;
 use crate::runner::from_environment;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{NodeId, Zxid};
+use dohle_base::types::NodeId;
 use dohle_zab::mutation::Mutation;
+use dohle_zab::testing::Disk;
 use dohle_zab::{
-    Event, Input, Message, Peer, PeerOptions, Persist, Phase, Proposal, Ready, Recovered, Rival,
-    Settings, Snapshot, Voters, Write,
+    Event, Input, Message, Peer, PeerOptions, Persist, Phase, Ready, Recovered, Settings, Voters,
+    Write,
 };
 
 const PAPER: &str = "the properties of the paper hold";
@@ -35,16 +36,6 @@ struct EventBudget {
     crashes: u8,
     resets: u8,
     timers: u8,
-}
-
-/// The state that the log guarantees to be durable.
-#[derive(Debug, Clone, Default)]
-struct Disk {
-    accepted_epoch: u32,
-    current_epoch: u32,
-    snapshot: Option<Snapshot>,
-    proposals: Vec<Proposal>,
-    rival: Option<Rival>,
 }
 
 #[derive(Debug, Clone)]
@@ -144,33 +135,6 @@ impl Hash for State {
 impl PartialEq for State {
     fn eq(&self, other: &Self) -> bool {
         format!("{self:?}") == format!("{other:?}")
-    }
-}
-
-impl Disk {
-    fn write(&mut self, write: &Write) {
-        match write {
-            Write::AcceptedEpoch(epoch) => self.accepted_epoch = *epoch,
-            Write::CurrentEpoch(epoch) => self.current_epoch = *epoch,
-            Write::Rival(rival) => self.rival = Some(*rival),
-            Write::Append(proposals) => self.proposals.extend(proposals.iter().cloned()),
-            Write::Truncate(zxid) => self.proposals.retain(|proposal| proposal.zxid <= *zxid),
-            Write::Install(snapshot) => {
-                self.snapshot = Some(snapshot.clone());
-                self.proposals.clear();
-            }
-        }
-    }
-
-    fn recovered(&self) -> Recovered {
-        Recovered {
-            accepted_epoch: self.accepted_epoch,
-            current_epoch: self.current_epoch,
-            snapshot: self.snapshot.as_ref().map_or(Zxid::ZERO, |s| s.zxid),
-            voters: self.snapshot.as_ref().map(|s| s.voters.clone()),
-            proposals: self.proposals.clone(),
-            rival: self.rival,
-        }
     }
 }
 
@@ -379,7 +343,7 @@ impl State {
     fn durable(&mut self, id: NodeId) {
         let node = self.node(id);
         if let Some(persist) = node.writes.pop_front() {
-            for write in &persist.writes {
+            for write in persist.writes {
                 node.disk.write(write);
             }
             self.input(id, Input::Durable(persist.receipt));
@@ -400,11 +364,11 @@ impl State {
         let mutation = self.mutation;
         let node = self.node(id);
         let writes = std::mem::take(&mut node.writes);
-        let writes = writes.iter().flat_map(|persist| &persist.writes);
+        let writes = writes.into_iter().flat_map(|persist| persist.writes);
         for write in writes.take(done) {
             node.disk.write(write);
         }
-        node.peer = peer(id, node.disk.recovered(), mutation);
+        node.peer = peer(id, node.disk.recover(), mutation);
         node.app = match &node.disk.snapshot {
             Some(s) => App::from_snapshot(s.zxid, &s.body).expect("a snapshot"),
             None => App::default(),

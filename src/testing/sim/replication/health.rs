@@ -61,8 +61,8 @@ enum HealthMutation {
     ShareOnePause,
 }
 
-/// All disks of one node.
-struct Disk {
+/// The speed and free space of all disks of one node. The files are in `SimNode::disk`.
+struct DiskCondition {
     latency_ms: u64,
     free_bytes: u64,
     last_flush: u64,
@@ -86,7 +86,7 @@ struct Handover {
 struct HealthWorld {
     world: World,
     mutation: HealthMutation,
-    disks: Vec<Disk>,
+    disks: Vec<DiskCondition>,
     producer: PlainProducer,
     handovers: Vec<Handover>,
     handover_count: u64,
@@ -94,7 +94,7 @@ struct HealthWorld {
 
 impl HealthWorld {
     fn new(cluster: Cluster, mutation: HealthMutation) -> Self {
-        let disks = cluster.nodes.iter().map(|_| Disk {
+        let disks = cluster.nodes.iter().map(|_| DiskCondition {
             latency_ms: 0,
             free_bytes: PLENTY_BYTES,
             last_flush: 0,
