@@ -21,6 +21,7 @@ mod faults;
 mod founding;
 mod groups;
 mod history;
+mod leadership_term;
 mod links;
 mod metadata;
 mod model;

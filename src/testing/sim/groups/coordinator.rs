@@ -2,11 +2,12 @@
 
 use super::mutation::Mutation;
 use super::patterns::{OTHER_TOPICS, in_another_dialect};
+use crate::leadership_term::LeadershipTerm;
 use crate::replication::cluster::Cluster;
 use crate::runner::count;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{AppendOrigin, LeaderEpoch, TimestampMs, TopicId};
+use dohle_base::types::{AppendOrigin, TimestampMs, TopicId};
 use dohle_controller::command;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::testing::{make, run, topic};
@@ -73,19 +74,11 @@ impl CoordinatorLog for SimLog {
 
 type Shard = RunningShard<GroupCoordinator, SimLog>;
 
-/// One broker's uninterrupted leadership of one partition.
-#[derive(Debug)]
-struct LeadershipTerm {
-    since: LeaderEpoch,
-    /// `None` while it loads.
-    shard: Option<Shard>,
-}
-
 #[derive(Debug)]
 pub(super) struct Coordinators {
     config: BrokerConfig,
     image: Arc<MetadataImage>,
-    reigns: Vec<Option<LeadershipTerm>>,
+    reigns: Vec<Option<LeadershipTerm<Shard>>>,
     mutation: Mutation,
 }
 
@@ -185,23 +178,23 @@ impl Coordinators {
         counts.sum()
     }
 
+    /// Performs one step of the cluster, and of the chosen node's coordinator.
+    pub(super) fn step_cluster(&mut self, cluster: &mut Cluster) {
+        if let Some(at) = cluster.step() {
+            cluster.nodes[at].see();
+            self.step(cluster, at);
+        }
+        for (node, reign) in cluster.nodes.iter().zip(&mut self.reigns) {
+            reign.take_if(|_| !node.is_running);
+        }
+    }
+
     /// Runs the background work of a node's coordinator.
     pub(super) fn step(&mut self, cluster: &mut Cluster, at: usize) {
         let partition = cluster.nodes[at].partition.clone();
-        let since = partition.as_ref().and_then(|one| one.reign().ok());
-        let reign = &mut self.reigns[at];
-        if reign.as_ref().map(|reign| reign.since) != since {
-            if let Some(shard) = reign.take().and_then(|before| before.shard) {
-                shard.unload();
-            }
-            *reign = since.map(|since| LeadershipTerm { since, shard: None });
-        }
-        let (Some(reign), Some(partition)) = (reign, partition) else {
+        let Some((reign, partition)) = LeadershipTerm::step(&mut self.reigns[at], partition) else {
             return;
         };
-        if let Some(shard) = &reign.shard {
-            return shard.turn();
-        }
         let hard = match self.mutation {
             Mutation::AnswerBeforeLoad => GroupCoordinatorState::default(),
             _ if !cluster.chance.permille(LOADED_PERMILLE) => return,

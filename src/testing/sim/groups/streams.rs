@@ -130,15 +130,7 @@ impl World {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        if let Some(at) = self.cluster.step() {
-            self.cluster.nodes[at].see();
-            self.coordinators.step(&mut self.cluster, at);
-        }
-        for (at, node) in self.cluster.nodes.iter().enumerate() {
-            if !node.is_running {
-                self.coordinators.died(at);
-            }
-        }
+        self.coordinators.step_cluster(&mut self.cluster);
         let at = self.cluster.chance.below(THREADS) as usize;
         let mut thread = std::mem::take(&mut self.threads[at]);
         match self.cluster.chance.below(1_500) {

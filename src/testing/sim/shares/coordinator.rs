@@ -9,11 +9,12 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::oneshot::{self, Receiver, Sender};
 
 use super::mutation::Mutation;
+use crate::leadership_term::LeadershipTerm;
 use crate::replication::cluster::Cluster;
 use crate::runner::count;
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId};
+use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::request_target::RequestTarget;
 use dohle_coordinator_driver::coordinator::shards::{LedPartition, Shard, read_state};
@@ -27,13 +28,6 @@ const REQUEST_MS: u64 = 500;
 /// `share.coordinator.write.timeout.ms`
 const WRITE_MS: u64 = 800;
 const RETRY_MS: u64 = 50;
-
-/// One broker's uninterrupted leadership of one partition.
-struct LeadershipTerm {
-    since: LeaderEpoch,
-    /// `None` while it loads.
-    shard: Option<Shard<ShareCoordinator>>,
-}
 
 enum Stage {
     /// The request is in flight until the given time.
@@ -55,7 +49,7 @@ pub(super) struct Coordinators {
     config: BrokerConfig,
     image: Arc<MetadataImage>,
     key: ShareKey,
-    reigns: Vec<Option<LeadershipTerm>>,
+    reigns: Vec<Option<LeadershipTerm<Shard<ShareCoordinator>>>>,
     exchanges: Vec<Exchange>,
     mutation: Mutation,
     /// Whether a coordinator has loaded or handled a request since the last check.
@@ -121,20 +115,10 @@ impl Coordinators {
     /// Runs the background work of a node's coordinator.
     fn turn(&mut self, at: usize) {
         let partition = self.cluster.nodes[at].partition.clone();
-        let since = partition.as_ref().and_then(|one| one.reign().ok());
-        let reign = &mut self.reigns[at];
-        if reign.as_ref().map(|reign| reign.since) != since {
-            if let Some(shard) = reign.take().and_then(|before| before.shard) {
-                shard.unload();
-            }
-            *reign = since.map(|since| LeadershipTerm { since, shard: None });
-        }
-        let (Some(reign), Some(partition)) = (reign, partition) else {
+        let Some((reign, partition)) = LeadershipTerm::step(&mut self.reigns[at], partition) else {
             return;
         };
-        if let Some(shard) = &reign.shard {
-            shard.turn();
-        } else if self.cluster.chance.permille(300) {
+        if self.cluster.chance.permille(300) {
             let hard = read_state::<ShareCoordinator>(&partition).unwrap();
             let soft = ShareCoordinator::begin(&self.config, reign.since);
             let log = LedPartition::new(partition, reign.since);

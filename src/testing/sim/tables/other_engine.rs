@@ -75,14 +75,15 @@ impl State {
             }
         };
         self.note(event, ());
-        self.apply(
-            MAIN,
-            &Commit {
-                requirements: Vec::new(),
-                updates,
-            },
-        )
-        .unwrap();
+        self.commit_and_audit(updates)
+    }
+
+    fn commit_and_audit(&mut self, updates: Vec<Update>) -> Check {
+        let commit = Commit {
+            requirements: Vec::new(),
+            updates,
+        };
+        self.apply(MAIN, &commit).unwrap();
         self.audit(MAIN).map(drop)
     }
 
@@ -99,15 +100,7 @@ impl State {
     }
 
     pub(super) fn commit_metadata(&mut self, updates: Vec<Update>) {
-        self.apply(
-            MAIN,
-            &Commit {
-                requirements: Vec::new(),
-                updates,
-            },
-        )
-        .unwrap();
-        let check = self.audit(MAIN).map(drop);
+        let check = self.commit_and_audit(updates);
         self.require(check);
     }
 
