@@ -118,8 +118,14 @@ impl MetadataWorld {
         Ok(request)
     }
 
-    fn submit(&mut self, leader: NodeId, command: &Command) -> Result<(), String> {
-        let records = decided(&self.speculative(leader), command).records;
+    /// `image` is the leader's speculative image.
+    fn submit(
+        &mut self,
+        leader: NodeId,
+        image: &MetadataImage,
+        command: &Command,
+    ) -> Result<(), String> {
+        let records = decided(image, command).records;
         self.propose(leader, records).map(drop)
     }
 }

@@ -31,6 +31,8 @@ struct World {
     chance: Chance,
     mutation: Option<Mutation>,
     log: Vec<Batch>,
+    /// The state after a prefix of the log, and the length of that prefix. Any change but an append discards it.
+    replayed: Option<(State, usize)>,
     committed: usize,
     epoch: i32,
     backup: (Vec<Batch>, i32),
@@ -42,10 +44,10 @@ struct World {
 
 impl World {
     fn decide(&mut self) -> Option<Batch> {
-        let mut state = State::default();
-        self.log
-            .iter()
-            .for_each(|batch| state.replay_batch(batch.epoch, &batch.records));
+        let (state, end) = self.replayed.get_or_insert_default();
+        for batch in &self.log[std::mem::replace(end, self.log.len())..] {
+            state.replay_batch(batch.epoch, &batch.records);
+        }
         let (subject, schema) = (self.chance.below(3), self.chance.below(50));
         // Pairs of schemas differ only in their rules.
         let body = format!(
@@ -76,7 +78,7 @@ impl World {
             ..Origin::default()
         };
         let mut decision = decide(
-            &state,
+            state,
             &SchemaCache::default(),
             &change,
             &Environment {
@@ -118,6 +120,7 @@ impl World {
     }
 
     fn compact(&mut self) {
+        self.replayed = None;
         let mut seen = std::collections::BTreeSet::new();
         for batch in self.log[..self.committed].iter_mut().rev() {
             batch
@@ -157,6 +160,7 @@ impl World {
                         as usize,
                 );
                 self.epoch += 1;
+                self.replayed = None;
             }
             92..97 => self.compact(),
             97..99 => self.backup = (self.log[..self.committed].to_vec(), self.epoch),
@@ -169,6 +173,7 @@ impl World {
                 (self.log, self.epoch) = (self.backup.0.clone(), self.backup.1 + jump);
                 (self.committed, self.is_restored) = (self.log.len(), true);
                 self.paused.clear();
+                self.replayed = None;
             }
         }
         Ok(())
@@ -180,6 +185,7 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Check {
         chance: Chance::new(seed),
         mutation,
         log: Vec::new(),
+        replayed: None,
         committed: 0,
         epoch: 0,
         backup: (Vec::new(), 0),

@@ -324,8 +324,7 @@ impl World {
         if let Some(refusal) = self.refusal(a, b).or_else(|| self.refusal(b, a)) {
             count("refusals", 1);
             self.network.refuse(a, b, self.now, &mut self.chance);
-            let reason: String = refusal.chars().take(60).collect();
-            self.note(|| format!("{a} and {b} do not connect: {reason}"));
+            self.note(|| format!("{a} and {b} do not connect: {refusal:.60}"));
             self.connect_in(100_000, a, b);
             return Ok(());
         }

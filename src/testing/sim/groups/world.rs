@@ -200,10 +200,11 @@ impl World {
     }
 
     fn change_topic(&mut self) {
-        let has_room = self.coordinators.topic().partitions < PARTITIONS.1;
         match self.cluster.chance.below(TOPIC_STAYS) {
             0 => self.coordinators.make_topic_again(),
-            1 if has_room => self.coordinators.add_partition(),
+            1 if self.coordinators.topic().partitions < PARTITIONS.1 => {
+                self.coordinators.add_partition()
+            }
             _ => return,
         }
         count("topic changes", 1);

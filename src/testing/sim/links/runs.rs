@@ -9,7 +9,7 @@ soak_and_replay!(SIMULATION);
 
 fn run(seed: u64, mutation: Mutation) -> Check {
     let mut world = World::new(seed, mutation);
-    world.log_event(format!("{:?}", world.profile));
+    world.log_event(format_args!("{:?}", world.profile));
     world.run()?;
     for (name, amount) in world.history.counts {
         count(name, amount);

@@ -246,7 +246,7 @@ impl World {
         );
         let reply = testing::run(&mut self.image, Command::ChangeBroker(change));
         assert_eq!(reply, Reply::ChangeBroker(Ok(())));
-        self.log_event(format!("fenced: {:?}", self.fenced));
+        self.log_event(format_args!("fenced: {:?}", self.fenced));
     }
 
     fn end_faults(&mut self) {

@@ -156,7 +156,7 @@ impl RestoreWorld {
                 !broker.fenced,
             )),
         };
-        self.metadata.submit(leader, &command)
+        self.metadata.submit(leader, &image, &command)
     }
 
     fn allocate(&mut self, leader: NodeId, epoch: u32) -> Result<(), String> {

@@ -70,7 +70,7 @@ impl UpgradeWorld {
     fn lead(&mut self, leader: NodeId) -> Result<(), String> {
         let image = self.metadata.speculative(leader);
         if image.cluster_id().is_empty() {
-            return self.metadata.submit(leader, &format_cluster(None));
+            return self.metadata.submit(leader, &image, &format_cluster(None));
         }
         let must_register = |node: &NodeId| match image.broker(*node) {
             Some(broker) => broker.reads < NEWEST && self.is_upgraded(*node),
@@ -82,7 +82,7 @@ impl UpgradeWorld {
                 incarnation: Uuid::from_u128(self.metadata.world.chance.next().into()),
                 ..registration(node.0, None)
             });
-            return self.metadata.submit(leader, &command);
+            return self.metadata.submit(leader, &image, &command);
         }
         match self.is_upgraded(leader) && self.mutation != Mutation::NoMark {
             true => self.propose_mark(leader, &image),

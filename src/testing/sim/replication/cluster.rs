@@ -179,6 +179,9 @@ impl Cluster {
     /// Whether every replica has all records, and all are committed.
     pub(crate) fn is_whole(&self) -> bool {
         let state = self.state();
+        if state.isr.len() != state.replicas.len() || state.is_reassigned() {
+            return false;
+        }
         let partitions = self.replicas().into_iter().map(|node| &node.partition);
         let ends: Option<Vec<_>> = partitions
             .map(|partition| partition.as_ref().map(|partition| partition.offsets()))
@@ -188,10 +191,7 @@ impl Cluster {
         let has_all = ends
             .iter()
             .all(|offsets| Some(offsets.log_end) == end && Some(offsets.high_watermark) == end);
-        has_all
-            && !ends.is_empty()
-            && state.isr.len() == state.replicas.len()
-            && !state.is_reassigned()
+        has_all && !ends.is_empty()
     }
 
     /// Describes each node's state, for a run that fails to converge.

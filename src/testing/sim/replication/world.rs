@@ -100,18 +100,16 @@ impl World {
     }
 
     pub(super) fn is_whole(&self) -> bool {
-        let replicas = self.cluster.replicas();
-        let partitions = replicas.iter().filter_map(|node| node.partition.as_ref());
-        let end = partitions
-            .map(|partition| partition.offsets().log_end.0)
-            .max();
-        self.cluster.is_whole()
-            && self.sent.is_empty()
+        if !(self.sent.is_empty()
             && self.clients.iter().all(Client::is_done)
-            && self
-                .consumers
-                .iter()
-                .all(|consumer| consumer.has_read(self.cluster.topic(), end))
+            && self.cluster.is_whole())
+        {
+            return false;
+        }
+        let replica = self.cluster.replicas()[0].partition.as_ref();
+        let end = replica.map(|partition| partition.offsets().log_end.0);
+        let topic = self.cluster.topic();
+        self.consumers.iter().all(|one| one.has_read(topic, end))
     }
 
     pub(super) fn step(&mut self) -> Result<(), String> {
@@ -197,8 +195,8 @@ impl World {
             }
             let (at, deaths, reign) = sent.by;
             let known = &self.cluster.versions[self.cluster.nodes[at].applied];
-            let is_same_reign = self.cluster.reign_known_to(at) == (deaths, reign);
-            if outcome == Some(false) && is_same_reign && known.topic == sent.topic {
+            let is_same_reign = || self.cluster.reign_known_to(at) == (deaths, reign);
+            if outcome == Some(false) && is_same_reign() && known.topic == sent.topic {
                 sent_away = Some((sent.value, at + 1));
             }
             outcome.is_none()

@@ -27,6 +27,9 @@ fn grow(file: &mut Vec<u8>, len: usize) {
 }
 
 pub(super) fn write(file: &mut Vec<u8>, position: usize, bytes: &[u8]) {
+    if position == file.len() {
+        return file.extend_from_slice(bytes);
+    }
     grow(file, position + bytes.len());
     file[position..position + bytes.len()].copy_from_slice(bytes);
 }
