@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "test code")]
 
 use std::io;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use super::file_flushes::{Disk, FileFlushes};
@@ -24,8 +25,11 @@ pub struct ManualFlusher {
 impl ManualFlusher {
     /// The journal files are created immediately.
     pub fn new(flusher: Arc<Flusher>) -> io::Result<Self> {
-        // Process the recorded metric samples, which would otherwise accumulate forever.
-        METRICS.run_upkeep();
+        // Metric samples accumulate until the upkeep. It visits every histogram, so only every 256th start runs it.
+        static STARTS: AtomicU8 = AtomicU8::new(0);
+        if STARTS.fetch_add(1, Ordering::Relaxed) == u8::MAX {
+            METRICS.run_upkeep();
+        }
         let mut rounds = Rounds::default();
         if let Some(journal) = &flusher.journal {
             rounds.files.prepare_now(journal)?;
