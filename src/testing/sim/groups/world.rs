@@ -182,15 +182,7 @@ impl World {
     }
 
     fn step(&mut self) -> Result<(), String> {
-        if let Some(at) = self.cluster.step() {
-            self.cluster.nodes[at].see();
-            self.coordinators.step(&mut self.cluster, at);
-        }
-        for (at, node) in self.cluster.nodes.iter().enumerate() {
-            if !node.is_running {
-                self.coordinators.died(at);
-            }
-        }
+        self.coordinators.step_cluster(&mut self.cluster);
         if !self.cluster.is_calm {
             self.change_topic();
         }
@@ -208,10 +200,11 @@ impl World {
     }
 
     fn change_topic(&mut self) {
-        let has_room = self.coordinators.topic().partitions < PARTITIONS.1;
         match self.cluster.chance.below(TOPIC_STAYS) {
             0 => self.coordinators.make_topic_again(),
-            1 if has_room => self.coordinators.add_partition(),
+            1 if self.coordinators.topic().partitions < PARTITIONS.1 => {
+                self.coordinators.add_partition()
+            }
             _ => return,
         }
         count("topic changes", 1);

@@ -3,7 +3,7 @@
 use super::harm::overwrite;
 use super::{DamageWorld, InjectedBug};
 use crate::disk::CrashOutcome;
-use crate::runner::{ANY_FAILURE, Check, Simulation, count, soak_and_replay};
+use crate::runner::{ANY_FAILURE, Check, Simulation, check_seeds, count, soak_and_replay};
 use dohle_protocol::record_batch::Batches;
 
 const STEPS: u64 = 6_000;
@@ -18,7 +18,8 @@ fn run(seed: u64, bug: InjectedBug, has_quorum_acks: bool) -> Check {
     Ok(())
 }
 
-static SIMULATION: Simulation<InjectedBug> = Simulation::new(&|seed, bug| run(seed, bug, false));
+static SIMULATION: Simulation<InjectedBug> =
+    Simulation::searching(200, &|seed, bug| run(seed, bug, false));
 static QUORUM: Simulation<InjectedBug> = Simulation::new(&|seed, bug| run(seed, bug, true));
 soak_and_replay!(SIMULATION);
 soak_and_replay!(QUORUM, quorum_soak, quorum_replay);
@@ -27,7 +28,7 @@ soak_and_replay!(QUORUM, quorum_soak, quorum_replay);
 fn one_damaged_node_costs_no_record_and_heals() {
     SIMULATION
         .check(1..=30)
-        .require(&[("damaged files", 100), ("repairs", 20)]);
+        .require(&[("damaged files", 101), ("repairs", 21)]);
 }
 
 #[test]
@@ -54,7 +55,7 @@ fn the_faults_of_earlier_releases_are_found() {
 
 #[test]
 fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
-    for seed in 1..=12 {
+    check_seeds(1..=12, |seed| {
         let mut world = DamageWorld::new(seed, InjectedBug::None);
         (0..1_500).for_each(|_| world.step().unwrap());
         world.run_until_stable().unwrap();
@@ -102,7 +103,7 @@ fn replicas_that_are_all_damaged_in_different_places_lose_nothing() {
                 overwrite(disk, &path, &bytes);
             }
         }
-        assert_eq!(world.run_until_stable(), Ok(()), "seed {seed}");
-        assert!(world.repairs > 0, "seed {seed}");
-    }
+        assert_eq!(world.run_until_stable(), Ok(()));
+        assert!(world.repairs > 0);
+    });
 }
