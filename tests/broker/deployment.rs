@@ -3,7 +3,7 @@
 use dohle_controller::command::Command;
 use dohle_controller::security_changes::{ScramChange, SecurityCommand};
 use dohle_security::http_login::basic;
-use dohle_testkit::wait::assert_soon;
+use dohle_testkit::wait;
 
 use crate::TestNode;
 use crate::http_rights::ask;
@@ -25,7 +25,9 @@ async fn declared_entries_exist_at_startup_and_are_restored() {
         credential: None,
     }]);
     broker.node.submit(Command::Security(delete)).await.unwrap();
-    assert_soon("the user is restored", &|| credentials() == 2);
+    wait::assert_within("the user is restored", 2 * wait::SOON, &|| {
+        credentials() == 2
+    });
     assert!(
         *broker.node.metadata().security() != before,
         "the restored credential has a new salt"

@@ -58,7 +58,9 @@ async fn other_state_reduces_the_partition_capacity() {
             .find_map(|line| line.strip_prefix("dohle_partition_capacity_bytes "));
         value.unwrap().parse().unwrap()
     };
-    wait::assert_soon("the capacity is reduced", &|| capacity() <= 10e6);
+    wait::assert_within("the capacity is reduced", wait::SOON, &|| {
+        capacity() <= 10e6
+    });
     broker.run(
         "topics create wide -p 1800",
         "Other stored state leaves only",

@@ -3,7 +3,7 @@
 use dohle::Embedded;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::CreatableTopic;
-use dohle_testkit::wait::assert_soon;
+use dohle_testkit::wait;
 
 use crate::TestNode;
 
@@ -36,7 +36,7 @@ fn a_cluster_creates_a_declared_topic_once_enough_brokers_are_active() {
     let builder = Embedded::builder().brokers(3);
     let cluster = builder.set("create.topics", "orders:2:3").start().unwrap();
     let node = &cluster.broker(1).unwrap().node;
-    assert_soon("the topic exists", &|| {
+    wait::assert_within("the topic exists", 2 * wait::SOON, &|| {
         node.metadata().topic("orders").is_some()
     });
     let image = node.metadata();

@@ -25,7 +25,7 @@ use kafka_protocol::protocol::Decodable;
 
 use crate::{TestNode, connect};
 
-/// A test fails if it waits this long.
+/// A test fails if it waits this long. It must be shorter than the timeouts after which the broker closes a connection anyway.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 impl TestNode {
@@ -372,7 +372,9 @@ fn bytes_that_are_no_requests_end_their_connection_after_the_replies_before_them
         "dohle_connections_closed_total{reason=\"request\"} 8",
     ] {
         // The connection's task updates the metric after the client has seen the close.
-        wait::assert_soon(line, &|| node.node.metrics.render().contains(line));
+        wait::assert_within(line, DEADLINE, &|| {
+            node.node.metrics.render().contains(line)
+        });
     }
 }
 
@@ -389,7 +391,7 @@ fn a_client_that_has_left_is_not_waited_for_because_of_bytes_that_are_no_request
     pipeline.extend((-1i32).to_be_bytes());
     client.send(&pipeline);
     drop(client);
-    wait::assert_soon("the fetch is aborted", &|| {
+    wait::assert_within("the fetch is aborted", DEADLINE, &|| {
         node.node.metrics.render().contains("dohle_connections 0\n")
     });
 }
@@ -414,7 +416,7 @@ fn connections_beyond_the_limit_are_refused_and_the_place_is_given_back() {
     assert!(node.connect().is_closed());
     drop(first);
     // Retry, because the first connection's task may not have noticed the close yet.
-    wait::assert_soon("the slot is free", &|| node.connect().is_served());
+    wait::assert_within("the slot is free", DEADLINE, &|| node.connect().is_served());
 }
 
 /// One socket serves both IP versions, and an IPv4 client is counted under its IPv4 address.

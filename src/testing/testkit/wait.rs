@@ -50,10 +50,10 @@ fn back_off(what: &str, started: Instant, deadline: Instant, error: &anyhow::Err
     pause(what, SOON, deadline).with_context(|| format!("{error:#}"))
 }
 
-/// Panics unless `condition` becomes true.
+/// Panics unless `condition` becomes true in time.
 #[track_caller]
-pub fn assert_soon(what: &str, condition: &dyn Fn() -> bool) {
-    until(what, 2 * SOON, || Ok(condition().then_some(()))).unwrap();
+pub fn assert_within(what: &str, within: Duration, condition: &dyn Fn() -> bool) {
+    until(what, within, || Ok(condition().then_some(()))).unwrap();
 }
 
 /// Like `until`, for an asynchronous attempt. Panics on a timeout.
