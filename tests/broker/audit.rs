@@ -4,8 +4,8 @@ mod changes;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use dohle::Embedded;
 use dohle_base::error::ErrorCode;
 use dohle_broker::Broker;
@@ -14,13 +14,13 @@ use dohle_protocol::messages::{self as k, TopicName};
 use dohle_security::http_login::basic;
 use dohle_testkit::certificates::Identity;
 use dohle_testkit::messages::text;
+use dohle_testkit::wait;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
 use crate::http_names::await_text;
 use crate::http_rights::{AUTHORIZER, ask};
 
-const DEADLINE: Duration = Duration::from_secs(60);
 const AUDIT_TOPIC: &str = "__dohle_audit";
 /// Part of every password and other secret in these tests.
 const SECRET: &str = "hush";
@@ -77,6 +77,12 @@ impl Site {
     async fn http(&self, user: &str, request: &str, body: &str) -> (u16, String) {
         let head = format!("Authorization: {}\r\n", basic(user, SECRET));
         ask(self.broker(), request, &head, body).await
+    }
+
+    /// Waits until the audit file contains `text` at least `count` times.
+    fn wait_for(&self, text: &str, count: usize) {
+        let log = || std::fs::read_to_string(&self.file).unwrap();
+        wait::assert_within(text, wait::SOON, &|| log().matches(text).count() >= count);
     }
 
     /// Stops the broker, which flushes the log, and returns all events.
@@ -165,17 +171,13 @@ async fn fetch(client: &Client, topic: &str) -> (i16, String) {
 
 /// Waits until the audit topic contains `wanted`, and returns the topic's content.
 async fn wait_in_topic(client: &Client, wanted: &str) -> String {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if client.topic(AUDIT_TOPIC, false).await.is_ok() {
-            let (_, records) = fetch(client, AUDIT_TOPIC).await;
-            if records.contains(wanted) {
-                return records;
-            }
-        }
-        assert!(Instant::now() < deadline, "{wanted} is missing");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_ok(wait::SOON, async || {
+        ensure!(client.topic(AUDIT_TOPIC, false).await.is_ok(), "no topic");
+        let (_, records) = fetch(client, AUDIT_TOPIC).await;
+        ensure!(records.contains(wanted), "{wanted} is missing");
+        Ok(records)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use dohle::Embedded;
 use dohle_base::types::{PartitionId, TopicPartition};
 use dohle_broker::Broker;
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use crate::TestNode;
@@ -16,17 +18,14 @@ const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Polls a JSON route until `is_expected` accepts the response.
 async fn await_json(broker: &Broker, path: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
+    wait::until_ok(DEADLINE, async || {
         let (status, response) = ask(broker, &format!("GET {path}"), "", "").await;
         let (_, body) = response.split_once("\r\n\r\n").unwrap();
         let value: Value = serde_json::from_str(body).unwrap_or_default();
-        if status == 200 && is_expected(&value) {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "{path}: {response}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        ensure!(status == 200 && is_expected(&value), "{path}: {response}");
+        Ok(value)
+    })
+    .await
 }
 
 /// The records have old timestamps, so `explain` expects the group to have committed them.

@@ -1,7 +1,6 @@
 //! The console's actions work as a browser uses them, and only with the permissions that a Kafka client would need.
 
-use std::time::{Duration, Instant};
-
+use anyhow::ensure;
 use dohle::Embedded;
 use dohle_base::types::TopicPartition;
 use dohle_broker::Broker;
@@ -9,6 +8,7 @@ use dohle_controller::command::Command;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::{Acl, AclFilter, PatternType, Permission};
 use dohle_security::{Operation, ResourceType};
+use dohle_testkit::wait;
 
 use crate::TestNode;
 use crate::console_commands::open_transaction;
@@ -126,22 +126,16 @@ pub(crate) async fn open(
 }
 
 pub(crate) async fn await_state(broker: &Broker, path: &str, expected: &str) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
+    wait::until_ok(2 * wait::SOON, async || {
         let (status, response) = ask(broker, &format!("GET {path}"), TOKEN, "").await;
         let matches = match expected.strip_prefix('!') {
             Some(absent) => !response.contains(absent),
             None => response.contains(expected),
         };
-        if status == 200 && matches {
-            return;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "{path}: expected {expected}: {response}"
-        );
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        ensure!(status == 200 && matches, "{path}: {expected}: {response}");
+        Ok(())
+    })
+    .await
 }
 
 /// Replaces bob's ACLs with `rights`, and with `Describe` on everything.

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::net::{TcpListener, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dohle::{Coordinator, Embedded, Fault};
 use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions};
+use dohle_testkit::wait;
 
 const CLEAN_SHUTDOWN_MARKER: &str = ".kafka_cleanshutdown";
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -50,18 +51,14 @@ async fn produce(kafka: &Embedded) -> i64 {
 
 /// Waits until `t` has a leader and this many in-sync replicas, and returns the leader.
 async fn leader_with_isr(kafka: &Embedded, size: usize) -> i32 {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if let Ok(topic) = client(kafka).topic("t", false).await
-            && let [partition] = &topic.partitions[..]
-            && partition.isr_nodes.len() == size
-            && partition.leader_id.0 > 0
-        {
-            return partition.leader_id.0;
+    wait::until_some(&format!("the ISR has size {size}"), async || {
+        let topic = client(kafka).topic("t", false).await.ok()?;
+        match &topic.partitions[..] {
+            [one] if one.isr_nodes.len() == size && one.leader_id.0 > 0 => Some(one.leader_id.0),
+            _ => None,
         }
-        assert!(Instant::now() < deadline, "the ISR never had size {size}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    })
+    .await
 }
 
 #[test]
@@ -207,11 +204,8 @@ fn a_cluster_starts_again_after_a_failed_start_and_leaks_no_metrics() {
 
     let metrics = std::sync::Arc::downgrade(&kafka.broker(1).unwrap().node.metrics);
     drop(kafka);
-    let deadline = Instant::now() + DEADLINE;
-    while metrics.strong_count() > 0 {
-        assert!(Instant::now() < deadline, "the metrics outlive the broker");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    let are_freed = || metrics.strong_count() == 0;
+    wait::assert_within("the metrics are freed", DEADLINE, &are_freed);
 }
 
 #[test]

@@ -2,10 +2,9 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 use dohle_testkit::certificates::Identity;
-use dohle_testkit::http;
+use dohle_testkit::{http, wait};
 use tempfile::TempDir;
 
 use crate::TestNode;
@@ -170,21 +169,10 @@ fn a_certificate_is_no_login_until_the_operator_names_its_user() {
             REQUIRED,
         ];
         let setup = start(&[&common, options].concat());
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while options[0].starts_with("declared")
-            && setup
-                .broker
-                .node
-                .metadata()
-                .security()
-                .acls()
-                .iter()
-                .next()
-                .is_none()
-        {
-            assert!(Instant::now() < deadline, "the ACL was not created");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        wait::assert_within("the ACL exists", wait::SOON, &|| {
+            let image = setup.broker.node.metadata();
+            !options[0].starts_with("declared") || image.security().acls().iter().next().is_some()
+        });
         assert_eq!(setup.status("admin", PAGE, ""), 200, "{options:?}");
         assert_eq!(setup.status("guest", PAGE, ""), expected, "{options:?}");
     }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command as Process;
-use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use dohle::Embedded;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_broker::Broker;
@@ -12,6 +12,7 @@ use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, MarkBroker
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_security::acl::Acl;
 use dohle_security::{Operation, ResourceType};
+use dohle_testkit::wait;
 
 use crate::TestNode;
 use crate::http_rights::{AUTHORIZER, LOGINS, ask, bob};
@@ -155,15 +156,12 @@ pub(crate) async fn allow_bob(
 }
 
 pub(crate) async fn await_text(broker: &Broker, path: &str, credentials: &str, text: &str) {
-    let deadline = Instant::now() + Duration::from_secs(120);
-    loop {
+    wait::until_ok(2 * wait::SOON, async || {
         let (_, response) = ask(broker, &format!("GET {path}"), credentials, "").await;
-        if response.contains(text) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{path}: no {text}: {response}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        ensure!(response.contains(text), "{path}: no {text}: {response}");
+        Ok(())
+    })
+    .await
 }
 
 /// Starts a broker that has secret names in its topics, groups and link status.

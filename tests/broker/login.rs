@@ -1,6 +1,6 @@
 //! Tests which requests a client can send before it authenticates, and how failed authentication is handled.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
@@ -17,6 +17,7 @@ use dohle_controller::records::{
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller};
 use dohle_protocol::messages::ListOffsetsRequest;
 use dohle_testkit::certificates::Identity;
+use dohle_testkit::wait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use uuid::Uuid;
@@ -147,11 +148,8 @@ async fn users_of_plain_change_while_the_node_runs() {
         vec![AlterConfigOp::set(option, users.as_str())],
     );
     broker.node.submit(command).await.unwrap();
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while !logs_in(b"\0c\0d") {
-        assert!(Instant::now() < deadline, "the new user is not let in");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let within = Duration::from_secs(5);
+    wait::assert_within("the new user logs in", within, &|| logs_in(b"\0c\0d"));
     assert!(!logs_in(b"\0a\0b"), "who is a user no more");
 }
 
@@ -208,17 +206,12 @@ async fn a_token_signed_by_a_trusted_key_is_accepted() {
         )
     };
     // The node fetches the keys during startup, and retries after 0.1 s and 0.3 s.
-    let deadline = Instant::now() + Duration::from_secs(4);
-    loop {
+    wait::assert_within("the token is accepted", Duration::from_secs(4), &|| {
         let mut client = broker.connect();
         assert_eq!(client.handshake(1, "OAUTHBEARER"), Some(0));
         assert_eq!(client.authenticate(token("kafka").as_bytes()), Some(0));
-        if client.is_served() {
-            break;
-        }
-        assert!(Instant::now() < deadline);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+        client.is_served()
+    });
     let mut client = broker.connect();
     client.handshake(1, "OAUTHBEARER");
     // The broker first sends the error details, and then fails the authentication.

@@ -150,13 +150,10 @@ async fn validating(subject: &str, schema: &str, options: &[(&str, &str)]) -> Te
     }
     crate::create_topics(&broker, vec![topic]).await;
     // Waits for the leader with a batch that is never appended.
-    for _ in 0..600 {
-        if error_of(&broker, &[&b"text"[..]]) == INVALID_RECORD {
-            return broker;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
-    panic!("the topic does not validate records");
+    wait::assert_within("the topic validates records", wait::SOON / 2, &|| {
+        error_of(&broker, &[&b"text"[..]]) == INVALID_RECORD
+    });
+    broker
 }
 
 fn batch(compression: Compression, values: &[&[u8]]) -> BatchBuilder {

@@ -19,6 +19,7 @@ use dohle_security::acl::{Acl, Permission};
 use dohle_security::http_login::basic;
 use dohle_security::{Operation, ResourceType};
 use dohle_testkit::kafka::Connection;
+use dohle_testkit::wait;
 use serde_json::{Value, json};
 
 use crate::TestNode;
@@ -391,14 +392,9 @@ async fn logins_are_recorded_in_the_audit_log_without_their_tokens() {
         r#""outcome":"success","principal":"User:alice","mechanism":"oidc""#,
         r#""outcome":"failure","mechanism":"oidc""#,
     ];
-    let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-    loop {
-        let log = std::fs::read_to_string(&file).unwrap();
-        if expected.iter().all(|event| log.contains(*event)) {
-            assert!(!log.contains(&accepted.id_token) && !log.contains(&rejected.id_token));
-            break;
-        }
-        assert!(std::time::Instant::now() < deadline, "{log}");
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+    let log = || std::fs::read_to_string(&file).unwrap();
+    for event in expected {
+        wait::assert_within(event, wait::SOON, &|| log().contains(event));
     }
+    assert!(!log().contains(&accepted.id_token) && !log().contains(&rejected.id_token));
 }

@@ -68,6 +68,18 @@ pub async fn until_some<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<
     }
 }
 
+/// Like `eventually`, for an asynchronous attempt. Panics with the last error on a timeout.
+pub async fn until_ok<T>(within: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> T {
+    let deadline = Instant::now() + within;
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "timed out: {error:#}"),
+        }
+        tokio::time::sleep(2 * PAUSE).await;
+    }
+}
+
 /// Waits until a broker's segment files contain all of its records. Until then, acknowledged records may be only in memory and in the journal.
 ///
 /// `http_get` requests a path from the broker's HTTP port. The producers must be idle.

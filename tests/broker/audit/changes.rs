@@ -176,25 +176,13 @@ async fn a_cluster_link_is_named_in_its_changes() {
     let site = Site::start(&["offsets.topic.num.partitions=1"]);
     let request = format!("PUT /links/old?from={}", source.bootstrap_servers());
     assert_eq!(site.http("admin", &request, "").await.0, 200);
-    let wait_for_events = async |count| {
-        let deadline = Instant::now() + DEADLINE;
-        while std::fs::read_to_string(&site.file)
-            .unwrap()
-            .matches("Link:old")
-            .count()
-            < count
-        {
-            assert!(Instant::now() < deadline, "fewer than {count} events");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    wait_for_events(3).await;
+    site.wait_for("Link:old", 3);
     revoke(&client).await;
     let offsets = [(TopicPartition::new("t", 0), 0)].into();
     client.commit("g", &offsets).await.unwrap();
-    wait_for_events(5).await;
+    site.wait_for("Link:old", 5);
     client.delete_group("g").await.unwrap();
-    wait_for_events(6).await;
+    site.wait_for("Link:old", 6);
     let events = site.stop();
     assert_eq!(
         changes(&events, ("action", "copy-offsets")),
@@ -239,14 +227,7 @@ async fn a_reverse_link_records_the_offsets_that_it_sets_on_the_source() {
     site.client("admin").commit("g", &offsets).await.unwrap();
     let failback = "PUT /links/old/reverse?on=finish";
     assert_eq!(site.http("admin", failback, "").await.0, 200);
-    let deadline = Instant::now() + DEADLINE;
-    while !std::fs::read_to_string(&site.file)
-        .unwrap()
-        .contains(ACTION)
-    {
-        assert!(Instant::now() < deadline, "no {ACTION} event");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    site.wait_for(ACTION, 1);
     let events = site.stop();
     assert_eq!(changes(&events, ("action", ACTION)), ["t-0: null -> 0"]);
     let group = json!({"type": "GROUP", "name": "g"});

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, servers};
 use dohle_testkit::process::Process;
+use dohle_testkit::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -140,18 +141,10 @@ fn records_that_a_stalled_reader_never_reads_are_not_committed() {
         .spawn()
         .unwrap();
     // The periodic commit shows that the command has been waiting for the reader.
-    let started = std::time::Instant::now();
-    loop {
+    wait::assert_within("the group commits", DEADLINE, &|| {
         let described = user.run("groups describe g --json", b"").stdout;
-        if String::from_utf8(described)
-            .unwrap()
-            .contains("\"committed\":0")
-        {
-            break;
-        }
-        assert!(started.elapsed() < DEADLINE);
-        thread::sleep(Duration::from_millis(100));
-    }
+        String::from_utf8_lossy(&described).contains("\"committed\":0")
+    });
     drop(reader);
     assert!(child.wait().unwrap().success());
     assert_eq!(text(&user, "consume t -g g --raw"), "a\nb\nc\n");
