@@ -45,11 +45,7 @@ impl Site {
     fn start(options: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("audit.log");
-        let mut builder = Embedded::builder().set("audit.log.file", file.display());
-        for option in OPTIONS.iter().chain(options) {
-            let (name, value) = option.split_once('=').unwrap();
-            builder = builder.set(name, value);
-        }
+        let builder = crate::builder(&OPTIONS, options).set("audit.log.file", file.display());
         Self {
             cluster: builder.start().unwrap(),
             file,

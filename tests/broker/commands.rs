@@ -27,11 +27,8 @@ impl User {
     }
 
     fn with(options: &[(&str, &str)]) -> Self {
-        let mut broker = Embedded::builder().set("http.listen", "127.0.0.1:0");
-        for (key, value) in options {
-            broker = broker.set(*key, value);
-        }
-        let broker = broker.start().unwrap();
+        let options = [&[("http.listen", "127.0.0.1:0")][..], options].concat();
+        let broker = crate::TestNode::start(&options).0;
         let home = tempfile::tempdir().unwrap();
         fs::create_dir(home.path().join("dohle")).unwrap();
         let context = format!("bootstrap.servers={}", broker.bootstrap_servers());

@@ -213,12 +213,7 @@ fn start_cluster_with_acls() -> Embedded {
         "transaction.state.log.min.isr=1",
         "connection.failed.authentication.delay.ms=0",
     ];
-    let mut builder = Embedded::builder().brokers(3);
-    for option in LOGINS.iter().chain(&more) {
-        let (name, value) = option.split_once('=').unwrap();
-        builder = builder.set(name, value);
-    }
-    builder.start().unwrap()
+    crate::builder(&LOGINS, &more).brokers(3).start().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@ use std::net::{TcpListener, TcpStream};
 use std::time::Duration;
 
 use dohle::{Coordinator, Embedded, Fault};
-use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions};
+use dohle_client::{Client, NewRecord, Producer, ProducerOptions};
 use dohle_testkit::wait;
 
 const CLEAN_SHUTDOWN_MARKER: &str = ".kafka_cleanshutdown";
@@ -19,15 +19,7 @@ fn addresses(kafka: &Embedded) -> Vec<String> {
 }
 
 fn client(kafka: &Embedded) -> Client {
-    let bootstrap = addresses(kafka).into_iter().map(|address| {
-        let (host, port) = address.split_once(':').unwrap();
-        (host.to_owned(), port.parse().unwrap())
-    });
-    let options = ClientOptions {
-        bootstrap: bootstrap.collect(),
-        ..ClientOptions::default()
-    };
-    Client::new(options, None)
+    crate::client(&kafka.bootstrap_servers())
 }
 
 /// Appends a record to the topic `t`, which is created if necessary, and returns the record's offset.

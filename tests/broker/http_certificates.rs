@@ -43,15 +43,8 @@ fn start(options: &[&str]) -> Setup {
         &format!("ssl.keystore.location={dir}/admin"),
         &format!("listener.name.http.ssl.keystore.location={dir}/http"),
     ];
-    let options: Vec<_> = common
-        .iter()
-        .chain(options)
-        .map(|pair| pair.split_once('=').unwrap())
-        .collect();
-    Setup {
-        broker: TestNode::start(&options),
-        keys,
-    }
+    let broker = TestNode(crate::builder(&common, options).start().unwrap());
+    Setup { broker, keys }
 }
 
 impl Setup {

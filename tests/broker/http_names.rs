@@ -336,12 +336,7 @@ async fn balance_counts_all_blocked_partitions_but_lists_only_visible_ones() {
         "num.partitions=3",
         "default.replication.factor=1",
     ];
-    let mut builder = Embedded::builder().brokers(3);
-    for option in LOGINS.iter().chain(&more) {
-        let (name, value) = option.split_once('=').unwrap();
-        builder = builder.set(name, value);
-    }
-    let mut cluster = builder.start().unwrap();
+    let mut cluster = crate::builder(&LOGINS, &more).brokers(3).start().unwrap();
     create(cluster.broker(1).unwrap(), &["t", "merger-plans"]).await;
     // The partitions of broker 3 lose their only replica, so a drain cannot move them.
     cluster.stop(3).unwrap();
@@ -370,12 +365,7 @@ async fn the_rebalance_plan_lists_only_visible_partitions() {
         "default.replication.factor=1",
         "auto.rebalance.enable=false",
     ];
-    let mut builder = Embedded::builder().brokers(3);
-    for option in LOGINS.iter().chain(&more) {
-        let (name, value) = option.split_once('=').unwrap();
-        builder = builder.set(name, value);
-    }
-    let cluster = builder.start().unwrap();
+    let cluster = crate::builder(&LOGINS, &more).brokers(3).start().unwrap();
     let broker = cluster.broker(1).unwrap();
     let drain = |draining| {
         Command::MarkBrokers(MarkBrokers {

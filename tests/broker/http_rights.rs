@@ -42,9 +42,7 @@ async fn start(options: &[&str]) -> TestNode {
         "http.listen=127.0.0.1:0",
         "connection.failed.authentication.delay.ms=0",
     ];
-    let options = common.iter().chain(options);
-    let options: Vec<_> = options.map(|pair| pair.split_once('=').unwrap()).collect();
-    let broker = TestNode::start(&options);
+    let broker = TestNode(crate::builder(&common, options).start().unwrap());
     crate::create_topics(&broker, vec![CreatableTopic::with_defaults("t")]).await;
     broker
 }

@@ -46,14 +46,33 @@ mod wire;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use dohle::Embedded;
+use dohle::{Embedded, EmbeddedBuilder};
 use dohle_broker::Broker;
+use dohle_client::{Client, ClientOptions, servers};
 use dohle_controller::command::{Command, CreatableTopic};
 use dohle_testkit::kafka::Connection;
 
 /// The timeout is shorter than the long polls that tests expect the broker to interrupt.
 fn connect(address: SocketAddr) -> Connection {
     Connection::open(&address.to_string(), Duration::from_secs(20)).unwrap()
+}
+
+fn client(bootstrap: &str) -> Client {
+    let options = ClientOptions {
+        bootstrap: servers(bootstrap).unwrap(),
+        ..ClientOptions::default()
+    };
+    Client::new(options, None)
+}
+
+/// Each option has the form `key=value`. The last value for a key wins.
+fn builder(common: &[&str], more: &[&str]) -> EmbeddedBuilder {
+    let mut builder = Embedded::builder();
+    for option in common.iter().chain(more) {
+        let (key, value) = option.split_once('=').unwrap();
+        builder = builder.set(key, value);
+    }
+    builder
 }
 
 async fn create_topics(broker: &Broker, topics: Vec<CreatableTopic>) {

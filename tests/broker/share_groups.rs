@@ -7,9 +7,7 @@ use std::time::Duration;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, PartitionId, TopicPartition};
 use dohle_broker::Broker;
-use dohle_client::{
-    Client, ClientOptions, Fetched, NewRecord, Producer, ProducerOptions, Reads, To, each_record,
-};
+use dohle_client::{Client, Fetched, NewRecord, Producer, ProducerOptions, Reads, To, each_record};
 use dohle_group::share::coordinator::{Answer, ShareKey, StateOperation, Write};
 use dohle_group::share::partition::{DeliveryState, StateBatch};
 use dohle_protocol::messages::{self as m, GroupId, TopicName};
@@ -33,11 +31,7 @@ struct Queue {
 }
 
 pub(crate) fn connect(broker: &Broker) -> Client {
-    let options = ClientOptions {
-        bootstrap: vec![("127.0.0.1".into(), broker.listeners[0].address.port())],
-        ..ClientOptions::default()
-    };
-    Client::new(options, None)
+    crate::client(&format!("127.0.0.1:{}", broker.listeners[0].address.port()))
 }
 
 async fn make_topic(client: &Client, name: &str, options: &[(&str, &str)]) {

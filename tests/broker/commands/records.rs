@@ -8,7 +8,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, servers};
+use dohle_client::{NewRecord, Producer, ProducerOptions};
 use dohle_testkit::process::Process;
 use dohle_testkit::wait;
 use rustix::process::{Pid, Signal, kill_process};
@@ -220,11 +220,7 @@ fn follow_fails_when_its_topic_is_deleted() {
 
 /// Writes each value in a transaction of its own, and aborts the value `aborted`.
 async fn write_transactions(address: &str, values: &[&str]) {
-    let options = ClientOptions {
-        bootstrap: servers(address).unwrap(),
-        ..ClientOptions::default()
-    };
-    let client = Client::new(options, None);
+    let client = crate::client(address);
     for value in values {
         let producer = Producer::new(&client, "t", ProducerOptions::default()).await;
         let mut producer = producer.unwrap();
