@@ -1,13 +1,13 @@
 //! Runs Debian's kcat, which uses an older librdkafka, from the command line.
 
 use std::collections::BTreeSet;
-use std::io::{BufRead as _, BufReader, Read, Write as _};
+use std::io::{BufRead as _, BufReader, Read};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 
 use anyhow::{Context as _, Result, ensure};
-use dohle_testkit::process::Process;
+use dohle_testkit::process::{Process, output_with_input};
 use dohle_testkit::wait;
 use rustix::process::Signal;
 
@@ -25,19 +25,7 @@ fn command() -> Command {
 
 /// Runs kcat with the given standard input, and returns its output.
 pub fn run(address: &str, args: &[&str], stdin: &[u8]) -> Result<Vec<u8>> {
-    let mut child = command()
-        .args(["-b", address])
-        .args(args)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("kcat")?;
-    let mut input = child.stdin.take().context("no standard input")?;
-    let stdin = stdin.to_vec();
-    let writer = thread::spawn(move || input.write_all(&stdin));
-    let output = child.wait_with_output()?;
-    let _ = writer.join();
+    let output = output_with_input(command().args(["-b", address]).args(args), stdin)?;
     ensure!(
         output.status.success(),
         "kcat {args:?}: {}",

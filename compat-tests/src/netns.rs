@@ -8,14 +8,13 @@
 //! without doing so, the next run removes them and kills any processes still running in them.
 
 use std::ffi::OsStr;
-use std::fs::{self, File};
-use std::io::Write as _;
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use dohle_testkit::process::log_tail;
+use dohle_testkit::process::{Process, log_tail, output_with_input};
 use rustix::process::{Pid, Signal, kill_process};
 use tappers::{Interface, Tap};
 
@@ -157,17 +156,8 @@ fn said(what: &str, output: Output) -> Result<String> {
 fn ip_batch(namespace: Option<&str>, lines: &[String]) -> Result<()> {
     let mut command = Command::new("ip");
     command.args(namespace.iter().flat_map(|name| ["-netns", name]));
-    let mut child = command
-        .args(["-batch", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("ip")?;
-    let mut stdin = child.stdin.take().context("no stdin")?;
-    stdin.write_all(lines.join("\n").as_bytes())?;
-    drop(stdin);
-    said("ip -batch", child.wait_with_output()?).map(drop)
+    let output = output_with_input(command.args(["-batch", "-"]), lines.join("\n").as_bytes())?;
+    said("ip -batch", output).map(drop)
 }
 
 /// Finds a subnet that no local interface uses.
@@ -231,7 +221,7 @@ fn maker_of(namespace: &str) -> Option<u32> {
 /// Nodes as processes in the namespaces of a network.
 pub struct NetworkCluster {
     dir: PathBuf,
-    processes: Mutex<Vec<Option<Child>>>,
+    processes: Mutex<Vec<Option<Process>>>,
     network: Network,
 }
 
@@ -281,7 +271,7 @@ impl NetworkCluster {
         self.dir.join(format!("node-{node}"))
     }
 
-    fn processes(&self) -> MutexGuard<'_, Vec<Option<Child>>> {
+    fn processes(&self) -> MutexGuard<'_, Vec<Option<Process>>> {
         self.processes
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
@@ -307,42 +297,24 @@ impl Nodes for NetworkCluster {
 
     fn kill(&self, node: u16) -> Result<()> {
         let slot = &mut self.processes()[usize::from(node) - 1];
-        let mut child = slot.take().context("the node does not run")?;
-        child.kill()?;
-        child.wait()?;
-        Ok(())
+        slot.take().context("the node does not run").map(drop)
     }
 
     fn restart(&self, node: u16) -> Result<()> {
         let slot = &mut self.processes()[usize::from(node) - 1];
         ensure!(slot.is_none(), "node {node} runs already");
         let dir = self.node_dir(node);
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(dir.join("log"))?;
-        let child = self
-            .network
-            .command(node, binary::dohle()?)
-            .arg("--config")
-            .arg(dir.join("dohle.toml"))
-            .current_dir(&dir)
-            .env("RUST_BACKTRACE", "1")
-            .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
-            .spawn()
-            .context("ip netns exec")?;
-        *slot = Some(child);
+        let mut command = self.network.command(node, binary::dohle()?);
+        command.arg("--config").arg(dir.join("dohle.toml"));
+        command.current_dir(&dir).env("RUST_BACKTRACE", "1");
+        *slot = Some(Process::start(&mut command, &dir.join("log"))?);
         Ok(())
     }
 
     fn signal(&self, node: u16, signal: Signal) -> Result<()> {
         let processes = self.processes();
         let child = processes[usize::from(node) - 1].as_ref();
-        let id = child.context("the node does not run")?.id();
-        let pid = Pid::from_raw(i32::try_from(id)?).context("no such process")?;
-        Ok(kill_process(pid, signal)?)
+        child.context("the node does not run")?.signal(signal)
     }
 
     fn check(&self) -> Result<()> {
@@ -374,10 +346,7 @@ impl Nodes for NetworkCluster {
 
 impl Drop for NetworkCluster {
     fn drop(&mut self) {
-        for child in self.processes().iter_mut().flatten() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        self.processes().clear();
         crate::run_dirs::discard(&self.dir);
     }
 }

@@ -2,9 +2,9 @@
 
 pub mod proxy;
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::PathBuf;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -15,6 +15,7 @@ use tempfile::TempDir;
 
 use crate::prepare;
 use dohle_testkit::ports::free_port;
+use dohle_testkit::process::Process;
 use dohle_testkit::wait;
 use proxy::Proxy;
 
@@ -38,7 +39,7 @@ pub struct Store {
     pub proxy: Proxy,
     kind: Kind,
     port: u16,
-    server: Option<Child>,
+    server: Option<Process>,
     dir: TempDir,
 }
 
@@ -122,9 +123,8 @@ impl Store {
 
     /// Kills the server, or moves the folder away. The data remains.
     pub fn stop(&mut self) -> Result<()> {
-        if let Some(mut server) = self.server.take() {
-            server.kill()?;
-            server.wait()?;
+        if let Some(server) = self.server.take() {
+            drop(server);
             self.remove_sockets()?;
         } else if self.kind == Kind::Folder {
             fs::rename(self.dir.path().join("data"), self.dir.path().join("away"))?;
@@ -158,15 +158,8 @@ impl Store {
             )?);
         }
         let path = self.dir.path().join("server.log");
-        let log = File::create(&path)?;
         let mut command = self.command()?;
-        self.server = Some(
-            command
-                .current_dir(self.dir.path())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()?,
-        );
+        self.server = Some(Process::start(command.current_dir(self.dir.path()), &path)?);
         let (bucket, runtime) = self.client()?;
         let ready = wait::until("the object store starts", Duration::from_secs(180), || {
             // This fails while the server starts, and if the bucket exists.

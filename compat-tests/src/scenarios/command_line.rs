@@ -1,13 +1,13 @@
 //! The `dohle` commands and the console, on a cluster with TLS, authentication and ACLs.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use dohle_testkit::process::output_with_input;
 use serde_json::Value;
 
 use super::Test;
@@ -40,16 +40,8 @@ impl Person {
             .args(words.split_whitespace())
             .args(["--bootstrap-server", &self.address, "--command-config"])
             .arg(&self.config)
-            .env("DOHLE_PASSWORD", "alices")
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped());
-        let mut child = command.spawn()?;
-        let mut stdin = child.stdin.take().context("no input")?;
-        // Most commands do not read standard input.
-        let _ = stdin.write_all(input.as_bytes());
-        drop(stdin);
-        let ended = child.wait_with_output()?;
+            .env("DOHLE_PASSWORD", "alices");
+        let ended = output_with_input(&mut command, input.as_bytes())?;
         Ok(Said {
             is_ok: ended.status.success(),
             out: String::from_utf8(ended.stdout)?,

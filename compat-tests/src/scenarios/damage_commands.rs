@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::process::Process;
 use dohle_testkit::wait;
 use rustix::process::Signal;
 
@@ -437,29 +438,24 @@ fn rollback() -> Result<()> {
         stop(&cluster, 1, signal)?;
         let mut command = std::process::Command::new(&older);
         command.current_dir(cluster.node_dir(1)).arg("dohle.toml");
-        let log = fs::File::create(cluster.node_dir(1).join("older.log"))?;
-        let mut process = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-        let used = (|| {
-            wait::until("the older release is ready", wait::SOON, || {
-                Ok(cluster.http_get(1, "/health/ready").ok())
-            })?;
-            let more = spoken::values(&format!("older{round}"), RECORDS);
-            spoken::write(&address, "t", -1, &more)?;
-            values.extend(more);
-            values.drain(..20);
-            let topics =
-                serde_json::json!([{"name": "t", "partitions": [{"offset": 20 * (round + 1)}]}]);
-            settled(
-                &address,
-                "DeleteRecords",
-                2,
-                &serde_json::json!({"topics": topics, "timeout_ms": 30_000}),
-            )?;
-            check_records(&cluster, "t", &values)
-        })();
-        rustix::process::kill_process(rustix::process::Pid::from_child(&process), signal)?;
-        process.wait()?;
-        used?;
+        let mut process = Process::start(&mut command, &cluster.node_dir(1).join("older.log"))?;
+        wait::until("the older release is ready", wait::SOON, || {
+            Ok(cluster.http_get(1, "/health/ready").ok())
+        })?;
+        let more = spoken::values(&format!("older{round}"), RECORDS);
+        spoken::write(&address, "t", -1, &more)?;
+        values.extend(more);
+        values.drain(..20);
+        let topics =
+            serde_json::json!([{"name": "t", "partitions": [{"offset": 20 * (round + 1)}]}]);
+        settled(
+            &address,
+            "DeleteRecords",
+            2,
+            &serde_json::json!({"topics": topics, "timeout_ms": 30_000}),
+        )?;
+        check_records(&cluster, "t", &values)?;
+        process.stop(signal, wait::SOON)?;
         expect(
             log_command(&cluster, 1, "verify")?,
             true,

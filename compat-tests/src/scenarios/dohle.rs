@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use dohle_testkit::kafka::responds;
+use dohle_testkit::process::{Process, output_with_input};
 use dohle_testkit::wait;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rdkafka::client::ClientContext;
@@ -375,19 +376,7 @@ fn check_dashboard() -> Result<()> {
 }
 
 fn promtool(args: &[&str], input: &str) -> Result<String> {
-    let mut promtool = Command::new("promtool")
-        .args(args)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .context("promtool")?;
-    promtool
-        .stdin
-        .take()
-        .context("no standard input")?
-        .write_all(input.as_bytes())?;
-    let output = promtool.wait_with_output()?;
+    let output = output_with_input(Command::new("promtool").args(args), input.as_bytes())?;
     let said = String::from_utf8([output.stdout, output.stderr].concat())?;
     ensure!(output.status.success(), "promtool {args:?}: {said}");
     Ok(said)
@@ -599,8 +588,9 @@ fn port_zero(_shared: &str) -> Result<()> {
         .stdin(Stdio::null())
         .stdout(fs::File::create(&out)?)
         .stderr(Stdio::null())
-        .spawn()?;
-    let found = wait::until("the real port is printed and answers", wait::SOON, || {
+        .spawn()
+        .map(Process)?;
+    wait::until("the real port is printed and answers", wait::SOON, || {
         ensure!(child.try_wait()?.is_none(), "dohle ended");
         let text = fs::read_to_string(&out)?;
         let addresses = text
@@ -608,8 +598,5 @@ fn port_zero(_shared: &str) -> Result<()> {
             .filter(|word| word.starts_with("127.0.0.1:"));
         let mut real = addresses.filter(|address| !address.ends_with(":0"));
         Ok(real.any(responds).then_some(()))
-    });
-    let _ = child.kill();
-    let _ = child.wait();
-    found
+    })
 }

@@ -1,12 +1,12 @@
 //! Tests `dohle explain`. Each problem is reproduced on a real cluster, and the first line of the output must name its cause. A healthy
 //! cluster must produce no findings.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::process::output_with_input;
 use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -57,19 +57,10 @@ impl Asker {
     }
 
     pub(super) fn types_with(&self, words: &str, input: &str) -> Result<String> {
-        let mut command = Command::new(binary::dohle()?)
-            .args(words.split_whitespace())
-            .args(["--bootstrap-server", &self.address])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()?;
-        command
-            .stdin
-            .take()
-            .context("no input")?
-            .write_all(input.as_bytes())?;
-        let ended = command.wait_with_output()?;
+        let mut command = Command::new(binary::dohle()?);
+        command.args(words.split_whitespace());
+        command.args(["--bootstrap-server", &self.address]);
+        let ended = output_with_input(&mut command, input.as_bytes())?;
         let out = String::from_utf8(ended.stdout)?;
         let error = String::from_utf8_lossy(&ended.stderr);
         ensure!(ended.status.success(), "{words}: {out}{error}");

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::process::run;
 
 use super::explain::Asker;
 use crate::broker::Broker;
@@ -14,13 +15,6 @@ use crate::{paths, spoken};
 
 /// An ext4 image stored on another ext4 file system. Freezing the inner one blocks writes. Freezing the outer one blocks only flushes.
 pub(super) struct Disk(PathBuf);
-
-fn run(command: &mut Command) -> Result<()> {
-    let out = command.output().with_context(|| format!("{command:?}"))?;
-    let error = String::from_utf8_lossy(&out.stderr);
-    ensure!(out.status.success(), "{command:?}: {}", error.trim());
-    Ok(())
-}
 
 impl Disk {
     pub(super) fn new() -> Result<Self> {

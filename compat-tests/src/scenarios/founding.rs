@@ -1,13 +1,14 @@
 //! Cluster bootstrap: nodes that start in any order, with original or empty disks, never form a second cluster.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
-use std::process::{Command, Stdio};
+use std::fs;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_testkit::kafka::responds;
 use dohle_testkit::ports::free_port;
+use dohle_testkit::process::log_to;
 use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -71,14 +72,10 @@ fn only_controller_emptied(_shared: &str) -> Result<()> {
 /// Starts a node without waiting, because it may never become ready.
 pub(super) fn spawn(cluster: &Cluster, node: u16) -> Result<()> {
     let dir = cluster.node_dir(node);
-    let log = File::options().append(true).open(dir.join("log"))?;
-    let child = Command::new(binary::dohle()?)
-        .arg("--config")
-        .arg(dir.join("dohle.toml"))
-        .stdin(Stdio::null())
-        .stdout(log.try_clone()?)
-        .stderr(log)
-        .spawn()?;
+    let mut command = Command::new(binary::dohle()?);
+    command.arg("--config").arg(dir.join("dohle.toml"));
+    log_to(&mut command, &dir.join("log"))?;
+    let child = command.spawn()?;
     fs::write(dir.join("pid"), format!("{}\n", child.id()))?;
     // The cluster later kills the process by its pid.
     std::thread::spawn(move || child.wait_with_output());

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use anyhow::{Result, ensure};
-use dohle_testkit::ports;
+use anyhow::Result;
+use dohle_testkit::{ports, process};
 
 use super::Test;
 use crate::{binary, paths, prepare};
@@ -20,13 +20,7 @@ fn compare() -> Result<()> {
     for _ in 0..9 {
         command.arg(ports::free_port()?.to_string());
     }
-    let output = command.output()?;
-    ensure!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(())
+    process::run(&mut command).map(drop)
 }
 
 pub fn listed() -> Vec<Test> {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, bail, ensure};
 use dohle_testkit::kafka::Connection;
 use dohle_testkit::ports::free_port;
-use dohle_testkit::wait;
+use dohle_testkit::{process, wait};
 use rdkafka::config::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::error::KafkaError;
@@ -72,16 +72,9 @@ impl Mount {
     pub(super) fn of_size(name: &str, mebibytes: u32) -> Result<Self> {
         let dir = paths::work_dir().join("run").join(name);
         fs::create_dir_all(&dir)?;
-        let out = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"])
-            .arg(&dir)
-            .output()
-            .context("mount")?;
-        ensure!(
-            out.status.success(),
-            "{}",
-            String::from_utf8_lossy(&out.stderr).trim()
-        );
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"]);
+        process::run(mount.arg(&dir))?;
         Ok(Self(dir))
     }
 }

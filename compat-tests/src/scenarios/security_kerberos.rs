@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_security::kerberos::ShortNameRules;
+use dohle_testkit::process::Process;
 use dohle_testkit::{ports, wait};
 
 use super::Test;
@@ -104,18 +105,15 @@ impl Site {
             .args(self.kcat_args(extra).split(' '))
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let mut kcat = command.spawn()?;
-        let logged = wait::until(reason, wait::SOON, || {
+        let mut kcat = Process(command.spawn()?);
+        wait::until(reason, wait::SOON, || {
             if kcat.try_wait()?.is_some() {
-                kcat = command.spawn()?;
+                kcat = Process(command.spawn()?);
             }
             Ok(fs::read_to_string(self.broker.log())?
                 .contains(reason)
                 .then_some(()))
-        });
-        let _ = kcat.kill();
-        kcat.wait()?;
-        logged
+        })
     }
 
     /// Runs a `dohle` command with these client properties and `KAFKA_OPTS`.

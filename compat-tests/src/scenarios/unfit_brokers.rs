@@ -1,11 +1,12 @@
 //! Brokers that run but cannot serve: a hanging disk, a full disk, an isolated leader, silent followers. Also planned handovers of leadership.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::process::Process;
 use dohle_testkit::{requests, wait};
 use rdkafka::config::ClientConfig;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
@@ -53,7 +54,7 @@ pub fn listed() -> Vec<Test> {
 }
 
 /// Every fsync and fdatasync of a process blocks until this is dropped.
-struct HangingFlushes(Child);
+struct HangingFlushes(Process);
 
 impl HangingFlushes {
     fn of(pid: u32) -> Result<Self> {
@@ -64,7 +65,7 @@ impl HangingFlushes {
             .arg(format!("--trace={calls}"))
             .arg(format!("--inject={calls}:delay_enter=600s"))
             .arg(format!("--attach={pid}"));
-        let mut strace = Self(command.stderr(Stdio::piped()).spawn()?);
+        let mut strace = Self(Process(command.stderr(Stdio::piped()).spawn()?));
         let mut first_line = String::new();
         let stderr = strace.0.stderr.as_mut().context("no stderr")?;
         BufReader::new(stderr).read_line(&mut first_line)?;
@@ -73,18 +74,8 @@ impl HangingFlushes {
     }
 
     fn try_out() -> Result<()> {
-        let mut sleeper = Command::new("sleep").arg("60").spawn()?;
-        let attached = Self::of(sleeper.id()).map(drop);
-        sleeper.kill()?;
-        sleeper.wait()?;
-        attached
-    }
-}
-
-impl Drop for HangingFlushes {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+        let sleeper = Process(Command::new("sleep").arg("60").spawn()?);
+        Self::of(sleeper.id()).map(drop)
     }
 }
 

@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
-use dohle_testkit::wait;
+use dohle_testkit::{process, wait};
 use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate, major, minor, statvfs, syncfs};
 
 use crate::{paths, prepare};
@@ -74,16 +74,9 @@ pub fn file_systems() -> &'static Result<Vec<&'static FileSystem>, String> {
     })
 }
 
-fn succeed(command: &mut Command) -> Result<String> {
-    let output = command.output().with_context(|| format!("{command:?}"))?;
-    let error = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {error}");
-    Ok(String::from_utf8(output.stdout)?)
-}
-
 fn run(line: &str, paths: &[&Path]) -> Result<String> {
     let mut words = line.split(' ');
-    succeed(
+    process::run(
         Command::new(words.next().unwrap_or_default())
             .args(words)
             .args(paths),
@@ -184,7 +177,7 @@ impl Volume {
             "{} is not on its loop device",
             self.mount.display()
         );
-        succeed(
+        process::run(
             Command::new("xfs_io")
                 .args(["-x", "-r", "-c", "shutdown", "/dev/stdin"])
                 .stdin(root),
