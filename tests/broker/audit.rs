@@ -12,7 +12,7 @@ use dohle_broker::Broker;
 use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, To};
 use dohle_protocol::messages::{self as k, TopicName};
 use dohle_security::http_login::basic;
-use dohle_testkit::certificates::Identity;
+use dohle_testkit::certificates::{Identity, trusting};
 use dohle_testkit::messages::text;
 use dohle_testkit::wait;
 use rustls::pki_types::PrivateKeyDer;
@@ -423,14 +423,8 @@ async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
     ]);
     crate::login::request_as_broker(site.broker()).await;
 
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(server.certificate.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let key = PrivateKeyDer::try_from(alice.key.serialize_der()).unwrap();
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
+    let tls = trusting(server.certificate.der())
         .with_client_auth_cert(vec![alice.certificate.der().clone()], key)
         .unwrap();
     let address = site.broker().listeners[0].address.to_string();

@@ -8,9 +8,8 @@ use dohle_broker::Broker;
 use dohle_controller::command::{AlterConfigOp, Command, Reply};
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
-use dohle_testkit::certificates::Identity;
+use dohle_testkit::certificates::{Identity, trusting};
 use dohle_testkit::wait::until_some;
-use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
@@ -51,14 +50,7 @@ fn port(broker: &Broker, listener: &str) -> Option<u16> {
 }
 
 async fn connect(port: u16, trusted: &CertificateDer<'static>) -> Option<TlsStream<TcpStream>> {
-    let mut roots = RootCertStore::empty();
-    roots.add(trusted.clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let config = trusting(trusted).with_no_client_auth();
     let stream = TcpStream::connect(("127.0.0.1", port)).await.ok()?;
     let name = ServerName::try_from("localhost").unwrap();
     let connector = TlsConnector::from(Arc::new(config));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dohle_testkit::certificates::Identity;
-use rustls::{ServerConfig, ServerConnection, StreamOwned};
+use rustls::{ServerConnection, StreamOwned};
 
 use crate::TestNode;
 
@@ -17,15 +17,8 @@ const FORM: &str = "grant_type=client_credentials";
 
 /// Starts a provider of unsigned tokens. Returns its port and its certificate.
 fn start_provider() -> (u16, String) {
-    let Identity { certificate, key } = Identity::self_signed("provider", "localhost");
-    let (chain, key) = (vec![certificate.der().clone()], key.serialize_der());
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let config = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(chain, key.try_into().unwrap());
-    let config = Arc::new(config.unwrap());
+    let identity = Identity::self_signed("provider", "localhost");
+    let config = Arc::new(identity.server_config());
     let parts = [r#"{"alg":"none"}"#, r#"{"sub":"app","exp":4000000000}"#];
     let [header, claims] = parts.map(|part| URL_SAFE_NO_PAD.encode(part));
     let body = format!(r#"{{"access_token":"{header}.{claims}."}}"#);
@@ -43,7 +36,7 @@ fn start_provider() -> (u16, String) {
             let _ = respond(stream.unwrap());
         }
     });
-    (port, certificate.pem())
+    (port, identity.certificate.pem())
 }
 
 #[test]

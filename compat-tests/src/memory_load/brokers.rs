@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::certificates::trusting;
 use dohle_testkit::ports::free_port;
 use dohle_testkit::wait;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, crypto};
 
 use super::Options;
 use super::cgroup::Cgroup;
@@ -33,13 +33,7 @@ impl Brokers {
     pub fn start(options: &Options) -> Result<Self> {
         let identity =
             rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()])?;
-        let mut roots = RootCertStore::empty();
-        roots.add(identity.cert.der().clone())?;
-        let tls =
-            ClientConfig::builder_with_provider(Arc::new(crypto::aws_lc_rs::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
+        let tls = trusting(identity.cert.der()).with_no_client_auth();
         let mut brokers = Self {
             all: Vec::new(),
             cgroups: Vec::new(),

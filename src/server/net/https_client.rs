@@ -211,18 +211,8 @@ mod tests {
     /// The key store on disk differs from the one that the node has loaded, or is unreadable.
     #[test]
     fn a_probe_hears_a_node_whose_key_store_is_bad() {
-        let key = KeyPair::generate().unwrap();
-        let own = CertificateParams::new(vec!["elsewhere".to_owned()]).unwrap();
-        let chain = vec![own.self_signed(&key).unwrap().der().clone()];
-        let key = rustls::pki_types::PrivateKeyDer::try_from(key.serialize_der()).unwrap();
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let server = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(chain, key)
-            .unwrap();
-        let server = Arc::new(server);
+        let identity = dohle_testkit::certificates::Identity::self_signed("node", "elsewhere");
+        let server = Arc::new(identity.server_config());
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();
         let node = std::thread::spawn(move || {

@@ -1,10 +1,24 @@
 //! Keys, certificates and CAs. The keys are ECDSA P-256, which is fast to generate.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd,
 };
+use rustls::client::WantsClientCert;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
+
+/// A TLS client that trusts only `root`.
+pub fn trusting(root: &CertificateDer<'_>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let mut roots = RootCertStore::empty();
+    roots.add(root.clone()).unwrap();
+    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().unwrap();
+    builder.with_root_certificates(roots)
+}
 
 fn params(name: &str, hosts: &[&str]) -> CertificateParams {
     let hosts: Vec<String> = hosts.iter().map(|&host| host.to_owned()).collect();
@@ -25,6 +39,16 @@ impl Identity {
         let key = KeyPair::generate().unwrap();
         let certificate = params(name, &[host]).self_signed(&key).unwrap();
         Self { certificate, key }
+    }
+
+    /// A TLS server that requests no client certificate.
+    pub fn server_config(&self) -> ServerConfig {
+        let chain = vec![self.certificate.der().clone()];
+        let key = self.key.serialize_der().try_into().unwrap();
+        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().unwrap();
+        let builder = builder.with_no_client_auth();
+        builder.with_single_cert(chain, key).unwrap()
     }
 
     /// Writes a PEM key store, and returns its path.

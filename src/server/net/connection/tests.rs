@@ -3,9 +3,9 @@
 mod encrypted;
 mod sharing;
 
-use rcgen::{CertifiedKey, generate_simple_self_signed};
-use rustls::ServerConfig;
-use rustls::pki_types::{PrivateKeyDer, ServerName};
+use dohle_testkit::certificates::Identity;
+use dohle_testkit::kafka::Header;
+use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
@@ -19,17 +19,9 @@ use dohle_metadata_driver::peers::broker_connection::client_tls;
 
 /// Both ends of a TLS connection, with no handshake data left to read.
 async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let CertifiedKey { cert, signing_key } =
-        generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    let ours = client_tls(Some(cert.der().clone())).unwrap();
-    let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
-    let mut theirs = ServerConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_no_client_auth()
-        .with_single_cert(vec![cert.der().clone()], key)
-        .unwrap();
+    let identity = Identity::self_signed("broker", "localhost");
+    let ours = client_tls(Some(identity.certificate.der().clone())).unwrap();
+    let mut theirs = identity.server_config();
     theirs.send_tls13_tickets = 0;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = TcpStream::connect(listener.local_addr().unwrap())
@@ -43,23 +35,10 @@ async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
 }
 
 /// An ApiVersions v0 request.
-fn request_frame(correlation_id: u8) -> [u8; 14] {
-    [
-        0,
-        0,
-        0,
-        10,
-        0,
-        18,
-        0,
-        0,
-        0,
-        0,
-        0,
-        correlation_id,
-        0xff,
-        0xff,
-    ]
+fn request_frame(correlation_id: u8) -> Vec<u8> {
+    let mut header = Header::new(18, 0);
+    header.correlation_id = correlation_id.into();
+    header.frame(&[])
 }
 
 #[tokio::test]
