@@ -515,7 +515,6 @@ fn health(config: &BrokerConfig, in_sync: bool) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Read as _, Write as _};
 
     use super::*;
 
@@ -559,28 +558,13 @@ mod tests {
             ("ready", "503 Service Unavailable", Err(())),
             ("in-sync", "503 Service Unavailable", Err(())),
         ] {
-            let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-            let address = socket.local_addr().unwrap();
-            let node = std::thread::spawn(move || {
-                let (mut stream, _) = socket.accept().unwrap();
-                let mut request = Vec::new();
-                while !request.ends_with(b"\r\n\r\n") {
-                    let mut byte = [0];
-                    stream.read_exact(&mut byte).unwrap();
-                    request.push(byte[0]);
-                }
-                let response = format!("HTTP/1.1 {status}\r\n\r\n{{}}");
-                stream.write_all(response.as_bytes()).unwrap();
-                String::from_utf8(request).unwrap()
-            });
-            let set = [format!("http.listen={address}")];
+            let response = format!("{status}\r\n\r\n{{}}");
+            let (port, requests) = dohle_http_client::testing::serve(None, false, &[&response]);
+            let set = [format!("http.listen=127.0.0.1:{port}")];
             let config = config::load(None, &set).unwrap();
             assert_eq!(health(&config, page == "in-sync").map_err(drop), expected);
-            assert!(
-                node.join()
-                    .unwrap()
-                    .starts_with(&format!("GET /health/{page} HTTP/1.1\r\n"))
-            );
+            let request = requests.recv().unwrap();
+            assert!(request.starts_with(&format!("GET /health/{page} HTTP/1.1\r\n")));
         }
         let config = config::load(None, &["http.listen=127.0.0.1:1".to_owned()]).unwrap();
         assert!(

@@ -201,32 +201,19 @@ pub(crate) fn guid_text(guid: [u8; 16]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead as _, BufReader, Write as _};
-    use std::net::TcpListener;
-
     use dohle_base::config::BrokerConfig;
+    use dohle_http_client::testing::serve;
 
     use super::*;
 
     fn error_for(status: u16, authorization: Option<&str>) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let server = std::thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            for line in BufReader::new(&stream).lines() {
-                if line.unwrap().is_empty() {
-                    break;
-                }
-            }
-            let response = format!("HTTP/1.1 {status} Error\r\nContent-Length: 0\r\n\r\n");
-            stream.write_all(response.as_bytes()).unwrap();
-        });
+        let response = format!("{status} Error\r\nContent-Length: 0\r\n\r\n");
+        let url = format!("http://127.0.0.1:{}", serve(None, false, &[&response]).0);
         let tls = ClientTls::of_node(&BrokerConfig::default());
         let authorization = authorization.map(str::to_owned);
         let client = RegistryClient::new(&url, tls, authorization, Duration::from_secs(60));
         let client = client.with_login_hint("log in");
         let error = client.get::<Vec<String>>("/subjects").unwrap_err();
-        server.join().unwrap();
         error.to_string()
     }
 
