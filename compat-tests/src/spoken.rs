@@ -79,6 +79,10 @@ pub struct Shown {
 
 /// Waits until a node's metadata satisfies `is_so`.
 pub fn shown(address: &str, topic: &str, is_so: impl Fn(&Shown) -> bool) -> Result<Shown> {
+    poll_metadata(address, topic, &is_so)
+}
+
+fn poll_metadata(address: &str, topic: &str, is_so: &dyn Fn(&Shown) -> bool) -> Result<Shown> {
     let request = json!({"topics": [{"name": topic}], "allow_auto_topic_creation": false});
     let node = |id: &Value| u16::try_from(number(id)).ok();
     let mut last = None;
@@ -94,7 +98,7 @@ pub fn shown(address: &str, topic: &str, is_so: impl Fn(&Shown) -> bool) -> Resu
             replicas: each(&first["replica_nodes"]).filter_map(node).collect(),
             in_sync: each(&first["isr_nodes"]).count(),
         });
-        Ok(last.clone().filter(&is_so))
+        Ok(last.clone().filter(is_so))
     });
     found.with_context(|| format!("{topic} at {address}: {last:?}"))
 }

@@ -17,7 +17,7 @@ use crate::http_rights::ask;
 const DEADLINE: Duration = Duration::from_secs(120);
 
 /// Polls a JSON route until `is_expected` accepts the response.
-async fn await_json(broker: &Broker, path: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
+async fn await_json(broker: &Broker, path: &str, is_expected: &dyn Fn(&Value) -> bool) -> Value {
     wait::until_ok(DEADLINE, async || {
         let (status, response) = ask(broker, &format!("GET {path}"), "", "").await;
         let (_, body) = response.split_once("\r\n\r\n").unwrap();
@@ -77,9 +77,9 @@ async fn a_partition_without_a_commit_makes_the_lag_unknown() {
     let is_partial = |group: &Value| {
         group["lag"].is_null() && group["lag_at_least"] == 3 && group["unknown_partitions"] == 1
     };
-    await_json(&broker, "/groups/g", is_partial).await;
-    await_json(&broker, "/groups", |list| is_partial(&list["groups"][0])).await;
-    await_json(&broker, "/traffic", |traffic| {
+    await_json(&broker, "/groups/g", &is_partial).await;
+    await_json(&broker, "/groups", &|list| is_partial(&list["groups"][0])).await;
+    await_json(&broker, "/traffic", &|traffic| {
         is_partial(&traffic["groups"][0])
     })
     .await;
@@ -95,7 +95,7 @@ async fn a_partition_without_a_commit_makes_the_lag_unknown() {
     await_text(&broker, "/metrics", "", metric).await;
 
     commit(&broker, "orders", 1, 10).await;
-    await_json(&broker, "/groups/g", |group| group["lag"] == 13).await;
+    await_json(&broker, "/groups/g", &|group| group["lag"] == 13).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,7 +128,7 @@ async fn any_broker_reports_the_cluster_and_names_a_missing_broker() {
     // The rate covers only the last seconds, so the topic needs new records until it is reported.
     loop {
         write(viewer, "other", 0, 1).await;
-        let traffic = await_json(viewer, "/traffic", |_| true).await;
+        let traffic = await_json(viewer, "/traffic", &|_| true).await;
         if topic_row(&traffic, "other")["records_in"].as_f64() > Some(0.0) {
             break;
         }
@@ -136,26 +136,26 @@ async fn any_broker_reports_the_cluster_and_names_a_missing_broker() {
         tokio::time::sleep(Duration::from_millis(500)).await;
     }
     write(viewer, "solo", 0, 5000).await;
-    await_json(viewer, "/topics?sort=size", |list| {
+    await_json(viewer, "/topics?sort=size", &|list| {
         list["topics"][0]["topic"] == "solo"
     })
     .await;
-    await_json(viewer, "/topics?sort=groups", |list| {
+    await_json(viewer, "/topics?sort=groups", &|list| {
         list["topics"][0]["groups"] == 1
     })
     .await;
-    await_json(viewer, "/topics/solo/activity", |topic| {
+    await_json(viewer, "/topics/solo/activity", &|topic| {
         topic["groups"][0]["lag"] == 5050
     })
     .await;
     for id in 1..=3 {
         let broker = cluster.broker(id).unwrap();
-        await_json(broker, "/groups/g", |group| {
+        await_json(broker, "/groups/g", &|group| {
             group["lag_past"].as_array().unwrap().contains(&json!(5050))
         })
         .await;
     }
-    await_json(viewer, "/traffic/history", |history| {
+    await_json(viewer, "/traffic/history", &|history| {
         let mut points = history["requests"].as_array().unwrap().iter();
         points.any(|point| point["value"].is_number())
     })
@@ -168,7 +168,7 @@ async fn any_broker_reports_the_cluster_and_names_a_missing_broker() {
 
 /// `leader` held the only replica of `solo`, and is down.
 async fn check_without_leader(viewer: &Broker, leader: i32) {
-    let traffic = await_json(viewer, "/traffic", |traffic| {
+    let traffic = await_json(viewer, "/traffic", &|traffic| {
         traffic["missing_brokers"][0]["broker"] == leader
     })
     .await;
@@ -176,11 +176,11 @@ async fn check_without_leader(viewer: &Broker, leader: i32) {
         topic_row(&traffic, "solo").get("size_bytes"),
         Some(&Value::Null)
     );
-    await_json(viewer, "/groups", |list| {
+    await_json(viewer, "/groups", &|list| {
         list["groups"][0]["unknown_partitions"] == 1 && list["groups"][0]["lag"].is_null()
     })
     .await;
-    let group = await_json(viewer, "/groups/g", |group| {
+    let group = await_json(viewer, "/groups/g", &|group| {
         let latest = group["lag_history"].as_array().unwrap().last();
         latest.is_some_and(|point| point["value"].is_null())
     })
@@ -204,14 +204,14 @@ async fn the_group_list_is_incomplete_while_a_coordinator_is_unavailable() {
     let first = cluster.broker(1).unwrap();
     create(first, &["t"]).await;
     commit(first, "t", 0, 0).await;
-    let list = await_json(first, "/groups", |list| {
+    let list = await_json(first, "/groups", &|list| {
         list["complete"] == true && list["groups"][0]["group"] == "g"
     })
     .await;
     let coordinator = i32::try_from(list["groups"][0]["coordinator"].as_i64().unwrap()).unwrap();
 
     cluster.kill(coordinator % 3 + 1).unwrap();
-    await_json(cluster.broker(coordinator).unwrap(), "/groups", |list| {
+    await_json(cluster.broker(coordinator).unwrap(), "/groups", &|list| {
         list["complete"] == false && list["groups"][0]["group"] == "g"
     })
     .await;

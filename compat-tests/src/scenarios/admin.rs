@@ -270,7 +270,7 @@ fn look_after(run: &mut Run<'_>, settings: Value) -> Result<()> {
     let mut group = Group::new(&topic);
     group.open(run.driver, settings)?;
     group.settle(run.driver, 2)?;
-    group.poll_until(run.driver, "the records came", |group| {
+    group.poll_until(run.driver, "the records came", &|group| {
         group.has_reached(2, 4)
     })?;
     group.commit(run.driver, 3)?;

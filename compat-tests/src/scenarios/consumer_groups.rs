@@ -63,7 +63,7 @@ fn in_transactions(run: &mut Run<'_>) -> Result<()> {
     fill(run, &topic, 1, 0, 10)?;
     let mut group = Group::new(&topic);
     let member = group.open(run.driver, json!({"protocol": "consumer"}))?;
-    group.poll_until(run.driver, "the records came", |group| {
+    group.poll_until(run.driver, "the records came", &|group| {
         group.has_reached(1, 9)
     })?;
     let id = paths::unique("id");

@@ -137,7 +137,7 @@ fn restart(_shared: &str) -> Result<()> {
         group.open(run.driver, json!({}))?;
     }
     group.settle(run.driver, 6)?;
-    group.poll_until(run.driver, "every partition reached its end", |group| {
+    group.poll_until(run.driver, "every partition reached its end", &|group| {
         group.has_reached(6, 24)
     })?;
     for (partition, offsets) in group.offsets_from(0) {

@@ -84,7 +84,7 @@ impl Group {
         &mut self,
         driver: &mut Driver,
         what: &str,
-        done: impl Fn(&Self) -> bool,
+        done: &dyn Fn(&Self) -> bool,
     ) -> Result<()> {
         let deadline = Instant::now() + Duration::from_secs(90);
         while !done(self) {
@@ -120,7 +120,7 @@ impl Group {
 
     /// Polls until the partitions are assigned evenly and none has two owners.
     pub fn settle(&mut self, driver: &mut Driver, partitions: usize) -> Result<()> {
-        self.poll_until(driver, "the partitions are shared evenly", |group| {
+        self.poll_until(driver, "the partitions are shared evenly", &|group| {
             let each = partitions / group.members.len();
             let all: BTreeSet<_> = group.owned.values().flatten().collect();
             group.owned.len() == group.members.len()
@@ -240,7 +240,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
 
     // The assignment is stable, so each record is delivered once, in order, to its partition's owner.
     fill(run, &topic, PARTITIONS, 0, 60)?;
-    group.poll_until(run.driver, "360 records came", |group| {
+    group.poll_until(run.driver, "360 records came", &|group| {
         group.delivered.len() >= 360
     })?;
     ensure!(
@@ -269,7 +269,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
         group.open(run.driver, settings.clone())?;
     }
     group.settle(run.driver, 6)?;
-    group.poll_until(run.driver, "every partition reached its end", |group| {
+    group.poll_until(run.driver, "every partition reached its end", &|group| {
         group.has_reached(PARTITIONS, 59)
     })?;
     let repeated: Vec<_> = group
@@ -292,7 +292,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
     // After a commit at the log end, only new records are delivered, exactly once.
     group.commit(run.driver, 60)?;
     fill(run, &topic, PARTITIONS, 60, 10)?;
-    group.poll_until(run.driver, "the new records came", |group| {
+    group.poll_until(run.driver, "the new records came", &|group| {
         group.has_reached(PARTITIONS, 69)
     })?;
     ensure!(
@@ -307,7 +307,7 @@ fn share(run: &mut Run<'_>, settings: &Value) -> Result<()> {
     group.close(run.driver, &leaver)?;
     group.settle(run.driver, 6)?;
     fill(run, &topic, PARTITIONS, 70, 5)?;
-    group.poll_until(run.driver, "the last records came", |group| {
+    group.poll_until(run.driver, "the last records came", &|group| {
         group.has_reached(PARTITIONS, 74)
     })?;
     ensure!(

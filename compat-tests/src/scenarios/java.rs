@@ -233,7 +233,7 @@ pub fn group_offsets(run: &mut Run<'_>) -> Result<()> {
     let mut group = group;
     group.open(run.driver, json!({}))?;
     group.settle(run.driver, 2)?;
-    group.poll_until(run.driver, "the records came", |group| {
+    group.poll_until(run.driver, "the records came", &|group| {
         group.has_reached(2, 9)
     })?;
     let came = group.offsets_from(0);
@@ -286,7 +286,7 @@ fn come_back(run: &mut Run<'_>, settings: &Value) -> Result<()> {
     let returned = group.open(run.driver, known_as(ids[1]))?;
     group.settle(run.driver, 6)?;
     fill(run, &topic, 6, 0, 5)?;
-    group.poll_until(run.driver, "records came to all", |group| {
+    group.poll_until(run.driver, "records came to all", &|group| {
         group.has_reached(6, 4)
     })?;
     let after: Vec<_> = [&members[0], &returned, &members[2]]
@@ -346,7 +346,7 @@ pub fn cooperative_sticky(run: &mut Run<'_>) -> Result<()> {
         );
     }
     fill(run, &topic, 6, 0, 10)?;
-    group.poll_until(run.driver, "records came to all", |group| {
+    group.poll_until(run.driver, "records came to all", &|group| {
         group.has_reached(6, 9)
     })?;
     let came = group.offsets_from(0);

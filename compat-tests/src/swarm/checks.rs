@@ -36,6 +36,15 @@ pub fn eventually<T>(
     kind: &'static str,
     mut attempt: impl FnMut() -> Result<T>,
 ) -> Result<T> {
+    retry(shared, kind, &mut attempt)
+}
+
+/// Compiled once for each result type, not for each caller.
+fn retry<T>(
+    shared: &Shared,
+    kind: &'static str,
+    attempt: &mut dyn FnMut() -> Result<T>,
+) -> Result<T> {
     let mut last = String::new();
     let outcome = wait::until(kind, wait::SOON, || {
         shared.cluster.check()?;

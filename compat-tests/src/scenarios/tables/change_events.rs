@@ -59,7 +59,7 @@ pub fn across_partitions() -> Result<()> {
         at(0, 1, event("int32", "t", 0, "")),
         at(0, 1, wrapped_null),
     ])?;
-    topic.wait_for_status(|status| status["warnings"].to_string().contains("only tombstones"))?;
+    topic.wait_for_status(&|status| status["warnings"].to_string().contains("only tombstones"))?;
     topic.produce(vec![
         at(0, 1, event("int32", "c", 1, "eu")),
         at(0, 2, event("int32", "c", 2, "us")),
@@ -93,7 +93,7 @@ pub fn across_partitions() -> Result<()> {
 fn grow(broker: &Broker, topic: &mut Topic) -> Result<()> {
     let request = json!({"topics": [{"name": topic.name, "count": 2, "assignments": null}], "timeout_ms": 30_000});
     spoken::settled(&broker.address, "CreatePartitions", 3, &request)?;
-    topic.wait_for_status(|status| status["offsets"]["1"] == 0)?;
+    topic.wait_for_status(&|status| status["offsets"]["1"] == 0)?;
     topic.connect(&broker.address, broker.http_address()?)
 }
 
@@ -120,7 +120,7 @@ pub fn chosen_partitions() -> Result<()> {
     topic.produce(all(1, 2))?;
     expect(&topic, &[[(1, "eu"); 16], [(2, "eu"); 16]].concat())?;
     topic
-        .wait_for_status(|status| {
+        .wait_for_status(&|status| {
             status["differences"]
                 .to_string()
                 .contains("iceberg.key.scope")
@@ -140,7 +140,7 @@ pub fn transformed() -> Result<()> {
     let value = json!({"region": PLACEHOLDER}).to_string();
     plain.produce(vec![record("a", Some(Blob(value.into_bytes())))])?;
     plain
-        .wait_for_status(|status| status["differences"].to_string().contains("placeholder"))
+        .wait_for_status(&|status| status["differences"].to_string().contains("placeholder"))
         .map(drop)
 }
 

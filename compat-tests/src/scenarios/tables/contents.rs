@@ -56,7 +56,7 @@ pub fn backfill() -> Result<()> {
     topic.check()?;
     // Markers and aborted records are neither lag nor gaps.
     topic
-        .wait_for_status(|status| {
+        .wait_for_status(&|status| {
             status["rows"] == 60 && status["lag"] == 0 && status["missing_offsets"] == 0
         })
         .map(drop)
@@ -94,7 +94,7 @@ pub fn failover() -> Result<()> {
     };
     // A paused committer resumes its round after its successor has committed.
     for (index, is_paused) in [(0, false), (1, true), (1, false)] {
-        let status = topics[index].wait_for_status(|status| status["state"] == "running")?;
+        let status = topics[index].wait_for_status(&|status| status["state"] == "running")?;
         let committer = u16::try_from(number(&status["committer"]))?;
         let survivor = committer % 3 + 1;
         write(&mut topics)?;
@@ -210,8 +210,9 @@ pub fn dead_letters() -> Result<()> {
         }
     }
     topic.check()?;
-    topic
-        .wait_for_status(|status| status["dead_letters"] == expected.len() && status["lag"] == 0)?;
+    topic.wait_for_status(&|status| {
+        status["dead_letters"] == expected.len() && status["lag"] == 0
+    })?;
     eventually("each bad record has one dead letter", || {
         let rows = topic.catalog.load("orders_dlq")?.rows()?;
         ensure!(rows.iter().map(|row| &row.record).eq(&expected), "{rows:?}");
@@ -283,10 +284,10 @@ pub fn first_records() -> Result<()> {
     );
     let mut topic = Topic::on(&broker, "changes", &[ENABLE])?;
     topic.produce(vec![record("a", None)])?;
-    topic.wait_for_status(|status| status["warnings"].to_string().contains("only tombstones"))?;
+    topic.wait_for_status(&|status| status["warnings"].to_string().contains("only tombstones"))?;
     let event = r#"{"op":"c","source":{"connector":"postgresql"},"after":{"id":1}}"#;
     topic.produce(vec![record("a", Some(event.into()))])?;
     topic
-        .wait_for_status(|status| status["mode"] == "upsert" && status["rows"] == 1)
+        .wait_for_status(&|status| status["mode"] == "upsert" && status["rows"] == 1)
         .map(drop)
 }

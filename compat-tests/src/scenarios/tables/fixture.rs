@@ -288,7 +288,7 @@ impl Topic {
         })
     }
 
-    pub fn wait_for_status(&self, is_expected: impl Fn(&Value) -> bool) -> Result<Value> {
+    pub fn wait_for_status(&self, is_expected: &dyn Fn(&Value) -> bool) -> Result<Value> {
         eventually("the table has the expected status", || {
             let status = self.catalog.status(self.name)?;
             ensure!(is_expected(&status), "{status}");
@@ -298,7 +298,7 @@ impl Topic {
 
     /// Waits for the error about a table that belongs to another topic or cluster.
     pub fn wait_for_ownership_error(&self) -> Result<()> {
-        self.wait_for_status(|status| {
+        self.wait_for_status(&|status| {
             status["error"]
                 .to_string()
                 .contains("dohle tables take-over")

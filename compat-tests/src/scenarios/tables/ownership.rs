@@ -104,7 +104,7 @@ pub fn restored_cluster() -> Result<()> {
     topic.wait_for_ownership_error()?;
     copy.command(&["tables", "take-over", "events", "--yes"])?;
     topic.check_unordered()?;
-    topic.wait_for_status(|status| status["gaps"][0]["cause"] == "truncated")?;
+    topic.wait_for_status(&|status| status["gaps"][0]["cause"] == "truncated")?;
     copy.end(Signal::TERM)?;
 
     // The original has lower leader epochs, and reaches the copy's end offset. Disabling the table discards its published offsets.

@@ -62,7 +62,7 @@ pub fn waits() -> Result<()> {
     let taken = ("iceberg.table.name", "taken");
     let mut held = Topic::on(&broker, "held", &[ENABLE, EXPIRE, taken])?;
     held.write(0..10)?;
-    held.wait_for_status(|status| status["error"].to_string().contains("still writes"))?;
+    held.wait_for_status(&|status| status["error"].to_string().contains("still writes"))?;
     let mut limited = Topic::on(
         &broker,
         "limited",
@@ -95,7 +95,7 @@ pub fn removed_while_disabled() -> Result<()> {
     topic.set(&[KEEP, ENABLE])?;
     topic.write(25..30)?;
     topic.check()?;
-    let status = topic.wait_for_status(|status| status["missing_offsets"] == 15)?;
+    let status = topic.wait_for_status(&|status| status["missing_offsets"] == 15)?;
     let gap = &status["gaps"][0];
     ensure!(
         gap["from"] == 10 && gap["to"] == 25 && gap["cause"] == "deleted",

@@ -78,6 +78,15 @@ pub fn wait_for<T: PartialEq + Debug>(
     expected: T,
     mut actual: impl FnMut() -> Result<T>,
 ) -> Result<()> {
+    poll_equal(what, expected, &mut actual)
+}
+
+/// Compiled once for each result type, not for each caller.
+fn poll_equal<T: PartialEq + Debug>(
+    what: &str,
+    expected: T,
+    actual: &mut dyn FnMut() -> Result<T>,
+) -> Result<()> {
     let mut last = None;
     let outcome = wait::until(what, wait::SOON, || {
         Ok((*last.insert(actual()?) == expected).then_some(()))
