@@ -204,7 +204,7 @@ pub fn scenario(address: &str) -> Result<()> {
     let members = (0..3)
         .map(|_| member(address, &group, &topic))
         .collect::<Result<Vec<_>>>()?;
-    wait::until("three members share six partitions", wait::SOON, || {
+    wait::soon("three members share six partitions", || {
         let mut all = BTreeSet::new();
         let mut even = true;
         for consumer in &members {
@@ -218,7 +218,7 @@ pub fn scenario(address: &str) -> Result<()> {
             even &= owned.len() == 2;
             all.extend(owned);
         }
-        Ok((even && all.len() == PARTITIONS).then_some(()))
+        Ok(even && all.len() == PARTITIONS)
     })?;
     let shared = Arc::new(Shared {
         partitions: Default::default(),

@@ -253,9 +253,9 @@ impl Nodes for Cluster {
         let pid = self.pid(node)?;
         kill_process(pid, signal)?;
         // Wait until the process has stopped. On a busy machine, its threads keep running until one of them has handled the signal.
-        wait::until("the node stands still", wait::SOON, || {
+        wait::soon("the node stands still", || {
             let stat = || fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()));
-            Ok((signal != Signal::STOP || stat()?.contains(") T ")).then_some(()))
+            Ok(signal != Signal::STOP || stat()?.contains(") T "))
         })
     }
 

@@ -398,11 +398,11 @@ pub fn listed() -> Vec<Test> {
 
 /// Waits until this client sees `count` partitions in a new topic.
 pub fn wait_for_partitions(run: &mut Run<'_>, topic: &str, count: usize) -> Result<()> {
-    wait::until("the topic has its partitions", wait::SOON, || {
+    wait::soon("the topic has its partitions", || {
         let seen: usize =
             run.driver
                 .get("describe_topic", json!({"topic": topic}), "partitions")?;
-        Ok((seen == count).then_some(()))
+        Ok(seen == count)
     })
     .with_context(|| format!("{topic}: {count} partitions"))
 }

@@ -34,9 +34,9 @@ pub fn topics(run: &mut Run<'_>) -> Result<()> {
     ensure!(fewer.is_err(), "a topic of five partitions was given two");
 
     run.driver.call("delete_topic", json!({"topic": topic}))?;
-    wait::until("the topic is gone", wait::SOON, || {
+    wait::soon("the topic is gone", || {
         let listed: Vec<String> = run.driver.get("list_topics", json!({}), "topics")?;
-        Ok((!listed.contains(&topic)).then_some(()))
+        Ok(!listed.contains(&topic))
     })?;
     let invalid = json!({"topic": "not a topic name!", "partitions": 1});
     ensure!(
@@ -65,9 +65,9 @@ fn values(run: &mut Run<'_>, topic: &str) -> Result<BTreeMap<String, Option<Stri
 
 fn wait_for_config(run: &mut Run<'_>, topic: &str, name: &str, wanted: &str) -> Result<()> {
     let mut last = None;
-    wait::until("the config has its value", wait::SOON, || {
+    wait::soon("the config has its value", || {
         last = values(run, topic)?.remove(name).flatten();
-        Ok((last.as_deref() == Some(wanted)).then_some(()))
+        Ok(last.as_deref() == Some(wanted))
     })
     .with_context(|| format!("{name} should be {wanted}, is {last:?}"))
 }
@@ -303,9 +303,9 @@ fn look_after(run: &mut Run<'_>, settings: Value) -> Result<()> {
     ensure!(early.is_err(), "a group with a member was deleted");
 
     group.close_all(run.driver)?;
-    wait::until("the group is empty", wait::SOON, || {
+    wait::soon("the group is empty", || {
         let described = describe(run, &group.name)?;
-        Ok((described.state == "Empty" && described.members.is_empty()).then_some(()))
+        Ok(described.state == "Empty" && described.members.is_empty())
     })?;
     let committed = group.committed(run.driver)?;
     ensure!(

@@ -201,9 +201,9 @@ fn overfill(broker: &Broker, disk: &Path) -> Result<()> {
                 .take(12)
                 .map(|partition| (*partition, 250_000)),
         )?;
-        wait::until("the disk is relieved", wait::SOON, || {
+        wait::soon("the disk is relieved", || {
             let space = rustix::fs::statvfs(disk)?;
-            Ok((space.f_bavail > space.f_blocks / 2).then_some(()))
+            Ok(space.f_bavail > space.f_blocks / 2)
         })?;
     }
     ensure!(

@@ -133,7 +133,7 @@ fn any_node(_shared: &str) -> Result<()> {
     }
     consumer.assign(&all)?;
     let mut came = BTreeSet::new();
-    wait::until("every record came", wait::SOON, || {
+    wait::soon("every record came", || {
         if let Some(message) = consumer.poll(Duration::from_millis(100)) {
             let message = message?;
             let payload =
@@ -144,7 +144,7 @@ fn any_node(_shared: &str) -> Result<()> {
             );
             came.insert(message.partition());
         }
-        Ok((came.len() == 9).then_some(()))
+        Ok(came.len() == 9)
     })
 }
 
@@ -158,9 +158,9 @@ fn fenced(_shared: &str) -> Result<()> {
     let gone = i32::from(follower);
     let others: Vec<u16> = (1..=3).filter(|node| *node != follower).collect();
     for node in &others {
-        wait::until("the dead broker is not listed", wait::SOON, || {
+        wait::soon("the dead broker is not listed", || {
             let (leaders, brokers) = seen_by(&cluster.address(*node), "owned")?;
-            Ok((!brokers.contains(&gone) && !leaders.contains(&gone)).then_some(()))
+            Ok(!brokers.contains(&gone) && !leaders.contains(&gone))
         })?;
     }
     // New topics are placed on live brokers.
@@ -172,12 +172,9 @@ fn fenced(_shared: &str) -> Result<()> {
     );
     cluster.restart(follower)?;
     cluster.wait_until_whole()?;
-    wait::until("its partitions are led again", wait::SOON, || {
+    wait::soon("its partitions are led again", || {
         let (leaders, brokers) = seen_by(&cluster.address(follower), "owned")?;
-        Ok(
-            (brokers.len() == 3 && leaders.iter().filter(|l| **l == gone).count() == 3)
-                .then_some(()),
-        )
+        Ok(brokers.len() == 3 && leaders.iter().filter(|l| **l == gone).count() == 3)
     })
 }
 
@@ -216,10 +213,10 @@ fn without_a_quorum(_shared: &str) -> Result<()> {
     let took = started.elapsed();
     ensure!(took < Duration::from_secs(7), "three changes took {took:?}");
     cluster.restart(2)?;
-    wait::until("changes are made again", wait::SOON, || {
+    wait::soon("changes are made again", || {
         let error = requests::init_producer_id(&cluster.address(1), wait::SOON)?;
         let errors = requests::look_up(&cluster.address(1), &["missing"], wait::SOON)?;
-        Ok((error == 0 && errors["missing"] == 0).then_some(()))
+        Ok(error == 0 && errors["missing"] == 0)
     })
 }
 
@@ -248,7 +245,7 @@ fn quorum(_shared: &str) -> Result<()> {
     // The tool asks any node, and that node may not have applied the last change yet.
     let wait_for_roles = |followers: usize, observers: usize| {
         let mut replication = String::new();
-        let outcome = wait::until("the tool shows the roles", wait::SOON, || {
+        let outcome = wait::soon("the tool shows the roles", || {
             replication = describe("--replication")?;
             let count = |role: &str| {
                 replication
@@ -257,7 +254,7 @@ fn quorum(_shared: &str) -> Result<()> {
                     .count()
             };
             let counts = ["Leader", "Follower", "Observer"].map(count);
-            Ok((counts == [1, followers, observers]).then_some(()))
+            Ok(counts == [1, followers, observers])
         });
         outcome.context(replication)
     };

@@ -52,8 +52,8 @@ fn shares(address: &str) -> Result<()> {
         both.try_for_each(|words| asker.types(&words).map(drop))
     };
     let has_read = |count: usize| {
-        wait::until("ours has read its share", wait::SOON, || {
-            Ok((fs::read_to_string(&out)?.lines().count() == count).then_some(()))
+        wait::soon("ours has read its share", || {
+            Ok(fs::read_to_string(&out)?.lines().count() == count)
         })
     };
     let mut ours = start()?;
@@ -67,9 +67,9 @@ fn shares(address: &str) -> Result<()> {
     let other: BaseConsumer = config.set("heartbeat.interval.ms", "200").create()?;
     other.subscribe(&[&name])?;
     let other_has = |count: usize| {
-        wait::until("the other one has its share", wait::SOON, || {
+        wait::soon("the other one has its share", || {
             other.poll(Duration::from_millis(50));
-            Ok((other.assignment()?.count() == count).then_some(()))
+            Ok(other.assignment()?.count() == count)
         })
     };
     other_has(1)?;
@@ -86,9 +86,9 @@ fn shares(address: &str) -> Result<()> {
     let _again = start()?;
     other_has(1)?;
     write("last")?;
-    wait::until("ours has read on", wait::SOON, || {
+    wait::soon("ours has read on", || {
         let read = fs::read_to_string(&out)?;
         ensure!(!read.contains("alone"), "{read}");
-        Ok(read.contains("last").then_some(()))
+        Ok(read.contains("last"))
     })
 }

@@ -50,8 +50,8 @@ fn at_its_port(_shared: &str) -> Result<()> {
             "allow.everyone.if.no.acl.found=true",
         ])?);
     }
-    wait::until("both answer", wait::SOON, || {
-        Ok(ports.iter().all(|port| responds(port)).then_some(()))
+    wait::soon("both answer", || {
+        Ok(ports.iter().all(|port| responds(port)))
     })?;
     let theirs = |tool, port: &str, args: &str| {
         let args = ["--bootstrap-controller", port]
@@ -101,10 +101,10 @@ fn at_its_port(_shared: &str) -> Result<()> {
             1 => theirs(tools::CONFIGS, port, &change)?,
             _ => ours("kafka-configs", port, &change)?,
         };
-        wait::until("the node has its option", wait::SOON, || {
+        wait::soon("the node has its option", || {
             let shown = ours("kafka-configs", port, &format!("{own} --describe"))?;
             let option = format!("max.connections=50{node}");
-            Ok(shown.contains(&option).then_some(()))
+            Ok(shown.contains(&option))
         })?;
     }
     let refused = ours("kafka-configs", one, "--entity-type topics --describe").err();

@@ -85,9 +85,7 @@ pub fn files(folder: &Path, part: &str) -> Vec<PathBuf> {
 pub fn stop(cluster: &Cluster, node: u16, signal: Signal) -> Result<()> {
     let process = PathBuf::from(format!("/proc/{}", cluster.pid(node)?.as_raw_nonzero()));
     cluster.signal(node, signal)?;
-    wait::until("the node exits", wait::SOON, || {
-        Ok((!process.exists()).then_some(()))
-    })
+    wait::soon("the node exits", || Ok(!process.exists()))
 }
 
 /// The result of a command.

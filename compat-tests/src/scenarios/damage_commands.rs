@@ -92,12 +92,11 @@ fn check_records(cluster: &Cluster, topic: &str, expected: &[String]) -> Result<
 }
 
 fn wait_until_repaired(segment: &Path, text: &str) -> Result<()> {
-    wait::until("the segment is repaired", wait::SOON, || {
+    wait::soon("the segment is repaired", || {
         let bytes = fs::read(segment).unwrap_or_default();
         Ok(bytes
             .windows(text.len())
-            .any(|found| found == text.as_bytes())
-            .then_some(()))
+            .any(|found| found == text.as_bytes()))
     })
 }
 
@@ -281,12 +280,9 @@ fn skip() -> Result<()> {
         &["all remaining replicas are damaged", "broker 3"],
     )?;
     cluster.restart(3)?;
-    wait::until("no replica has a copy", wait::SOON, || {
+    wait::soon("no replica has a copy", || {
         let metrics = cluster.http_get(1, "/metrics")?;
-        Ok(
-            (metric(&metrics, "dohle_log_damaged_replicas{status=\"no_copy\"}")? == 1.0)
-                .then_some(()),
-        )
+        Ok(metric(&metrics, "dohle_log_damaged_replicas{status=\"no_copy\"}")? == 1.0)
     })?;
     for about in ["explain", "explain t-0", "explain broker 1"] {
         let explained = dohle(
@@ -311,10 +307,8 @@ fn skip() -> Result<()> {
     )?;
     values.remove(25);
     // Either replica may be the leader by now.
-    wait::until("the other replica copies the skip", wait::SOON, || {
-        Ok(log_command(&cluster, 3, "verify --topic t")?
-            .is_success
-            .then_some(()))
+    wait::soon("the other replica copies the skip", || {
+        Ok(log_command(&cluster, 3, "verify --topic t")?.is_success)
     })?;
     check_records(&cluster, "t", &values)?;
     skip_a_commit(&cluster)
@@ -356,14 +350,14 @@ fn skip_a_commit(cluster: &Cluster) -> Result<()> {
         true,
         &["skipped offsets"],
     )?;
-    wait::until("the coordinator loads its partition", wait::SOON, || {
+    wait::soon("the coordinator loads its partition", || {
         let response = spoken::ask(
             &coordinator()?,
             "OffsetFetch",
             7,
             &spoken::offset_fetch("kept", "t"),
         )?;
-        Ok((spoken::committed_in(&response) == 7).then_some(()))
+        Ok(spoken::committed_in(&response) == 7)
     })
 }
 

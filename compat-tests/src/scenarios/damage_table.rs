@@ -221,15 +221,11 @@ fn round(cluster: &Cluster, cells: &mut [Cell], signal: Signal) -> Result<()> {
     make_victim_lead(cluster, cells)?;
     consume(cluster, cells, "from the damaged node")?;
     look_up_offsets(cluster, cells, first_timestamp)?;
-    wait::until(
-        "the scrubber completes a pass, and all repairs end",
-        wait::SOON,
-        || {
-            let metrics = cluster.http_get(VICTIM, "/metrics")?;
-            let has_passed = metric(&metrics, "dohle_log_scrub_last_pass_time_seconds")? > 0.0;
-            Ok((has_passed && cluster.http_get(VICTIM, "/health/in-sync").is_ok()).then_some(()))
-        },
-    )?;
+    wait::soon("the scrubber completes a pass, and all repairs end", || {
+        let metrics = cluster.http_get(VICTIM, "/metrics")?;
+        let has_passed = metric(&metrics, "dohle_log_scrub_last_pass_time_seconds")? > 0.0;
+        Ok(has_passed && cluster.http_get(VICTIM, "/health/in-sync").is_ok())
+    })?;
     let Outcome {
         is_success: is_clean,
         text: found,
@@ -314,8 +310,8 @@ fn fill(cluster: &Cluster, cells: &[Cell]) -> Result<i64> {
     let end = offset_of(TRANSACTIONS * RECORDS_PER_TRANSACTION);
     for cell in cells {
         let leader = cluster.address(replicas(cell.leads)[0]);
-        wait::until("the last marker is replicated", wait::SOON, || {
-            Ok((spoken::stable(&leader, &cell.topic)? == end).then_some(()))
+        wait::soon("the last marker is replicated", || {
+            Ok(spoken::stable(&leader, &cell.topic)? == end)
         })?;
     }
     Ok(first_timestamp)
@@ -386,12 +382,12 @@ fn wait_for(cluster: &Cluster, cells: &mut [Cell], what: &str, is_ready: impl Fn
         .collect();
     let request = json!({"topics": topics, "allow_auto_topic_creation": false});
     let mut ready = Vec::new();
-    let _ = wait::until(what, wait::SOON, || {
+    let _ = wait::soon(what, || {
         let response =
             spoken::ask(&cluster.address(VICTIM), "Metadata", 12, &request).unwrap_or_default();
         let topics = each(&response["topics"]).filter(|topic| is_ready(&topic["partitions"][0]));
         ready = topics.map(|topic| topic["name"].clone()).collect();
-        Ok((ready.len() == cells.len()).then_some(()))
+        Ok(ready.len() == cells.len())
     });
     for cell in cells
         .iter_mut()

@@ -590,13 +590,13 @@ fn port_zero(_shared: &str) -> Result<()> {
         .stderr(Stdio::null())
         .spawn()
         .map(Process)?;
-    wait::until("the real port is printed and answers", wait::SOON, || {
+    wait::soon("the real port is printed and answers", || {
         ensure!(child.try_wait()?.is_none(), "dohle ended");
         let text = fs::read_to_string(&out)?;
         let addresses = text
             .split(|c: char| c.is_whitespace() || "/(),".contains(c))
             .filter(|word| word.starts_with("127.0.0.1:"));
         let mut real = addresses.filter(|address| !address.ends_with(":0"));
-        Ok(real.any(responds).then_some(()))
+        Ok(real.any(responds))
     })
 }

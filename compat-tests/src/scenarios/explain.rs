@@ -80,7 +80,7 @@ impl Asker {
         cause: &str,
     ) -> Result<()> {
         let mut told = String::new();
-        let heard = wait::until(cause, wait::SOON, || {
+        let heard = wait::soon(cause, || {
             make()?;
             let asked = self.types(&format!("explain {words}"));
             told = asked.unwrap_or_else(|error| error.to_string());
@@ -92,7 +92,7 @@ impl Asker {
             if !is_told {
                 thread::sleep(Duration::from_millis(250));
             }
-            Ok(is_told.then_some(()))
+            Ok(is_told)
         });
         heard.with_context(|| format!("explain {words}: {told}"))
     }
@@ -126,9 +126,9 @@ fn causes() -> Result<()> {
     over_http("/partition/logs", "logs has a leader")?;
     asker.types("topics create alone --partitions 1 --replicas 1")?;
     asker.types("reassign move alone --to 3")?;
-    wait::until("the topic has moved", wait::SOON, || {
+    wait::soon("the topic has moved", || {
         let described = asker.types("topics describe alone --json")?;
-        Ok(described.contains("\"replicas\":[3]").then_some(()))
+        Ok(described.contains("\"replicas\":[3]"))
     })?;
     cluster.tell(&["kill", "3"])?;
     let leaderless = "alone-0 has no leader: only broker 3 has all of its records";
@@ -217,9 +217,9 @@ fn slow_replica(cluster: &Cluster, asker: &Asker) -> Result<()> {
 fn copying(asker: &Asker) -> Result<()> {
     asker.types("topics create large --partitions 1 --replicas 1")?;
     asker.types("reassign move large --to 1")?;
-    wait::until("the topic has moved", wait::SOON, || {
+    wait::soon("the topic has moved", || {
         let described = asker.types("topics describe large --json")?;
-        Ok(described.contains("\"replicas\":[1]").then_some(()))
+        Ok(described.contains("\"replicas\":[1]"))
     })?;
     asker.types("configs set broker/2 follower.replication.throttled.rate=1000")?;
     asker.types("configs set topic/large follower.replication.throttled.replicas=*")?;

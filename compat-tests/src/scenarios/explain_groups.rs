@@ -90,9 +90,9 @@ impl<'a> Group<'a> {
 
     fn assigned(&self, client: &str) -> Result<BaseConsumer> {
         let member = self.member(client)?;
-        wait::until("it has partitions", wait::SOON, || {
+        wait::soon("it has partitions", || {
             member.poll(STEP);
-            Ok((member.assignment()?.count() > 0).then_some(()))
+            Ok(member.assignment()?.count() > 0)
         })?;
         Ok(member)
     }

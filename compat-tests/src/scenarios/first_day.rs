@@ -75,11 +75,9 @@ fn wrong_address(_shared: &str) -> Result<()> {
     let voters = format!("ensemble.voters=1@{ensemble}");
     let mut broker = Broker::start(&[&voters, "ensemble.secret=only servers know this"])?;
     ensure!(!responds(&ensemble), "the ensemble's port serves clients");
-    wait::until("the log explains it", wait::SOON, || {
+    wait::soon("the log explains it", || {
         let log = fs::read_to_string(broker.log())?;
-        Ok(log
-            .contains("the peer looks like a Kafka client")
-            .then_some(()))
+        Ok(log.contains("the peer looks like a Kafka client"))
     })?;
     broker.end(Signal::TERM)?;
     let Err(told) = broker.command(&["status"]) else {

@@ -52,10 +52,10 @@ fn only_controller_emptied(_shared: &str) -> Result<()> {
     fs::rename(&disk, &shelf)?;
     cluster.restart(3)?;
     for node in [1, 2] {
-        let refused = wait::until("it says why it stays away", wait::SOON, || {
+        let refused = wait::soon("it says why it stays away", || {
             let log = cluster.log_tail(node);
             ensure!(!log.contains("violated the ensemble protocol"), "{log}");
-            Ok(log.contains("bootstrapped on empty disks").then_some(()))
+            Ok(log.contains("bootstrapped on empty disks"))
         });
         refused.with_context(|| cluster.state())?;
     }
@@ -90,9 +90,9 @@ fn voters(shown: &Value) -> BTreeSet<i64> {
 }
 
 fn all_vote(shown: impl Fn() -> Result<Value>) -> Result<()> {
-    wait::until("all three vote", wait::SOON, || {
+    wait::soon("all three vote", || {
         let voting = shown().map(|shown| voters(&shown)).unwrap_or_default();
-        Ok((voting == BTreeSet::from([1, 2, 3])).then_some(()))
+        Ok(voting == BTreeSet::from([1, 2, 3]))
     })
 }
 
@@ -108,9 +108,9 @@ fn replaced(_shared: &str) -> Result<()> {
     all_vote(|| cluster.ensemble(cluster.leader()?))?;
     // The quorum now depends on the replaced node's vote.
     cluster.kill(1 + replaced % 3)?;
-    wait::until("the other two agree", wait::SOON, || {
+    wait::soon("the other two agree", || {
         let error = requests::create_topic(&cluster.address(replaced), "after", wait::SOON)?;
-        Ok((error == 0).then_some(()))
+        Ok(error == 0)
     })?;
     let topics = requests::topics(&cluster.address(replaced), wait::SOON)?;
     ensure!(topics.contains("before"), "{topics:?}");
@@ -130,9 +130,9 @@ fn two_emptied(_shared: &str) -> Result<()> {
         spawn(&cluster, node)?;
     }
     for node in [2, 3] {
-        wait::until("it knows the cluster", wait::SOON, || {
+        wait::soon("it knows the cluster", || {
             let shown = cluster.ensemble(node).unwrap_or_default();
-            Ok((shown["cluster_id"] == id && shown["waiting"].is_object()).then_some(()))
+            Ok(shown["cluster_id"] == id && shown["waiting"].is_object())
         })?;
     }
     // Longer than an election takes.
@@ -194,9 +194,9 @@ fn grown(_shared: &str) -> Result<()> {
     first.launch()?;
     all_vote(|| Ok(serde_json::from_str(&first.http_get("/ensemble")?)?))?;
     first.end(Signal::KILL)?;
-    wait::until("the new ones go on", wait::SOON, || {
+    wait::soon("the new ones go on", || {
         let error = requests::create_topic(&second.address, "after", wait::SOON)?;
-        Ok((error == 0).then_some(()))
+        Ok(error == 0)
     })?;
     let topics = requests::topics(&third.address, wait::SOON)?;
     ensure!(topics.contains("before"), "{topics:?}");

@@ -179,22 +179,19 @@ pub fn broker_configs(run: &mut Run<'_>) -> Result<()> {
         )
     };
     alter(run, json!([option, "set", "12345"]))?;
-    wait::until("the broker has its own value", wait::SOON, || {
+    wait::soon("the broker has its own value", || {
         let described = run
             .driver
             .call("describe_configs", json!({"type": "broker", "name": node}))?;
         let entry = &described["configs"][option];
-        Ok(
-            (entry["value"] == json!("12345") && entry["source"] == json!("DYNAMIC_BROKER_CONFIG"))
-                .then_some(()),
-        )
+        Ok(entry["value"] == json!("12345") && entry["source"] == json!("DYNAMIC_BROKER_CONFIG"))
     })?;
     alter(run, json!([option, "delete"]))?;
-    wait::until("the default is back", wait::SOON, || {
+    wait::soon("the default is back", || {
         let described = run
             .driver
             .call("describe_configs", json!({"type": "broker", "name": node}))?;
-        Ok((described["configs"][option]["value"] == json!(default)).then_some(()))
+        Ok(described["configs"][option]["value"] == json!(default))
     })?;
     ensure!(
         alter(run, json!(["node.id", "set", "77"])).is_err(),

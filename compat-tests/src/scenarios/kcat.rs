@@ -194,8 +194,8 @@ fn three_members(address: &str) -> Result<()> {
         let members = (0..3)
             .map(|_| Member::open(address, &group, &topic))
             .collect::<Result<Vec<_>>>()?;
-        wait::until("three members share six partitions", wait::SOON, || {
-            Ok(settled(&members).then_some(()))
+        wait::soon("three members share six partitions", || {
+            Ok(settled(&members))
         })?;
         for partition in 0..6 {
             let lines: String = (0..20)
@@ -215,12 +215,12 @@ fn three_members(address: &str) -> Result<()> {
                 lines.as_bytes(),
             )?;
         }
-        wait::until("120 records came", wait::SOON, || {
+        wait::soon("120 records came", || {
             let came: usize = members
                 .iter()
                 .map(|member| member.seen().records.len())
                 .sum();
-            Ok((came >= 120).then_some(()))
+            Ok(came >= 120)
         })?;
         let mut offsets: BTreeMap<i32, Vec<i64>> = BTreeMap::new();
         for member in &members {

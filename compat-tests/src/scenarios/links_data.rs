@@ -56,8 +56,8 @@ fn migrate(old: &Broker, new: &Broker) -> Result<()> {
 }
 
 fn reaches(address: &str, topic: &str, end: i64) -> Result<()> {
-    wait::until("the records are copied", wait::SOON, || {
-        Ok((spoken::end(address, topic)? >= end).then_some(()))
+    wait::soon("the records are copied", || {
+        Ok(spoken::end(address, topic)? >= end)
     })
 }
 
@@ -175,13 +175,13 @@ fn commit_wide(address: &str, letter: &str) -> Result<()> {
 /// Waits until every partition has the commit from `commit_wide`, without its leader epoch.
 fn has_wide(address: &str, letter: &str) -> Result<()> {
     let request = json!({"group_id": "g", "topics": null});
-    wait::until("the commits are copied", wait::SOON, || {
+    wait::soon("the commits are copied", || {
         let response = ask(address, "OffsetFetch", 7, &request)?;
         let copied = each(&response["topics"][0]["partitions"]).filter(|partition| {
             let epoch = partition["committed_leader_epoch"].as_i64();
             partition["metadata"] == letter.repeat(4000) && epoch != Some(1000)
         });
-        Ok((copied.count() == PARTITIONS).then_some(()))
+        Ok(copied.count() == PARTITIONS)
     })
 }
 

@@ -34,8 +34,8 @@ const OPTIONS: [&str; 2] = [
 ];
 
 fn reaches(address: &str, end: i64) -> Result<()> {
-    wait::until("the records are copied", wait::SOON, || {
-        Ok((spoken::end(address, "t")? >= end).then_some(()))
+    wait::soon("the records are copied", || {
+        Ok(spoken::end(address, "t")? >= end)
     })
 }
 
@@ -53,9 +53,9 @@ fn has(broker: &Broker, text: &str) -> Result<bool> {
 }
 
 fn compact_away(broker: &Broker, text: &str) -> Result<()> {
-    wait::until("the record is compacted", wait::SOON, || {
+    wait::soon("the record is compacted", || {
         put(broker, "filler", Some("v"))?;
-        Ok((!has(broker, text)?).then_some(()))
+        Ok(!has(broker, text)?)
     })
 }
 
@@ -90,8 +90,8 @@ fn tombstones(_shared: &str) -> Result<()> {
     // A new copy is promoted although the source compacts it too, because no key is deleted.
     new.client_command(&["topics", "delete", "t"])?;
     put(&old, "filler", Some("copied"))?;
-    wait::until("the topic is copied again", wait::SOON, || {
-        Ok(has(&new, "copied").unwrap_or(false).then_some(()))
+    wait::soon("the topic is copied again", || {
+        Ok(has(&new, "copied").unwrap_or(false))
     })?;
     new.end(Signal::TERM)?;
     put(&old, "filler", Some("skipped"))?;
@@ -138,10 +138,8 @@ fn unclean_election(_shared: &str) -> Result<()> {
         finished.is_err(),
         "three records were skipped: {finished:?}"
     );
-    wait::until("the status has the cause", wait::SOON, || {
+    wait::soon("the status has the cause", || {
         let status = link_at(&ours, 2, &["status"])?;
-        Ok(status
-            .contains("lost records before offset 3")
-            .then_some(()))
+        Ok(status.contains("lost records before offset 3"))
     })
 }

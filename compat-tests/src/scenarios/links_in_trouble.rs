@@ -125,9 +125,9 @@ fn foreign_record() -> Result<()> {
     typed(&new, "produce a 6 7")?;
     typed(&new, "produce b 0")?;
     link(&new, "reverse old")?;
-    wait::until("one is named, and the other goes on", wait::SOON, || {
+    wait::soon("one is named, and the other goes on", || {
         let is_named = link(&new, "status")?.contains("cannot copy a-0 back");
-        Ok((is_named && values(&old, "b")? == "0").then_some(()))
+        Ok(is_named && values(&old, "b")? == "0")
     })?;
     ensure!(values(&old, "a")? == "0 1 2 3 4 5 stray");
     refused(&new, "delete old", "still has an active reverse link")
@@ -169,15 +169,15 @@ fn log_bounds() -> Result<()> {
 
 pub(super) fn shows(broker: &Broker, what: &str) -> Result<()> {
     let mut last = String::new();
-    let shown = wait::until(what, wait::SOON, || {
+    let shown = wait::soon(what, || {
         last = link(broker, "status")?;
-        Ok(last.contains(what).then_some(()))
+        Ok(last.contains(what))
     });
     shown.map_err(|error| error.context(last))
 }
 
 fn comes<T: PartialEq>(what: &str, wanted: &T, found: impl Fn() -> Result<T>) -> Result<()> {
-    wait::until(what, wait::SOON, || Ok((found()? == *wanted).then_some(())))
+    wait::soon(what, || Ok(found()? == *wanted))
 }
 
 /// The previous leader fetched a different record for this offset, and its batch arrives after the next leader has started.
@@ -241,12 +241,12 @@ fn throttle() -> Result<()> {
     typed(&new, &set)?;
     let started = Instant::now();
     link(&new, &format!("create old --from {}", old.address))?;
-    wait::until("it goes on bit by bit", wait::SOON, || {
+    wait::soon("it goes on bit by bit", || {
         let copied = spoken::end(&new.address, "b")?;
         // The link fetches one second's worth of data at a time.
         let most = (started.elapsed().as_secs_f64() + 1.5) * f64::from(RATE);
         ensure!(copied as f64 * 1000.0 <= most, "{copied} records");
-        Ok((copied > 40).then_some(()))
+        Ok(copied > 40)
     })?;
     // At this rate, the next record would throttle the link for 15 minutes.
     typed(&new, "configs set broker link.throttled.rate=1")?;
@@ -407,8 +407,8 @@ fn secured() -> Result<()> {
         Ok(link(&new, "status")?.contains("authentication failed for"))
     })?;
     let started = Instant::now();
-    wait::until("all logins have run out once", wait::SOON, || {
-        Ok((started.elapsed() > Duration::from_millis(2500)).then_some(()))
+    wait::soon("all logins have run out once", || {
+        Ok(started.elapsed() > Duration::from_millis(2500))
     })?;
     link(&new, "promote old")?;
     typed(&new, "produce a 3")?;

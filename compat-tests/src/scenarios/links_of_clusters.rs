@@ -33,16 +33,16 @@ pub fn listed() -> Vec<Test> {
 }
 
 fn has(address: &str, count: i64) -> Result<()> {
-    wait::until("the records have come", wait::SOON, || {
-        Ok((spoken::end(address, "t")? >= count).then_some(()))
+    wait::soon("the records have come", || {
+        Ok(spoken::end(address, "t")? >= count)
     })
 }
 
 pub(super) fn is_failing(ours: &Broker) -> Result<()> {
-    wait::until("a metric says it", wait::SOON, || {
+    wait::soon("a metric says it", || {
         let metrics = ours.http_get("/metrics")?;
         let says = metrics.contains("dohle_link_failing{link=\"old\"} 1");
-        Ok(says.then_some(()))
+        Ok(says)
     })
 }
 
@@ -125,9 +125,9 @@ fn trimmed(_shared: &str) -> Result<()> {
     let is_allowed = |wanted: bool| {
         let any = json!({"resource_type_filter": 1, "resource_name_filter": null, "pattern_type_filter": 1,
             "principal_filter": null, "host_filter": null, "operation": 1, "permission_type": 1});
-        wait::until("an ACL follows", wait::SOON, || {
+        wait::soon("an ACL follows", || {
             let all = spoken::settled(&at, "DescribeAcls", 3, &any)?.to_string();
-            Ok((all.contains("alice") == wanted).then_some(()))
+            Ok(all.contains("alice") == wanted)
         })
     };
     is_allowed(true)?;

@@ -191,10 +191,10 @@ fn full_disk(_shared: &str) -> Result<()> {
             asked += 1;
             Ok(asked > 1)
         })?;
-        wait::until("a producer is refused", wait::SOON, || {
+        wait::soon("a producer is refused", || {
             producer.poll(Duration::from_millis(20));
             let refused = metric(&broker, "dohle_log_dir_refused_appends_total", &dir)?;
-            Ok((refused > 0.0).then_some(()))
+            Ok(refused > 0.0)
         })?;
         let end = run.list_offset(&topic, 0, "latest")?;
         ensure!(run.consume(&topic, 0, end - 1, 1)?.len() == 1, "no reads");
@@ -212,8 +212,8 @@ fn full_disk(_shared: &str) -> Result<()> {
         // The producer retries the rejected records automatically.
         producer.flush(Timeout::After(wait::SOON))?;
         acks.none_failed()?;
-        wait::until("there is room again", wait::SOON, || {
-            Ok((metric(&broker, "dohle_log_dir_full", &dir)? == 0.0).then_some(()))
+        wait::soon("there is room again", || {
+            Ok(metric(&broker, "dohle_log_dir_full", &dir)? == 0.0)
         })?;
     }
     ensure!(acks.count() as u64 == next, "{next} sent");
@@ -307,17 +307,13 @@ fn led_by(address: &str, topic: &str, partition: i32, wanted: i32) -> Result<()>
     let consumer: BaseConsumer = ClientConfig::new()
         .set("bootstrap.servers", address)
         .create()?;
-    wait::until(
-        &format!("partition {partition} is led by {wanted}"),
-        wait::SOON,
-        || {
-            let metadata = consumer.fetch_metadata(Some(topic), wait::SOON)?;
-            let mut partitions = metadata.topics().iter().flat_map(|t| t.partitions());
-            let found = partitions.find(|found| found.id() == partition);
-            let leader = found.context("no such partition")?.leader();
-            Ok((leader == wanted).then_some(()))
-        },
-    )
+    wait::soon(&format!("partition {partition} is led by {wanted}"), || {
+        let metadata = consumer.fetch_metadata(Some(topic), wait::SOON)?;
+        let mut partitions = metadata.topics().iter().flat_map(|t| t.partitions());
+        let found = partitions.find(|found| found.id() == partition);
+        let leader = found.context("no such partition")?.leader();
+        Ok(leader == wanted)
+    })
 }
 
 fn goes(_shared: &str) -> Result<()> {
@@ -339,9 +335,9 @@ fn goes(_shared: &str) -> Result<()> {
     );
     let gone = b.with_extension("gone");
     fs::rename(&b, &gone)?;
-    wait::until("the directory is offline", wait::SOON, || {
+    wait::soon("the directory is offline", || {
         let online = metric(&broker, "dohle_log_dir_online", &b)?;
-        Ok((online == 0.0).then_some(()))
+        Ok(online == 0.0)
     })?;
     let health = broker.http_get("/health/ready")?;
     ensure!(health.contains("\"offline\""), "{health}");
@@ -556,9 +552,9 @@ fn shown(_shared: &str) -> Result<()> {
         json!({"type": "broker", "name": "", "changes": unlimited}),
     )?;
     driver.call("alter_replica_log_dirs", at(&there))?;
-    wait::until("it has moved", wait::SOON, || {
+    wait::soon("it has moved", || {
         let seen = places(&mut driver, &topic)?;
-        Ok((seen == [(there.clone(), false, 0)]).then_some(()))
+        Ok(seen == [(there.clone(), false, 0)])
     })?;
     let json = described(&address, &topic)?;
     ensure!(!json.to_string().contains("\"isFuture\":true"), "{json}");

@@ -63,9 +63,7 @@ fn options(brokers: i32, set: &[&str]) -> Options {
 }
 
 fn wait_for_metric(brokers: &Brokers, prefix: &str) -> Result<()> {
-    wait::until(prefix, wait::SOON, || {
-        Ok((brokers.metric(prefix)? > 0).then_some(()))
-    })
+    wait::soon(prefix, || Ok(brokers.metric(prefix)? > 0))
 }
 
 fn metadata_of(names: impl Iterator<Item = String>) -> MetadataRequest {
@@ -119,12 +117,10 @@ async fn stalled_consumer() -> Result<()> {
         &brokers,
         "dohle_connections_closed_total{reason=\"unread\"}",
     )?;
-    wait::until("the topic's files are closed", wait::SOON, || {
+    wait::soon("the topic's files are closed", || {
         let open = fs::read_dir(format!("/proc/{}/fd", broker.pid()?.as_raw_nonzero()))?;
         let mut paths = open.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
-        Ok(paths
-            .all(|path| !path.to_string_lossy().contains("/t-"))
-            .then_some(()))
+        Ok(paths.all(|path| !path.to_string_lossy().contains("/t-")))
     })
 }
 
@@ -140,11 +136,8 @@ async fn unread_responses() -> Result<()> {
     for client in &mut stalled {
         client.send(&large).await?;
     }
-    wait::until("both responses are charged", wait::SOON, || {
-        Ok(
-            (brokers.metric("dohle_memory_used_bytes{purpose=\"responses\"}")? > 1_600_000)
-                .then_some(()),
-        )
+    wait::soon("both responses are charged", || {
+        Ok(brokers.metric("dohle_memory_used_bytes{purpose=\"responses\"}")? > 1_600_000)
     })?;
     let mut reader = brokers.connect(0).await?;
     reader.send(&large).await?;

@@ -35,9 +35,9 @@ pub fn listed() -> Vec<Test> {
 /// Retries while the cluster elects a leader.
 fn create(address: &str, name: &str) -> Result<()> {
     const TOPIC_ALREADY_EXISTS: i16 = 36;
-    wait::until("the topic is created", wait::SOON, || {
+    wait::soon("the topic is created", || {
         let error = requests::create_topic(address, name, wait::SOON)?;
-        Ok([0, TOPIC_ALREADY_EXISTS].contains(&error).then_some(()))
+        Ok([0, TOPIC_ALREADY_EXISTS].contains(&error))
     })
 }
 
@@ -78,21 +78,19 @@ fn truncated_log(_shared: &str) -> Result<()> {
     truncate_log(&cluster.data_dir(damaged), "committed")?;
     spawn(&cluster, early)?;
     spawn(&cluster, damaged)?;
-    let waits = wait::until("the damaged node waits for the third", wait::SOON, || {
+    let waits = wait::soon("the damaged node waits for the third", || {
         let shown = cluster.ensemble(damaged).unwrap_or_default();
         let (reason, missing) = (&shown["waiting"]["why"], &shown["waiting"]["missing"]);
         let is_linked = missing.as_array().is_some_and(|missing| missing.len() == 1);
         let has_waited = shown["waiting"]["seconds"].as_u64() >= Some(1);
-        Ok((is_linked && has_waited && reason.to_string().contains("damaged")).then_some(()))
+        Ok(is_linked && has_waited && reason.to_string().contains("damaged"))
     });
     waits.with_context(|| cluster.state())?;
     spawn(&cluster, intact)?;
     cluster.wait_until_whole()?;
     for node in 1..=3 {
-        wait::until("the node knows the topic", wait::SOON, || {
-            Ok(knows(&cluster, node, "committed")
-                .unwrap_or(false)
-                .then_some(()))
+        wait::soon("the node knows the topic", || {
+            Ok(knows(&cluster, node, "committed").unwrap_or(false))
         })?;
     }
     let metrics = cluster.http_get(damaged, "/metrics")?;

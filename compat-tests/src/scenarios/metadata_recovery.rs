@@ -214,10 +214,8 @@ fn deleted_directory(_shared: &str) -> Result<()> {
     let moved = dir.with_extension("moved");
     fs::rename(&dir, &moved)?;
     super::metadata_damage::copy(&moved, &dir)?;
-    wait::until("the directory is offline", wait::SOON, || {
+    wait::soon("the directory is offline", || {
         let log = fs::read_to_string(broker.log())?;
-        Ok(log
-            .contains("partitions are offline because their log directory failed")
-            .then_some(()))
+        Ok(log.contains("partitions are offline because their log directory failed"))
     })
 }

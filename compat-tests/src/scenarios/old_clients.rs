@@ -168,20 +168,17 @@ fn tiers_validation_and_audit_apply() -> Result<()> {
     let record = json!({"magic": 0, "records": ["v"]});
     ensure!(produce(&mut line, 0, 0, &record)? == "NONE");
     let lookup = |timestamp: i64| json!({"replica_id": -1, "topics": [{"name": "t", "partitions": [{"timestamp": timestamp}]}]});
-    wait::until("the record has left the local disk", wait::SOON, || {
+    wait::soon("the record has left the local disk", || {
         let local_start = line.ask("ListOffsets", 8, &lookup(-4))?;
-        Ok((local_start["topics"][0]["partitions"][0]["offset"] == 1).then_some(()))
+        Ok(local_start["topics"][0]["partitions"][0]["offset"] == 1)
     })?;
     let offsets = line.ask("ListOffsets", 0, &lookup(5))?;
     ensure!(
         offsets["topics"][0]["partitions"][0]["old_style_offsets"] == json!([0]),
         "{offsets}"
     );
-    wait::until("the record is read from the store", wait::SOON, || {
-        Ok(
-            (fetch(&mut line, &[0], 1000)?[0]["records"] == json!(["0: v1, created -1, null=v"]))
-                .then_some(()),
-        )
+    wait::soon("the record is read from the store", || {
+        Ok(fetch(&mut line, &[0], 1000)?[0]["records"] == json!(["0: v1, created -1, null=v"]))
     })?;
 
     broker.client_command(&[
@@ -197,10 +194,8 @@ fn tiers_validation_and_audit_apply() -> Result<()> {
         0,
         &json!({"topic_names": ["t"], "timeout_ms": 30_000}),
     )?;
-    wait::until("the deletion is audited", wait::SOON, || {
-        Ok(std::fs::read_to_string(dir.path().join("audit.log"))?
-            .contains("DeleteTopics")
-            .then_some(()))
+    wait::soon("the deletion is audited", || {
+        Ok(std::fs::read_to_string(dir.path().join("audit.log"))?.contains("DeleteTopics"))
     })
 }
 

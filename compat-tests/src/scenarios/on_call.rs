@@ -24,20 +24,16 @@ fn log(cluster: &Cluster) -> Result<String> {
 }
 
 fn logs(cluster: &Cluster, text: &str) -> Result<()> {
-    wait::until(text, wait::SOON, || {
-        Ok(log(cluster)?.contains(text).then_some(()))
-    })
+    wait::soon(text, || Ok(log(cluster)?.contains(text)))
 }
 
 /// Waits until the metrics of one of `nodes` have a line that starts with `line`.
 fn measures(cluster: &Cluster, nodes: &[u16], line: &str) -> Result<()> {
-    wait::until(line, wait::SOON, || {
+    wait::soon(line, || {
         let mut pages = nodes
             .iter()
             .filter_map(|node| cluster.http_get(*node, "/metrics").ok());
-        Ok(pages
-            .any(|page| page.lines().any(|found| found.starts_with(line)))
-            .then_some(()))
+        Ok(pages.any(|page| page.lines().any(|found| found.starts_with(line))))
     })
 }
 

@@ -53,9 +53,9 @@ pub fn listed() -> Vec<Test> {
 }
 
 fn wait_for_metric(cluster: &Cluster, node: u16, line: &str) -> Result<()> {
-    wait::until(line, wait::SOON, || {
+    wait::soon(line, || {
         let metrics = cluster.http_get(node, "/metrics")?;
-        Ok(metrics.lines().any(|found| found == line).then_some(()))
+        Ok(metrics.lines().any(|found| found == line))
     })
 }
 
@@ -81,9 +81,9 @@ fn paused_follower() -> Result<()> {
     wait_for_metric(&cluster, first, "dohle_quorum_partitions 2")?;
     shown(&cluster.address(lagging), "t", |_| true)?;
     let fetch = json!({"topics": [{"topic": "t", "partitions": [{"fetch_offset": 5, "partition_max_bytes": 1000}]}]});
-    wait::until("the follower refers to the leader", wait::SOON, || {
+    wait::soon("the follower refers to the leader", || {
         let response = ask(&cluster.address(lagging), "Fetch", 11, &fetch)?.to_string();
-        Ok(response.contains("NOT_LEADER_OR_FOLLOWER").then_some(()))
+        Ok(response.contains("NOT_LEADER_OR_FOLLOWER"))
     })?;
 
     cluster.signal(lagging, Signal::STOP)?;
@@ -95,11 +95,9 @@ fn paused_follower() -> Result<()> {
     )?;
     (1..=7).try_for_each(|offset| spoken::commit(&leader, "g", "t", offset))?;
     ensure!(shown(&leader, "t", |_| true)?.in_sync == 3);
-    wait::until("explain names the lagging broker", wait::SOON, || {
+    wait::soon("explain names the lagging broker", || {
         let report = command(&cluster, first, "explain partition t")?;
-        Ok(report
-            .contains(&format!("on broker {lagging} lag by"))
-            .then_some(()))
+        Ok(report.contains(&format!("on broker {lagging} lag by")))
     })?;
 
     cluster.kill(first)?;
@@ -168,11 +166,9 @@ fn rollback() -> Result<()> {
     command(&cluster, 1, "configs reset topic/t quorum.acks")?;
     wait_for_metric(&cluster, 1, "dohle_quorum_partitions 0")?;
     for node in 1..=3 {
-        wait::until("the node is ready for a rollback", wait::SOON, || {
+        wait::soon("the node is ready for a rollback", || {
             let log = std::fs::read_to_string(cluster.node_dir(node).join("log"))?;
-            Ok(log
-                .contains("wrote a metadata snapshot without quorum sets")
-                .then_some(()))
+            Ok(log.contains("wrote a metadata snapshot without quorum sets"))
         })?;
         let mut restart = Command::new(&older);
         restart.args(["cluster", "restart", &node.to_string(), "--dir"]);

@@ -164,18 +164,16 @@ fn growth(_: &str) -> Result<()> {
     ensure!(rebalance("false")? == 0, "rebalancing is still enabled");
     let second = cluster.join(2, ports::free_port()?, &[])?;
     let explain = || dohle(&second, "explain").unwrap_or_else(|error| format!("{error:#}"));
-    wait::until("the missing replica is reported", wait::SOON, || {
-        Ok(explain()
-            .contains("_schemas has only 1 of 3 replicas")
-            .then_some(()))
+    wait::soon("the missing replica is reported", || {
+        Ok(explain().contains("_schemas has only 1 of 3 replicas"))
     })?;
     rebalance("true")?;
     crate::spoken::shown(&second.address, "_schemas", |partition| {
         partition.in_sync == 2
     })?;
     // A finding about a full disk would also name the topic.
-    wait::until("the finding is gone", wait::SOON, || {
-        Ok((!explain().contains("_schemas has only")).then_some(()))
+    wait::soon("the finding is gone", || {
+        Ok(!explain().contains("_schemas has only"))
     })
 }
 

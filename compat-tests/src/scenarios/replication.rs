@@ -71,12 +71,9 @@ pub fn partitions(bootstrap: &str, topic: &str) -> Result<Vec<(i32, usize)>> {
 }
 
 pub fn wait_until_in_sync(cluster: &Cluster, topic: &str) -> Result<()> {
-    wait::until("all replicas are in sync", wait::SOON, || {
+    wait::soon("all replicas are in sync", || {
         let all = partitions(&cluster.bootstrap(), topic)?;
-        Ok(all
-            .iter()
-            .all(|(leader, isr)| *leader >= 0 && *isr == 3)
-            .then_some(()))
+        Ok(all.iter().all(|(leader, isr)| *leader >= 0 && *isr == 3))
     })
 }
 
@@ -169,8 +166,8 @@ fn lagging_follower(_shared: &str) -> Result<()> {
     spoken::write(&leader, "t", -1, &vec!["x".repeat(2000); 30])?;
     requests::set_broker_config(&leader, 1, THROTTLE, "1", wait::SOON)?;
     follower.launch()?;
-    wait::until("the follower has the first record", wait::SOON, || {
-        Ok(fetch(&at_follower, "")?["records"].is_array().then_some(()))
+    wait::soon("the follower has the first record", || {
+        Ok(fetch(&at_follower, "")?["records"].is_array())
     })?;
     let result = fetch(&leader, "far")?;
     ensure!(
@@ -180,9 +177,9 @@ fn lagging_follower(_shared: &str) -> Result<()> {
     let result = fetch(&at_follower, "far")?;
     ensure!(result["error_code"] == "NOT_LEADER_OR_FOLLOWER", "{result}");
     requests::set_broker_config(&leader, 1, THROTTLE, "1000000000", wait::SOON)?;
-    wait::until("the follower serves its rack", wait::SOON, || {
+    wait::soon("the follower serves its rack", || {
         let is_preferred = fetch(&leader, "far")?["preferred_read_replica"] == 2;
-        Ok((is_preferred && fetch(&at_follower, "far")?["records"].is_array()).then_some(()))
+        Ok(is_preferred && fetch(&at_follower, "far")?["records"].is_array())
     })
 }
 
@@ -216,12 +213,12 @@ fn observer(_shared: &str) -> Result<()> {
     consumer.subscribe(&["observed"])?;
     let read = |wanted: usize| {
         let mut seen = 0;
-        wait::until("every record came", wait::SOON, || {
+        wait::soon("every record came", || {
             while let Some(message) = consumer.poll(Duration::from_millis(100)) {
                 // The consumer also returns errors, such as the lost connection to the observer.
                 seen += usize::from(message.is_ok());
             }
-            Ok((seen >= wanted).then_some(()))
+            Ok(seen >= wanted)
         })?;
         ensure!(seen == wanted, "{seen} records instead of {wanted}");
         anyhow::Ok(())
@@ -235,10 +232,10 @@ fn observer(_shared: &str) -> Result<()> {
         Ok(line.map_or(Ok(0.0), str::parse)?)
     };
     // The leader serves fetches itself until it knows about the observer's replica.
-    wait::until("the observer is read from", wait::SOON, || {
+    wait::soon("the observer is read from", || {
         send(RECORDS)?;
         read(RECORDS)?;
-        Ok((read_there()? > 0.0).then_some(()))
+        Ok(read_there()? > 0.0)
     })?;
     let placed = partitions(&bootstrap, "observed")?;
     ensure!(

@@ -68,14 +68,14 @@ pub(super) fn wait_for_backup(broker: &Broker) -> Result<()> {
     // Wait twice, because a partition that the backup has only just discovered appears to be up to date.
     for _ in 0..2 {
         let since = Instant::now();
-        wait::until("the backup is current", wait::SOON, || {
+        wait::soon("the backup is current", || {
             let elapsed = since.elapsed().as_secs_f64();
             let metrics = broker.http_get("/metrics")?;
             let lines = metrics
                 .lines()
                 .filter(|line| line.starts_with("dohle_remote_backup_age_seconds"));
             let ages = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
-            Ok((ages.filter(|age| *age < elapsed).count() == 2).then_some(()))
+            Ok(ages.filter(|age| *age < elapsed).count() == 2)
         })?;
     }
     Ok(())
@@ -122,12 +122,9 @@ fn original(store: &Store) -> Result<(Broker, Driver)> {
     transact(&mut driver, "eWVz", Some(true))?;
     transact(&mut driver, "bm8=", Some(false))?;
     transact(&mut driver, "b3Blbg==", None)?;
-    wait::until("a segment is tiered", wait::SOON, || {
+    wait::soon("a segment is tiered", || {
         let objects = store.objects().unwrap_or_default();
-        Ok(objects
-            .iter()
-            .any(|(key, _)| key.ends_with(".root"))
-            .then_some(()))
+        Ok(objects.iter().any(|(key, _)| key.ends_with(".root")))
     })?;
     wait_for_backup(&broker)?;
     Ok((broker, driver))

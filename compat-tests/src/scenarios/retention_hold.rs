@@ -113,9 +113,7 @@ fn held(_shared: &str) -> Result<()> {
         let first = broker
             .data_dir()
             .join(format!("{topic}-0/00000000000000000000.log"));
-        wait::until("a local segment is deleted", wait::SOON, || {
-            Ok((!first.exists()).then_some(()))
-        })?;
+        wait::soon("a local segment is deleted", || Ok(!first.exists()))?;
     }
     for topic in TOPICS {
         ensure!(
@@ -139,10 +137,8 @@ fn held(_shared: &str) -> Result<()> {
     ensure!(run(&broker, "retention resume").is_err(), "it did not ask");
     run(&broker, "retention resume --yes")?;
     for topic in TOPICS {
-        wait::until("records expire", wait::SOON, || {
-            Ok(count(&broker, topic)
-                .is_ok_and(|count| count < RECORDS)
-                .then_some(()))
+        wait::soon("records expire", || {
+            Ok(count(&broker, topic).is_ok_and(|count| count < RECORDS))
         })?;
     }
     Ok(())

@@ -114,19 +114,17 @@ fn waits_for_the_last_node(option: &str, value: &str, words: &[&str]) -> Result<
         || requests::set_topic_option(&cluster.address(1), TOPIC, option, value, wait::SOON);
     upgrade(1)?;
     upgrade(2)?;
-    wait::until("the error names the last old node", wait::SOON, || {
+    wait::soon("the error names the last old node", || {
         let (code, message) = enable()?;
         ensure!(code != 0, "{option} was accepted beside an old node");
         let message = message.unwrap_or_default().to_lowercase();
         let has_words = words.iter().all(|word| message.contains(word));
         // If the old node is the active controller, it rejects an option that it does not know.
         let has_cause = message.contains("node 3 ") || message.contains("unknown topic config");
-        Ok((has_words && has_cause).then_some(()))
+        Ok(has_words && has_cause)
     })?;
     upgrade(3)?;
-    wait::until("the option is accepted", wait::SOON, || {
-        Ok((enable()?.0 == 0).then_some(()))
-    })
+    wait::soon("the option is accepted", || Ok(enable()?.0 == 0))
 }
 
 /// Restarts each node after the previous one has recovered. Returns the time of each restart.

@@ -110,9 +110,7 @@ fn certificates() -> Result<()> {
     ];
     for store in bad {
         show(&store)?;
-        wait::until("the other key is shown", wait::SOON, || {
-            Ok(log_in("go-franz").is_err().then_some(()))
-        })?;
+        wait::soon("the other key is shown", || Ok(log_in("go-franz").is_err()))?;
         let outcome = each(all(), |name, ()| {
             // librdkafka and kafkajs report the error only in their logs.
             let told = match name {
@@ -194,9 +192,7 @@ fn users() -> Result<()> {
     let change = ["--add-config", "SCRAM-SHA-256=[password=new]"];
     tools::ok(tools::CONFIGS, &[&server[..], &user, &change].concat(), "")?;
     each(drivers, |_, driver| {
-        wait::until("it is out", wait::SOON, || {
-            Ok(produce(driver).is_err().then_some(()))
-        })
+        wait::soon("it is out", || Ok(produce(driver).is_err()))
     })?;
     let drivers = LANGUAGES.map(|name| Ok((name, log_in(name, "new")?)));
     let drivers = drivers.into_iter().collect::<Result<Vec<_>>>()?;
@@ -204,9 +200,7 @@ fn users() -> Result<()> {
     let remove = ["--delete-config", "SCRAM-SHA-256"];
     tools::ok(tools::CONFIGS, &[&server[..], &user, &remove].concat(), "")?;
     each(drivers, |_, driver| {
-        wait::until("it is out", wait::SOON, || {
-            Ok(produce(driver).is_err().then_some(()))
-        })
+        wait::soon("it is out", || Ok(produce(driver).is_err()))
     })?;
     Ok(())
 }

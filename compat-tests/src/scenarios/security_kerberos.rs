@@ -106,13 +106,11 @@ impl Site {
             .stdout(Stdio::null())
             .stderr(Stdio::null());
         let mut kcat = Process(command.spawn()?);
-        wait::until(reason, wait::SOON, || {
+        wait::soon(reason, || {
             if kcat.try_wait()?.is_some() {
                 kcat = Process(command.spawn()?);
             }
-            Ok(fs::read_to_string(self.broker.log())?
-                .contains(reason)
-                .then_some(()))
+            Ok(fs::read_to_string(self.broker.log())?.contains(reason))
         })
     }
 
@@ -205,10 +203,8 @@ fn java_client() -> Result<()> {
     ensure!(reauthentications >= 1.0, "{report}");
     let login =
         r#""event":"login","outcome":"success","principal":"User:alice","user":"app/ALICE@"#;
-    wait::until("the Kerberos login in the audit log", wait::SOON, || {
-        Ok(fs::read_to_string(&audit_log)?
-            .contains(login)
-            .then_some(()))
+    wait::soon("the Kerberos login in the audit log", || {
+        Ok(fs::read_to_string(&audit_log)?.contains(login))
     })
 }
 
@@ -290,11 +286,9 @@ fn own_link() -> Result<()> {
         "--command-config",
         &path("own.properties"),
     ])?;
-    wait::until("the mirrored record", wait::SOON, || {
+    wait::soon("the mirrored record", || {
         let records = target.client_command(&["consume", "orders", "--raw"]);
-        Ok(records
-            .is_ok_and(|records| records.contains("first-order"))
-            .then_some(()))
+        Ok(records.is_ok_and(|records| records.contains("first-order")))
     })
 }
 

@@ -119,8 +119,8 @@ fn delegation_tokens() -> Result<()> {
         "authentication",
     )?;
     for driver in [&mut inside, &mut java] {
-        wait::until("it is out with its token", wait::SOON, || {
-            Ok(list_topics(driver).is_err().then_some(()))
+        wait::soon("it is out with its token", || {
+            Ok(list_topics(driver).is_err())
         })?;
     }
     Ok(())
@@ -216,7 +216,7 @@ fn json_web_tokens() -> Result<()> {
     let short = bearing(authority.token("alice", "kafka", 8)?);
     let mut inside = client("go-franz", &secured, &short, &ca)?;
     list_topics(&mut inside)?;
-    wait::until("its token has ended", wait::SOON, || {
-        Ok(list_topics(&mut inside).is_err().then_some(()))
+    wait::soon("its token has ended", || {
+        Ok(list_topics(&mut inside).is_err())
     })
 }

@@ -58,13 +58,13 @@ fn coordinators_grow(_shared: &str) -> Result<()> {
         cluster.join(2, free_port()?, &[])?,
         cluster.join(3, free_port()?, &[])?,
     ];
-    wait::until("two of three copies have to be in sync", wait::SOON, || {
+    wait::soon("two of three copies have to be in sync", || {
         pay()?;
-        Ok((min_isr(&bootstrap)? == "2").then_some(()))
+        Ok(min_isr(&bootstrap)? == "2")
     })?;
-    wait::until("all three replicas are in sync", wait::SOON, || {
+    wait::soon("all three replicas are in sync", || {
         let copies = partitions(&bootstrap, "__transaction_state")?;
-        Ok((copies.len() == 4 && copies.iter().all(|(_, isr)| *isr == 3)).then_some(()))
+        Ok(copies.len() == 4 && copies.iter().all(|(_, isr)| *isr == 3))
     })?;
     Ok(pay()?)
 }

@@ -77,10 +77,10 @@ fn folders_of_others(_shared: &str) -> Result<()> {
     create(&broker.address, "t", &[1], &[])?;
     write(&broker.address, "t", -1, &values("v", 1))?;
     spoken::delete(&broker.address, "t")?;
-    wait::until("the deleted log is gone", wait::SOON, || {
+    wait::soon("the deleted log is gone", || {
         let mut left = fs::read_dir(broker.data_dir())?.flatten();
         let is_there = left.any(|one| one.file_name().to_string_lossy().starts_with("t-0"));
-        Ok((!is_there).then_some(()))
+        Ok(!is_there)
     })?;
     for file in files {
         ensure!(file.exists(), "{} is gone", file.display());
@@ -93,9 +93,7 @@ fn topic_made_again(_shared: &str) -> Result<()> {
     let at = broker.address.clone();
     create(&at, "t", &[1], &[])?;
     write(&at, "t", 1, &values("old", 50))?;
-    wait::until("all is committed", wait::SOON, || {
-        Ok((spoken::end(&at, "t")? == 50).then_some(()))
-    })?;
+    wait::soon("all is committed", || Ok(spoken::end(&at, "t")? == 50))?;
     let topics = json!([{"name": "t", "partitions": [{"offset": 40}]}]);
     let request = json!({"topics": topics, "timeout_ms": 30_000});
     settled(&at, "DeleteRecords", 2, &request)?;
@@ -198,13 +196,10 @@ fn last_one_damaged(_shared: &str) -> Result<()> {
     let stop = |node: u16| -> Result<()> {
         let status = format!("/proc/{}/status", cluster.pid(node)?.as_raw_nonzero());
         cluster.signal(node, Signal::TERM)?;
-        wait::until("its last thread has ended", wait::SOON, || {
+        wait::soon("its last thread has ended", || {
             let is_over =
                 |said: String| said.contains("State:\tZ") && said.contains("Threads:\t1\n");
-            Ok(fs::read_to_string(&status)
-                .ok()
-                .is_none_or(is_over)
-                .then_some(()))
+            Ok(fs::read_to_string(&status).ok().is_none_or(is_over))
         })
     };
     let (topics, written) = (["cut", "removed"], values("v", 20));
@@ -239,10 +234,10 @@ fn founded_again(_shared: &str) -> Result<()> {
     fs::rename(&data, &unmounted)?;
     cluster.restart(2)?;
     super::founding::spawn(&cluster, 1)?;
-    wait::until("the broker is refused", wait::SOON, || {
+    wait::soon("the broker is refused", || {
         ensure!(!responds(&at), "it has gone over to the new cluster");
         let said = fs::read_to_string(cluster.node_dir(1).join("log"))?;
-        Ok(said.contains("with the same cluster.id").then_some(()))
+        Ok(said.contains("with the same cluster.id"))
     })?;
     cluster.kill(2)?;
     fs::remove_dir_all(&data)?;
@@ -304,11 +299,9 @@ fn follower_stops(_shared: &str) -> Result<()> {
     write(&first, "t", -1, &values("v", 1))?;
     cluster.signal(2, Signal::TERM)?;
     write(&first, "t", -1, &values("v", 20))?;
-    wait::until("it has asked the controller", wait::SOON, || {
+    wait::soon("it has asked the controller", || {
         let said = fs::read_to_string(cluster.node_dir(2).join("log"))?;
-        Ok(said
-            .contains("leadership handover is complete")
-            .then_some(()))
+        Ok(said.contains("leadership handover is complete"))
     })?;
     shown(&first, "t", |t| t.in_sync == 1).map(drop)
 }

@@ -65,8 +65,8 @@ fn linked_cluster(source: &Broker) -> Result<Cluster> {
 fn linked_broker(source: &Broker) -> Result<Broker> {
     let ours = Broker::start(&["offsets.topic.num.partitions=1"])?;
     ours.command(&["link", "create", "old", "--from", &source.address])?;
-    wait::until("everything has come", wait::SOON, || {
-        Ok((spoken::end(&ours.address, "t")? == 10).then_some(()))
+    wait::soon("everything has come", || {
+        Ok(spoken::end(&ours.address, "t")? == 10)
     })?;
     Ok(ours)
 }
@@ -77,8 +77,8 @@ fn all_have(cluster: &Cluster, nodes: &[u16], source: &Broker) -> Result<()> {
     let wanted = fs::read(source.data_dir().join(FIRST_SEGMENT))?;
     nodes.iter().try_for_each(|node| {
         let file = cluster.data_dir(*node).join(FIRST_SEGMENT);
-        wait::until(&format!("node {node} has a copy"), wait::SOON, || {
-            Ok(fs::read(&file).is_ok_and(|has| has == wanted).then_some(()))
+        wait::soon(&format!("node {node} has a copy"), || {
+            Ok(fs::read(&file).is_ok_and(|has| has == wanted))
         })
     })
 }
@@ -113,9 +113,9 @@ fn led_from_behind(_shared: &str) -> Result<()> {
     cluster.kill(leader)?;
     cluster.signal(behind, Signal::CONT)?;
     shown(&cluster.address(ahead), "t", |t| t.leader == Some(behind))?;
-    wait::until("it has what its leader has", wait::SOON, || {
+    wait::soon("it has what its leader has", || {
         let has = fs::read(&path).unwrap_or_default();
-        Ok((has == committed).then_some(()))
+        Ok(has == committed)
     })?;
     let is_kept = fs::metadata(&path)?.ino() == held.metadata()?.ino();
     ensure!(is_kept, "a replica in sync has given up its whole log");
@@ -165,9 +165,7 @@ fn groups(_shared: &str) -> Result<()> {
         Ok(spoken::committed_in(&response))
     };
     let comes = |topic: &str, offset: i64| {
-        wait::until("an offset is taken over", wait::SOON, || {
-            Ok((here(topic)? == offset).then_some(()))
-        })
+        wait::soon("an offset is taken over", || Ok(here(topic)? == offset))
     };
     comes("t", 2)?;
 

@@ -169,7 +169,7 @@ fn pruned(_shared: &str) -> Result<()> {
     let start = spoken::start(&at, STATES)?;
     ensure!(start < committed, "all below {start} is deleted");
     cluster.signal(follower, Signal::CONT)?;
-    wait::until("the old snapshot is deleted", wait::SOON, || {
-        Ok((spoken::start(&at, STATES)? >= committed).then_some(()))
+    wait::soon("the old snapshot is deleted", || {
+        Ok(spoken::start(&at, STATES)? >= committed)
     })
 }

@@ -101,16 +101,13 @@ fn topics(address: &str) -> Result<()> {
         ),
         "",
     )?;
-    wait::until("the topic has five partitions", wait::SOON, || {
+    wait::soon("the topic has five partitions", || {
         let described = ok(TOPICS, &at(address, &["--describe", "--topic", &topic]), "")?;
         let lines = described
             .lines()
             .filter(|line| line.starts_with('\t') && line.contains("Leader: "))
             .count();
-        Ok(
-            (described.contains("PartitionCount: 5\tReplicationFactor: 1") && lines == 5)
-                .then_some(()),
-        )
+        Ok(described.contains("PartitionCount: 5\tReplicationFactor: 1") && lines == 5)
     })?;
     let configured = paths::unique("tool-topics");
     let config = [
@@ -151,9 +148,9 @@ fn topics(address: &str) -> Result<()> {
         "an unknown config was taken"
     );
     ok(TOPICS, &at(address, &["--delete", "--topic", &topic]), "")?;
-    wait::until("the topic is gone", wait::SOON, || {
+    wait::soon("the topic is gone", || {
         let listed = ok(TOPICS, &at(address, &["--list"]), "")?;
-        Ok((!listed.lines().any(|line| line == topic)).then_some(()))
+        Ok(!listed.lines().any(|line| line == topic))
     })?;
     let missing = run(TOPICS, &at(address, &["--describe", "--topic", &topic]), "")?;
     ensure!(

@@ -52,8 +52,8 @@ fn on_three_nodes(_shared: &str) -> Result<()> {
     elect(&address).context("kafka-leader-election")?;
     features(&address).context("kafka-features")?;
     for node in 1..=3 {
-        wait::until("every node has the feature's level", wait::SOON, || {
-            Ok((feature_level(&cluster.address(node))? == "1").then_some(()))
+        wait::soon("every node has the feature's level", || {
+            Ok(feature_level(&cluster.address(node))? == "1")
         })?;
     }
     configure(&address).context("kafka-configs")?;
@@ -61,9 +61,9 @@ fn on_three_nodes(_shared: &str) -> Result<()> {
     without_node_2(&address)?;
     cluster.restart(2)?;
     cluster.wait_until_whole()?;
-    wait::until("nothing is short of replicas", wait::SOON, || {
+    wait::soon("nothing is short of replicas", || {
         let short = described(&address, &["--under-replicated-partitions"])?;
-        Ok(short.trim().is_empty().then_some(()))
+        Ok(short.trim().is_empty())
     })?;
     verify_replicas(&address).context("kafka-replica-verification")?;
     let read = ["--from-beginning", "--max-messages", "200"];
@@ -113,14 +113,14 @@ fn reassign(address: &str) -> Result<()> {
         told.contains("Successfully started partition reassignments for two-0,two-1"),
         "{told}"
     );
-    wait::until("the partitions have moved", wait::SOON, || {
+    wait::soon("the partitions have moved", || {
         let told = with("--verify")?;
         let done = |partition: &str| {
             told.contains(&format!(
                 "Reassignment of partition {partition} is completed."
             ))
         };
-        Ok((done("two-0") && done("two-1")).then_some(()))
+        Ok(done("two-0") && done("two-1"))
     })
 }
 
@@ -169,10 +169,10 @@ fn configure(address: &str) -> Result<()> {
         "message.max.bytes=3000000",
     ])?;
     for (node, value) in [("1", "2000000"), ("3", "3000000")] {
-        wait::until("every node has its value", wait::SOON, || {
+        wait::soon("every node has its value", || {
             let told = tool(&["--entity-name", node, "--describe", "--all"])?;
             let is_set = told.contains(&format!("message.max.bytes={value} "));
-            Ok(is_set.then_some(()))
+            Ok(is_set)
         })?;
     }
     tool(&[
@@ -200,12 +200,12 @@ fn without_node_2(address: &str) -> Result<()> {
         ok(CONFIGS, &at(address, &args), "")
     };
     let shows = |what: &str, topic: &str, partition: i32| {
-        wait::until(what, wait::SOON, || {
+        wait::soon(what, || {
             let told = described(address, &[what])?;
             let row = format!("Topic: {topic}\tPartition: {partition}\t");
             let other = format!("Topic: two\tPartition: {}\t", 1 - partition);
             let is_right = told.contains(&row) && (topic != "two" || !told.contains(&other));
-            Ok(is_right.then_some(()))
+            Ok(is_right)
         })
     };
     shows("--under-replicated-partitions", "two", 1)?;

@@ -64,14 +64,14 @@ pub(super) fn broker_configs(address: &str) -> Result<()> {
     let entity = ["--entity-type", "brokers", "--entity-default"];
     let configs = |args: &[&str]| ok(CONFIGS, &at(address, &[args, &entity].concat()), "");
     configs(&["--alter", "--add-config", "log.cleaner.backoff.ms=12345"])?;
-    wait::until("the default is described", wait::SOON, || {
+    wait::soon("the default is described", || {
         let described = configs(&["--describe"])?;
         let line = "log.cleaner.backoff.ms=12345 sensitive=false synonyms={DYNAMIC_DEFAULT_BROKER_CONFIG:log.cleaner.backoff.ms=12345";
-        Ok(described.contains(line).then_some(()))
+        Ok(described.contains(line))
     })?;
     configs(&["--alter", "--delete-config", "log.cleaner.backoff.ms"])?;
-    wait::until("the default is gone", wait::SOON, || {
-        Ok((!configs(&["--describe"])?.contains("log.cleaner.backoff.ms")).then_some(()))
+    wait::soon("the default is gone", || {
+        Ok(!configs(&["--describe"])?.contains("log.cleaner.backoff.ms"))
     })?;
     let id = broker_id(address)?;
     let broker = ["--entity-type", "brokers", "--entity-name", &id];

@@ -79,7 +79,7 @@ pub(super) fn consumer_groups(address: &str) -> Result<()> {
         produce(address, &topic, partition)?;
     }
     let member = Staying::open(address, &group, &topic)?;
-    wait::until("the member has read everything", wait::SOON, || {
+    wait::soon("the member has read everything", || {
         let out = run(CONSUMER_GROUPS, &here, "")?;
         let rows = rows(&out.stdout, "GROUP");
         let ends: i64 = rows
@@ -93,7 +93,7 @@ pub(super) fn consumer_groups(address: &str) -> Result<()> {
         let owned = rows
             .iter()
             .all(|row| row.get(8).is_some_and(|client| client == "stays"));
-        Ok((ends == 4 && read && owned).then_some(()))
+        Ok(ends == 4 && read && owned)
     })?;
     let listed = ok(CONSUMER_GROUPS, &at(address, &["--list", "--state"]), "")?;
     let row = rows(&listed, "GROUP")
@@ -127,10 +127,8 @@ pub(super) fn consumer_groups(address: &str) -> Result<()> {
     );
 
     drop(member);
-    wait::until("the group is empty", wait::SOON, || {
-        Ok(ok(CONSUMER_GROUPS, &with(&["--state"]), "")?
-            .contains("Empty")
-            .then_some(()))
+    wait::soon("the group is empty", || {
+        Ok(ok(CONSUMER_GROUPS, &with(&["--state"]), "")?.contains("Empty"))
     })?;
     let gone = ok(
         CONSUMER_GROUPS,
@@ -164,9 +162,7 @@ pub(super) fn reset_offsets(address: &str) -> Result<()> {
             .context(out)?;
         row.get(3).cloned().context("no current offset")
     };
-    wait::until("the console consumer committed", wait::SOON, || {
-        Ok((current()? == "5").then_some(()))
-    })?;
+    wait::soon("the console consumer committed", || Ok(current()? == "5"))?;
     let reset = |how: &[&str]| {
         let what = ["--reset-offsets", "--group", &group, "--topic", &topic];
         ok(CONSUMER_GROUPS, &at(address, &[&what, how].concat()), "")

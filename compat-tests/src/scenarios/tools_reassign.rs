@@ -100,10 +100,10 @@ fn throttled(_shared: &str) -> Result<()> {
         &told,
         "The inter-broker throttle limit was set to 500000000 B/s",
     )?;
-    wait::until("the partition has moved", wait::SOON, || {
+    wait::soon("the partition has moved", || {
         let told = tool.ok("--verify", &to_2, &[])?;
         let done = told.contains("Reassignment of partition big-0 is completed.");
-        Ok((done && told.contains("Clearing broker-level throttles")).then_some(()))
+        Ok(done && told.contains("Clearing broker-level throttles"))
     })?;
     ensure!(
         replicas(&address)?.contains("Replicas: 2,3\t"),
@@ -151,14 +151,14 @@ fn grow(address: &str) -> Result<()> {
     let (_file, plan) = in_file(moves.collect())?;
     let tool = Tool { address };
     tool.ok("--execute", &plan, &[])?;
-    wait::until("there are three copies", wait::SOON, || {
+    wait::soon("there are three copies", || {
         let told = tool.ok("--verify", &plan, &[])?;
         let done = |n| {
             told.contains(&format!(
                 "Reassignment of partition single-{n} is completed."
             ))
         };
-        Ok((done(0) && done(1)).then_some(()))
+        Ok(done(0) && done(1))
     })?;
     let in_sync = partitions(address, "single")?;
     ensure!(in_sync.iter().all(|(_, isr)| *isr == 3), "{in_sync:?}");

@@ -51,9 +51,9 @@ pub(super) fn transactions(address: &str) -> Result<()> {
     let other = paths::unique("terminated");
     begin(&mut driver, &other, &topic)?;
     tool(&["forceTerminateTransaction", "--transactionalId", &other])?;
-    wait::until("the transaction is over", wait::SOON, || {
+    wait::soon("the transaction is over", || {
         let described = tool(&["describe", "--transactional-id", &other])?;
         let is_over = !described.contains("Ongoing") && !described.contains("Prepare");
-        Ok(is_over.then_some(()))
+        Ok(is_over)
     })
 }

@@ -163,13 +163,13 @@ fn end_compacted(_shared: &str) -> Result<()> {
     }
     // Transaction 28 is the last committed one. Its record is at offset 56.
     let last = BTreeMap::from([(56, b"28".to_vec())]);
-    wait::until("one record is left", wait::SOON, || {
+    wait::soon("one record is left", || {
         let read = read_to_the_end(&broker.address, "t")?;
         ensure!(
             read.get(&56) == last.get(&56),
             "the last one is gone: {read:?}"
         );
-        Ok((read == last).then_some(()))
+        Ok(read == last)
     })?;
     // Markers are removed some time after their data.
     std::thread::sleep(Duration::from_secs(1));

@@ -110,10 +110,10 @@ fn wait_for(
     is_expected: impl Fn(&[(i32, Vec<i32>)]) -> bool,
 ) -> Result<()> {
     let mut last = Vec::new();
-    let waited = wait::until(what, wait::SOON, || {
+    let waited = wait::soon(what, || {
         last =
             requests::leaders(&cluster.address(node), TOPIC, RESPONSE_TIMEOUT).unwrap_or_default();
-        Ok((!last.is_empty() && is_expected(&last)).then_some(()))
+        Ok(!last.is_empty() && is_expected(&last))
     });
     waited.with_context(|| format!("{last:?}\n{}", cluster.log_tail(node)))
 }
@@ -186,9 +186,9 @@ fn pipelined_follower() -> Result<()> {
         let sent = producer.send(record.payload("value"));
         sent.map_err(|(error, _)| error)?;
         producer.flush(wait::SOON)?;
-        wait::until("the follower has the record", wait::SOON, || {
+        wait::soon("the follower has the record", || {
             let reached = metric(&cluster.http_get(1, "/metrics")?, &log_end)?;
-            Ok((reached >= f64::from(end)).then_some(()))
+            Ok(reached >= f64::from(end))
         })?;
     }
     ensure!(high_watermark()? == 1, "unflushed records were committed");

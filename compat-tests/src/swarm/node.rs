@@ -128,16 +128,15 @@ impl Node {
         };
         process.signal(signal)?;
         // Each thread keeps running until it has received the signal.
-        wait::until("all threads are paused", wait::SOON, || {
+        wait::soon("all threads are paused", || {
             let threads = fs::read_dir(format!("/proc/{}/task", process.id()))
                 .into_iter()
                 .flatten()
                 .flatten();
             let mut states =
                 threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
-            Ok((signal != Signal::STOP
+            Ok(signal != Signal::STOP
                 || states.all(|state| state.contains(") T ") || state.contains(") Z ")))
-            .then_some(()))
         })
     }
 

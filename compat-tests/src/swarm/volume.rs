@@ -138,8 +138,8 @@ impl Volume {
         // Removing the mount point detaches it in all namespaces.
         fs::remove_dir(&self.mount)?;
         fs::create_dir(&self.mount)?;
-        wait::until("the loop device is released", wait::SOON, || {
-            Ok(self.device()?.is_empty().then_some(()))
+        wait::soon("the loop device is released", || {
+            Ok(self.device()?.is_empty())
         })?;
         if self.image_at_cut().exists() {
             fs::rename(self.image_at_cut(), &self.image)?;
@@ -187,10 +187,10 @@ impl Volume {
 
     /// Most kernels cannot shut btrfs down.
     fn copy_idle_image(&self) -> Result<()> {
-        wait::until("the device is idle during a copy", wait::SOON, || {
+        wait::soon("the device is idle during a copy", || {
             let before = self.wait_until_idle()?;
             run("cp --sparse=always", &[&self.image, &self.image_at_cut()])?;
-            Ok((self.wait_until_idle()? == before).then_some(()))
+            Ok(self.wait_until_idle()? == before)
         })
     }
 
@@ -277,13 +277,13 @@ pub fn check_power_cuts() -> Result<()> {
         fs::write(&flushed, DATA)?;
         volume.sync()?;
         // Another program's `sync` can flush the file before the cut.
-        let loses_cache = wait::until("a power cut loses unflushed data", wait::SOON, || {
+        let loses_cache = wait::soon("a power cut loses unflushed data", || {
             let cached = volume.mount.join(paths::unique("cached"));
             fs::write(&cached, DATA)?;
             volume.cut_power()?;
             volume.remount()?;
             ensure!(fs::read(&flushed)? == DATA, "flushed data is lost");
-            Ok((fs::read(&cached).unwrap_or_default() != DATA).then_some(()))
+            Ok(fs::read(&cached).unwrap_or_default() != DATA)
         });
         namespace.wait()?;
         loses_cache.context(kind.name)?;

@@ -25,6 +25,15 @@ pub fn until<T>(
     }
 }
 
+/// Polls until `condition` is true, or fails after `SOON`.
+pub fn soon(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    poll(what, SOON, &mut condition)
+}
+
+fn poll(what: &str, within: Duration, condition: &mut dyn FnMut() -> Result<bool>) -> Result<()> {
+    until(what, within, || Ok(condition()?.then_some(())))
+}
+
 fn pause(what: &str, within: Duration, deadline: Instant) -> Result<()> {
     if Instant::now() >= deadline {
         bail!("not within {within:?}: {what}");
@@ -53,7 +62,7 @@ fn back_off(what: &str, started: Instant, deadline: Instant, error: &anyhow::Err
 /// Panics unless `condition` becomes true in time.
 #[track_caller]
 pub fn assert_within(what: &str, within: Duration, condition: &dyn Fn() -> bool) {
-    until(what, within, || Ok(condition().then_some(()))).unwrap();
+    poll(what, within, &mut || Ok(condition())).unwrap();
 }
 
 /// Like `until`, for an asynchronous attempt. Panics on a timeout.

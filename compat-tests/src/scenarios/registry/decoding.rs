@@ -101,8 +101,8 @@ pub fn addresses(_: &str) -> Result<()> {
     ])?;
     let value = [&[0, 0, 0, 0, id as u8][..], &b"\x0ejackdaw\xb8\x03"[..]].concat();
     produce(&broker, "birds", &value)?;
-    wait::until("the console decodes the value", wait::SOON, || {
-        Ok(page(&broker, "birds")?.contains(BIRD).then_some(()))
+    wait::soon("the console decodes the value", || {
+        Ok(page(&broker, "birds")?.contains(BIRD))
     })?;
     let undecoded = dohle(
         &broker,

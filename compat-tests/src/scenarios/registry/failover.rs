@@ -33,8 +33,8 @@ fn kill_in_turn(cluster: &Cluster, acknowledged: &Acknowledged) -> Result<()> {
     let is_long = std::env::var_os("DOHLE_COMPAT_LONG").is_some();
     let progress = || {
         let wanted = acknowledged.lock().unwrap().len() + 10;
-        wait::until("registrations succeed", wait::SOON, || {
-            Ok((acknowledged.lock().unwrap().len() >= wanted).then_some(()))
+        wait::soon("registrations succeed", || {
+            Ok(acknowledged.lock().unwrap().len() >= wanted)
         })
     };
     progress()?;

@@ -155,8 +155,8 @@ impl Topic {
     pub fn disable(&self) -> Result<()> {
         self.set(&[("iceberg.enable", "false")])?;
         let sample = format!("dohle_table_failing{{topic=\"{}\"}}", self.name);
-        wait::until("the committer stops", wait::SOON, || {
-            Ok((!self.catalog.send("GET /metrics")?.1.contains(&sample)).then_some(()))
+        wait::soon("the committer stops", || {
+            Ok(!self.catalog.send("GET /metrics")?.1.contains(&sample))
         })
     }
 

@@ -125,11 +125,11 @@ pub fn removed_while_disabled() -> Result<()> {
         put("a", "last"),
         record("b", None),
     ])?;
-    wait::until("compaction removes a record", wait::SOON, || {
+    wait::soon("compaction removes a record", || {
         topic.produce(vec![put("d", "rolls the segment")])?;
         let values = spoken::read(&broker.address, topic.name)?;
         let has = |text: &str| values.iter().any(|value| value == text);
-        Ok((has("last") && !has("overwritten")).then_some(()))
+        Ok(has("last") && !has("overwritten"))
     })?;
     topic.set(&[ENABLE])?;
     topic.check()

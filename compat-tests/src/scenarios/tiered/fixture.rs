@@ -88,9 +88,7 @@ fn poll_equal<T: PartialEq + Debug>(
     actual: &mut dyn FnMut() -> Result<T>,
 ) -> Result<()> {
     let mut last = None;
-    let outcome = wait::until(what, wait::SOON, || {
-        Ok((*last.insert(actual()?) == expected).then_some(()))
-    });
+    let outcome = wait::soon(what, || Ok(*last.insert(actual()?) == expected));
     outcome.with_context(|| format!("expected {expected:?}, last saw {last:?}"))
 }
 
@@ -352,7 +350,7 @@ impl Topic {
         segments: impl Fn() -> Result<usize>,
     ) -> Result<()> {
         let (mut keys, mut expected) = (Vec::<String>::new(), 0usize);
-        let outcome = wait::until("no orphaned object remains", wait::SOON, || {
+        let outcome = wait::soon("no orphaned object remains", || {
             (keys, expected) = (self.keys(store)?, segments()?);
             keys.retain(|key| !key.contains("/previous-"));
             let (lists, others): (Vec<&String>, Vec<&String>) =
@@ -367,7 +365,7 @@ impl Topic {
             // Each object of a segment list is stored twice.
             let is_one_list =
                 roots <= 2 && lists.len() - roots <= 2 * expected.div_ceil(PAGE_SEGMENTS);
-            Ok((is_exact && is_finished && is_one_list).then_some(()))
+            Ok(is_exact && is_finished && is_one_list)
         });
         outcome.with_context(|| format!("expected {expected} segments, found {keys:#?}"))
     }

@@ -18,10 +18,8 @@ fn unstarted(store: &Store) -> Result<Broker> {
 }
 
 fn wait_for_log(broker: &Broker, message: &str) -> Result<()> {
-    wait::until(message, wait::SOON, || {
-        Ok(fs::read_to_string(broker.log())?
-            .contains(message)
-            .then_some(()))
+    wait::soon(message, || {
+        Ok(fs::read_to_string(broker.log())?.contains(message))
     })
 }
 

@@ -66,11 +66,10 @@ impl Restore {
     }
 
     fn wait_for_progress(&self, text: &str) -> Result<()> {
-        wait::until(text, wait::SOON, || {
-            Ok(fs::read_to_string(&self.errors)?
-                .contains(text)
-                .then_some(()))
-        })
+        wait::soon(
+            text,
+            || Ok(fs::read_to_string(&self.errors)?.contains(text)),
+        )
     }
 
     fn signal(&self, signal: Signal) -> Result<()> {
@@ -121,13 +120,12 @@ pub fn beside_a_running_cluster() -> Result<()> {
     steady.delete_records(8)?;
     topic.wait_for_objects(&store, || Ok(4))?;
     let mut next = 16;
-    wait::until("the planned packs are deleted", wait::SOON, || {
+    wait::soon("the planned packs are deleted", || {
         topic.write(next..next + 1)?;
         next += 1;
         Ok(keys(&store, ".pack")?
             .iter()
-            .all(|key| !planned.contains(key))
-            .then_some(()))
+            .all(|key| !planned.contains(key)))
     })?;
     restore.signal(Signal::CONT)?;
     restore.finish()?;
@@ -217,9 +215,9 @@ fn write_to_all(broker: &Broker, partitions: usize) -> Result<()> {
         .map(|index| json!({"index": index, "records": record}))
         .collect();
     let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": [{"name": "wide", "partition_data": data}]});
-    wait::until("all partitions have a record", wait::SOON, || {
+    wait::soon("all partitions have a record", || {
         spoken::ask(&broker.address, "Produce", 9, &request)?;
-        Ok((run(broker, "consume wide --raw")?.lines().count() >= partitions).then_some(()))
+        Ok(run(broker, "consume wide --raw")?.lines().count() >= partitions)
     })?;
     wait_for_backup(broker)
 }
@@ -243,8 +241,8 @@ pub fn from_a_throttling_store() -> Result<()> {
     let before = store.proxy.counts().requests;
     let mut restore = Restore::start(&node)?;
     let wait_for_requests = |count: u64| {
-        wait::until("more requests arrive", wait::SOON, || {
-            Ok((store.proxy.counts().requests >= count).then_some(()))
+        wait::soon("more requests arrive", || {
+            Ok(store.proxy.counts().requests >= count)
         })
     };
     // A broker makes five attempts.

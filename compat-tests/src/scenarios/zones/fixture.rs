@@ -226,17 +226,10 @@ impl Zones {
             }
             Ok(bytes)
         };
-        wait::until(
-            &format!("the replicas of {name} are equal"),
-            wait::SOON,
-            || {
-                let logs = self.brokers.iter().map(read).collect::<Result<Vec<_>>>()?;
-                Ok(logs
-                    .iter()
-                    .all(|log| !log.is_empty() && *log == logs[0])
-                    .then_some(()))
-            },
-        )
+        wait::soon(&format!("the replicas of {name} are equal"), || {
+            let logs = self.brokers.iter().map(read).collect::<Result<Vec<_>>>()?;
+            Ok(logs.iter().all(|log| !log.is_empty() && *log == logs[0]))
+        })
     }
 }
 
