@@ -515,7 +515,6 @@ fn health(config: &BrokerConfig, in_sync: bool) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]
