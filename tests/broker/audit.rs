@@ -4,23 +4,23 @@ mod changes;
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use dohle::Embedded;
 use dohle_base::error::ErrorCode;
 use dohle_broker::Broker;
 use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, To};
 use dohle_protocol::messages::{self as k, TopicName};
 use dohle_security::http_login::basic;
-use dohle_testkit::certificates::Identity;
+use dohle_testkit::certificates::{Identity, trusting};
 use dohle_testkit::messages::text;
+use dohle_testkit::wait;
 use rustls::pki_types::PrivateKeyDer;
 use serde_json::{Value, json};
 
 use crate::http_names::await_text;
 use crate::http_rights::{AUTHORIZER, ask};
 
-const DEADLINE: Duration = Duration::from_secs(60);
 const AUDIT_TOPIC: &str = "__dohle_audit";
 /// Part of every password and other secret in these tests.
 const SECRET: &str = "hush";
@@ -45,11 +45,7 @@ impl Site {
     fn start(options: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("audit.log");
-        let mut builder = Embedded::builder().set("audit.log.file", file.display());
-        for option in OPTIONS.iter().chain(options) {
-            let (name, value) = option.split_once('=').unwrap();
-            builder = builder.set(name, value);
-        }
+        let builder = crate::builder(&OPTIONS, options).set("audit.log.file", file.display());
         Self {
             cluster: builder.start().unwrap(),
             file,
@@ -77,6 +73,12 @@ impl Site {
     async fn http(&self, user: &str, request: &str, body: &str) -> (u16, String) {
         let head = format!("Authorization: {}\r\n", basic(user, SECRET));
         ask(self.broker(), request, &head, body).await
+    }
+
+    /// Waits until the audit file contains `text` at least `count` times.
+    fn wait_for(&self, text: &str, count: usize) {
+        let log = || std::fs::read_to_string(&self.file).unwrap();
+        wait::assert_within(text, wait::SOON, &|| log().matches(text).count() >= count);
     }
 
     /// Stops the broker, which flushes the log, and returns all events.
@@ -165,17 +167,13 @@ async fn fetch(client: &Client, topic: &str) -> (i16, String) {
 
 /// Waits until the audit topic contains `wanted`, and returns the topic's content.
 async fn wait_in_topic(client: &Client, wanted: &str) -> String {
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        if client.topic(AUDIT_TOPIC, false).await.is_ok() {
-            let (_, records) = fetch(client, AUDIT_TOPIC).await;
-            if records.contains(wanted) {
-                return records;
-            }
-        }
-        assert!(Instant::now() < deadline, "{wanted} is missing");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_ok(wait::SOON, async || {
+        ensure!(client.topic(AUDIT_TOPIC, false).await.is_ok(), "no topic");
+        let (_, records) = fetch(client, AUDIT_TOPIC).await;
+        ensure!(records.contains(wanted), "{wanted} is missing");
+        Ok(records)
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -425,14 +423,8 @@ async fn a_client_certificate_is_a_login_but_the_brokers_own_is_not() {
     ]);
     crate::login::request_as_broker(site.broker()).await;
 
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(server.certificate.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let key = PrivateKeyDer::try_from(alice.key.serialize_der()).unwrap();
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(roots)
+    let tls = trusting(server.certificate.der())
         .with_client_auth_cert(vec![alice.certificate.der().clone()], key)
         .unwrap();
     let address = site.broker().listeners[0].address.to_string();

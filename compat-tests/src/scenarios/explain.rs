@@ -1,12 +1,12 @@
 //! Tests `dohle explain`. Each problem is reproduced on a real cluster, and the first line of the output must name its cause. A healthy
 //! cluster must produce no findings.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
+use dohle_testkit::process::output_with_input;
 use dohle_testkit::wait;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -57,19 +57,10 @@ impl Asker {
     }
 
     pub(super) fn types_with(&self, words: &str, input: &str) -> Result<String> {
-        let mut command = Command::new(binary::dohle()?)
-            .args(words.split_whitespace())
-            .args(["--bootstrap-server", &self.address])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()?;
-        command
-            .stdin
-            .take()
-            .context("no input")?
-            .write_all(input.as_bytes())?;
-        let ended = command.wait_with_output()?;
+        let mut command = Command::new(binary::dohle()?);
+        command.args(words.split_whitespace());
+        command.args(["--bootstrap-server", &self.address]);
+        let ended = output_with_input(&mut command, input.as_bytes())?;
         let out = String::from_utf8(ended.stdout)?;
         let error = String::from_utf8_lossy(&ended.stderr);
         ensure!(ended.status.success(), "{words}: {out}{error}");
@@ -89,7 +80,7 @@ impl Asker {
         cause: &str,
     ) -> Result<()> {
         let mut told = String::new();
-        let heard = wait::until(cause, wait::SOON, || {
+        let heard = wait::soon(cause, || {
             make()?;
             let asked = self.types(&format!("explain {words}"));
             told = asked.unwrap_or_else(|error| error.to_string());
@@ -101,7 +92,7 @@ impl Asker {
             if !is_told {
                 thread::sleep(Duration::from_millis(250));
             }
-            Ok(is_told.then_some(()))
+            Ok(is_told)
         });
         heard.with_context(|| format!("explain {words}: {told}"))
     }
@@ -135,9 +126,9 @@ fn causes() -> Result<()> {
     over_http("/partition/logs", "logs has a leader")?;
     asker.types("topics create alone --partitions 1 --replicas 1")?;
     asker.types("reassign move alone --to 3")?;
-    wait::until("the topic has moved", wait::SOON, || {
+    wait::soon("the topic has moved", || {
         let described = asker.types("topics describe alone --json")?;
-        Ok(described.contains("\"replicas\":[3]").then_some(()))
+        Ok(described.contains("\"replicas\":[3]"))
     })?;
     cluster.tell(&["kill", "3"])?;
     let leaderless = "alone-0 has no leader: only broker 3 has all of its records";
@@ -226,9 +217,9 @@ fn slow_replica(cluster: &Cluster, asker: &Asker) -> Result<()> {
 fn copying(asker: &Asker) -> Result<()> {
     asker.types("topics create large --partitions 1 --replicas 1")?;
     asker.types("reassign move large --to 1")?;
-    wait::until("the topic has moved", wait::SOON, || {
+    wait::soon("the topic has moved", || {
         let described = asker.types("topics describe large --json")?;
-        Ok(described.contains("\"replicas\":[1]").then_some(()))
+        Ok(described.contains("\"replicas\":[1]"))
     })?;
     asker.types("configs set broker/2 follower.replication.throttled.rate=1000")?;
     asker.types("configs set topic/large follower.replication.throttled.replicas=*")?;

@@ -179,22 +179,19 @@ pub fn broker_configs(run: &mut Run<'_>) -> Result<()> {
         )
     };
     alter(run, json!([option, "set", "12345"]))?;
-    wait::until("the broker has its own value", wait::SOON, || {
+    wait::soon("the broker has its own value", || {
         let described = run
             .driver
             .call("describe_configs", json!({"type": "broker", "name": node}))?;
         let entry = &described["configs"][option];
-        Ok(
-            (entry["value"] == json!("12345") && entry["source"] == json!("DYNAMIC_BROKER_CONFIG"))
-                .then_some(()),
-        )
+        Ok(entry["value"] == json!("12345") && entry["source"] == json!("DYNAMIC_BROKER_CONFIG"))
     })?;
     alter(run, json!([option, "delete"]))?;
-    wait::until("the default is back", wait::SOON, || {
+    wait::soon("the default is back", || {
         let described = run
             .driver
             .call("describe_configs", json!({"type": "broker", "name": node}))?;
-        Ok((described["configs"][option]["value"] == json!(default)).then_some(()))
+        Ok(described["configs"][option]["value"] == json!(default))
     })?;
     ensure!(
         alter(run, json!(["node.id", "set", "77"])).is_err(),
@@ -233,7 +230,7 @@ pub fn group_offsets(run: &mut Run<'_>) -> Result<()> {
     let mut group = group;
     group.open(run.driver, json!({}))?;
     group.settle(run.driver, 2)?;
-    group.poll_until(run.driver, "the records came", |group| {
+    group.poll_until(run.driver, "the records came", &|group| {
         group.has_reached(2, 9)
     })?;
     let came = group.offsets_from(0);
@@ -286,7 +283,7 @@ fn come_back(run: &mut Run<'_>, settings: &Value) -> Result<()> {
     let returned = group.open(run.driver, known_as(ids[1]))?;
     group.settle(run.driver, 6)?;
     fill(run, &topic, 6, 0, 5)?;
-    group.poll_until(run.driver, "records came to all", |group| {
+    group.poll_until(run.driver, "records came to all", &|group| {
         group.has_reached(6, 4)
     })?;
     let after: Vec<_> = [&members[0], &returned, &members[2]]
@@ -346,7 +343,7 @@ pub fn cooperative_sticky(run: &mut Run<'_>) -> Result<()> {
         );
     }
     fill(run, &topic, 6, 0, 10)?;
-    group.poll_until(run.driver, "records came to all", |group| {
+    group.poll_until(run.driver, "records came to all", &|group| {
         group.has_reached(6, 9)
     })?;
     let came = group.offsets_from(0);

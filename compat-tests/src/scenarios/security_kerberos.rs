@@ -5,6 +5,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use dohle_security::kerberos::ShortNameRules;
+use dohle_testkit::process::Process;
 use dohle_testkit::{ports, wait};
 
 use super::Test;
@@ -104,18 +105,13 @@ impl Site {
             .args(self.kcat_args(extra).split(' '))
             .stdout(Stdio::null())
             .stderr(Stdio::null());
-        let mut kcat = command.spawn()?;
-        let logged = wait::until(reason, wait::SOON, || {
+        let mut kcat = Process(command.spawn()?);
+        wait::soon(reason, || {
             if kcat.try_wait()?.is_some() {
-                kcat = command.spawn()?;
+                kcat = Process(command.spawn()?);
             }
-            Ok(fs::read_to_string(self.broker.log())?
-                .contains(reason)
-                .then_some(()))
-        });
-        let _ = kcat.kill();
-        kcat.wait()?;
-        logged
+            Ok(fs::read_to_string(self.broker.log())?.contains(reason))
+        })
     }
 
     /// Runs a `dohle` command with these client properties and `KAFKA_OPTS`.
@@ -207,10 +203,8 @@ fn java_client() -> Result<()> {
     ensure!(reauthentications >= 1.0, "{report}");
     let login =
         r#""event":"login","outcome":"success","principal":"User:alice","user":"app/ALICE@"#;
-    wait::until("the Kerberos login in the audit log", wait::SOON, || {
-        Ok(fs::read_to_string(&audit_log)?
-            .contains(login)
-            .then_some(()))
+    wait::soon("the Kerberos login in the audit log", || {
+        Ok(fs::read_to_string(&audit_log)?.contains(login))
     })
 }
 
@@ -292,11 +286,9 @@ fn own_link() -> Result<()> {
         "--command-config",
         &path("own.properties"),
     ])?;
-    wait::until("the mirrored record", wait::SOON, || {
+    wait::soon("the mirrored record", || {
         let records = target.client_command(&["consume", "orders", "--raw"]);
-        Ok(records
-            .is_ok_and(|records| records.contains("first-order"))
-            .then_some(()))
+        Ok(records.is_ok_and(|records| records.contains("first-order")))
     })
 }
 

@@ -25,6 +25,15 @@ pub fn until<T>(
     }
 }
 
+/// Polls until `condition` is true, or fails after `SOON`.
+pub fn soon(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
+    poll(what, SOON, &mut condition)
+}
+
+fn poll(what: &str, within: Duration, condition: &mut dyn FnMut() -> Result<bool>) -> Result<()> {
+    until(what, within, || Ok(condition()?.then_some(())))
+}
+
 fn pause(what: &str, within: Duration, deadline: Instant) -> Result<()> {
     if Instant::now() >= deadline {
         bail!("not within {within:?}: {what}");
@@ -50,10 +59,10 @@ fn back_off(what: &str, started: Instant, deadline: Instant, error: &anyhow::Err
     pause(what, SOON, deadline).with_context(|| format!("{error:#}"))
 }
 
-/// Panics unless `condition` becomes true.
+/// Panics unless `condition` becomes true in time.
 #[track_caller]
-pub fn assert_soon(what: &str, condition: &dyn Fn() -> bool) {
-    until(what, 2 * SOON, || Ok(condition().then_some(()))).unwrap();
+pub fn assert_within(what: &str, within: Duration, condition: &dyn Fn() -> bool) {
+    poll(what, within, &mut || Ok(condition())).unwrap();
 }
 
 /// Like `until`, for an asynchronous attempt. Panics on a timeout.
@@ -65,6 +74,18 @@ pub async fn until_some<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<
         }
         assert!(Instant::now() < deadline, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Like `eventually`, for an asynchronous attempt. Panics with the last error on a timeout.
+pub async fn until_ok<T>(within: Duration, mut attempt: impl AsyncFnMut() -> Result<T>) -> T {
+    let deadline = Instant::now() + within;
+    loop {
+        match attempt().await {
+            Ok(value) => return value,
+            Err(error) => assert!(Instant::now() < deadline, "timed out: {error:#}"),
+        }
+        tokio::time::sleep(2 * PAUSE).await;
     }
 }
 

@@ -8,8 +8,9 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
-use dohle_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions, servers};
+use dohle_client::{NewRecord, Producer, ProducerOptions};
 use dohle_testkit::process::Process;
+use dohle_testkit::wait;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -140,18 +141,10 @@ fn records_that_a_stalled_reader_never_reads_are_not_committed() {
         .spawn()
         .unwrap();
     // The periodic commit shows that the command has been waiting for the reader.
-    let started = std::time::Instant::now();
-    loop {
+    wait::assert_within("the group commits", DEADLINE, &|| {
         let described = user.run("groups describe g --json", b"").stdout;
-        if String::from_utf8(described)
-            .unwrap()
-            .contains("\"committed\":0")
-        {
-            break;
-        }
-        assert!(started.elapsed() < DEADLINE);
-        thread::sleep(Duration::from_millis(100));
-    }
+        String::from_utf8_lossy(&described).contains("\"committed\":0")
+    });
     drop(reader);
     assert!(child.wait().unwrap().success());
     assert_eq!(text(&user, "consume t -g g --raw"), "a\nb\nc\n");
@@ -227,11 +220,7 @@ fn follow_fails_when_its_topic_is_deleted() {
 
 /// Writes each value in a transaction of its own, and aborts the value `aborted`.
 async fn write_transactions(address: &str, values: &[&str]) {
-    let options = ClientOptions {
-        bootstrap: servers(address).unwrap(),
-        ..ClientOptions::default()
-    };
-    let client = Client::new(options, None);
+    let client = crate::client(address);
     for value in values {
         let producer = Producer::new(&client, "t", ProducerOptions::default()).await;
         let mut producer = producer.unwrap();
