@@ -6,7 +6,6 @@ pub(crate) mod broker_hosts;
 pub mod controller_port;
 pub(crate) mod describe_cluster;
 pub(crate) mod describe_quorum;
-pub(crate) mod diagnostics;
 pub(crate) mod get_telemetry_subscriptions;
 pub(crate) mod push_telemetry;
 pub(crate) mod remove_raft_voter;

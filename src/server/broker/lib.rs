@@ -214,6 +214,7 @@ async fn open_and_start(
     let services = services::list(Arc::clone(&listeners), added.early, added.main);
     let mut access = Access::new(&config);
     let mut hooks = services.hooks(&config);
+    dohle_node::monitoring::diagnostics::register_handlers(&mut hooks);
     if let Some(faults) = faults {
         hooks.set_faults(faults);
     }

@@ -1,7 +1,8 @@
-//! Metrics and readiness.
+//! Metrics, readiness and diagnostics.
 
 pub mod collectors;
-pub mod memory_report;
+pub mod diagnostics;
+mod memory_report;
 pub mod partition_capacity;
 pub mod rates;
 pub mod readiness;

@@ -28,7 +28,7 @@ type OwnTags = BTreeMap<i32, &'static str>;
 
 /// The serialized forms of a request and its response must remain readable by the previous release.
 pub trait PeerRequest: Serialize + DeserializeOwned + 'static {
-    /// Unique among all requests, and the same in every release.
+    /// Unique among all requests, and the same in every release. A query is identified by its tag instead.
     const NAME: &'static str;
     /// Only a query needs its own tag, or a request that other releases expect under one.
     const TAG: i32 = SHARED_TAG;

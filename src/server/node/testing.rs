@@ -42,7 +42,9 @@ pub async fn node(config: BrokerConfig) -> Arc<Node> {
 
 /// Starts and registers node 1. Its partitions follow its metadata.
 pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
-    start(config, metrics, Hooks::default()).await
+    let mut hooks = Hooks::default();
+    crate::monitoring::diagnostics::register_handlers(&mut hooks);
+    start(config, metrics, hooks).await
 }
 
 pub async fn node_with_hooks(config: BrokerConfig, hooks: Hooks) -> Arc<Node> {

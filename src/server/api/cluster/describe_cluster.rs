@@ -1,16 +1,15 @@
 //! DescribeCluster (60), versions 0–2 (KIP-700): the cluster id and the brokers.
 //!
 //! v1 can ask for either brokers or controllers (KIP-919). Unlike in Kafka, every broker accepts controller requests, so tools can use
-//! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). A tagged
-//! field that is specific to dohle requests diagnostics (`diagnostics`), and others carry the requests and queries of
-//! services (`peer_requests`). Otherwise matches Apache Kafka 4.4.0.
+//! a broker as `--bootstrap-controller`. The ensemble port lists the voters. v2 can include fenced brokers (KIP-1073). Tagged
+//! fields carry dohle's own requests and queries (`server/node/peer_requests.rs`). Otherwise matches Apache Kafka 4.4.0.
 
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeClusterResponse};
 use kafka_protocol::protocol::StrBytes;
 
+use super::controller_port;
 use super::shown_brokers::{controller, shown};
-use super::{controller_port, diagnostics};
 use crate::{BrokerHosts, RequestContext};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
@@ -63,18 +62,17 @@ pub(crate) async fn handle(
             ),
         ),
     };
+    let tagged = &request.unknown_tagged_fields;
+    let is_peer = || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
+    let served = peer_requests::serve(&ctx.node, tagged, is_peer).await;
+    let mut fields = peer_requests::serve_queries(&ctx.node, tagged, &ctx).await;
+    fields.extend(served);
     let mut response = DescribeClusterResponse::default()
         .with_endpoint_type(request.endpoint_type)
         .with_cluster_id(StrBytes::from_string(image.cluster_id().to_owned()))
         .with_controller_id(controller)
         .with_brokers(brokers)
-        .with_unknown_tagged_fields(diagnostics::answer(&ctx, &request.unknown_tagged_fields));
-    let is_peer = || ctx.authorize(Operation::ClusterAction, ResourceType::Cluster, CLUSTER);
-    let served = peer_requests::serve(&ctx.node, &request.unknown_tagged_fields, is_peer).await;
-    response.unknown_tagged_fields.extend(served);
-    let queried =
-        peer_requests::serve_queries(&ctx.node, &request.unknown_tagged_fields, &ctx).await;
-    response.unknown_tagged_fields.extend(queried);
+        .with_unknown_tagged_fields(fields);
     if request.include_cluster_authorized_operations {
         response.cluster_authorized_operations =
             if ctx.authorize(Operation::Describe, ResourceType::Cluster, CLUSTER) {

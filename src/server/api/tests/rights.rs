@@ -3,7 +3,6 @@
 
 use kafka_protocol::protocol::Decodable as _;
 
-use crate::cluster::diagnostics;
 use crate::share_groups::{
     alter_share_group_offsets, delete_share_group_offsets, describe_share_group_offsets,
     read_share_group_state, share_acknowledge, share_fetch, share_group_describe,
@@ -14,8 +13,9 @@ use crate::*;
 use dohle_base::error::ErrorCode;
 use dohle_controller::Command;
 use dohle_controller::security_changes::SecurityCommand;
-use dohle_explain::diagnostics::{Question, TAG};
+use dohle_explain::diagnostics::TAG;
 use dohle_node::Node;
+use dohle_node::peer_requests::serve_queries;
 use dohle_protocol::messages::{self as m, GroupId, StrBytes, TopicName};
 use dohle_security::acl::{Acl, Permission};
 use dohle_security::{Operation, Principal, ResourceType};
@@ -100,22 +100,26 @@ async fn codes(ctx: RequestContext, kind: RequestKind) -> Vec<i16> {
             let response = read_share_group_state::handle(ctx, request).await;
             vec![response.results[0].partitions[0].error_code]
         }
-        RequestKind::Clients => diagnostics_codes(
-            &ctx,
-            &Question::Clients,
-            ErrorCode::ClusterAuthorizationFailed,
-        ),
+        RequestKind::Clients => {
+            diagnostics_codes(&ctx, r#""clients""#, ErrorCode::ClusterAuthorizationFailed).await
+        }
         RequestKind::Rebalance => {
-            let question = Question::Rebalance("g".to_owned());
-            diagnostics_codes(&ctx, &question, ErrorCode::GroupAuthorizationFailed)
+            let question = r#"{"rebalance":"g"}"#;
+            diagnostics_codes(&ctx, question, ErrorCode::GroupAuthorizationFailed).await
         }
     }
 }
 
 /// A denied diagnostics query gets no response, which this function maps to the error code `silence`.
-fn diagnostics_codes(ctx: &RequestContext, question: &Question, silence: ErrorCode) -> Vec<i16> {
-    let tagged_fields = [(TAG, serde_json::to_vec(question).unwrap().into())].into();
-    let is_silent = diagnostics::answer(ctx, &tagged_fields).is_empty();
+async fn diagnostics_codes(
+    ctx: &RequestContext,
+    question: &'static str,
+    silence: ErrorCode,
+) -> Vec<i16> {
+    let tagged_fields = [(TAG, question.into())].into();
+    let is_silent = serve_queries(&ctx.node, &tagged_fields, ctx)
+        .await
+        .is_empty();
     is_silent.then_some(silence.code()).into_iter().collect()
 }
 
