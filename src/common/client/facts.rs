@@ -65,25 +65,32 @@ pub async fn soon<T>(
         .map_err(|_| ClientError::Other("timed out waiting for a broker to respond".to_owned()))?
 }
 
-/// Requests the report with this DescribeCluster tag. `None` if the broker does not respond, or runs Apache Kafka or a release without the report.
-async fn query_report<T: DeserializeOwned>(client: &Client, to: To, tag: i32) -> Option<T> {
-    let request = DescribeClusterRequest::default().with_unknown_tagged_field(tag, Bytes::new());
-    let response = soon(client.call(to, &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&tag)?).ok()
+/// Sends a query (`server/node/peer_requests.rs`). `None` if the broker denies it, or runs Apache Kafka or a release without the query.
+pub async fn send_query<T: DeserializeOwned>(
+    client: &Client,
+    to: To,
+    tag: i32,
+    body: Vec<u8>,
+) -> Result<Option<T>, ClientError> {
+    let request =
+        DescribeClusterRequest::default().with_unknown_tagged_field(tag, Bytes::from(body));
+    let response = soon(client.call(to, &request)).await?;
+    let json = response.unknown_tagged_fields.get(&tag);
+    Ok(json.and_then(|json| serde_json::from_slice(json).ok()))
 }
 
-/// Asks one broker for its own diagnostics. `None` if the broker is not dohle, or does not allow this user.
+/// Like `send_query`, for a query without parameters. Also `None` if the broker does not respond.
+pub async fn query_report<T: DeserializeOwned>(client: &Client, to: To, tag: i32) -> Option<T> {
+    send_query(client, to, tag, Vec::new()).await.ok()?
+}
+
 async fn query_diagnostics<T: DeserializeOwned>(
     client: &Client,
     to: To,
     question: &Question,
 ) -> Result<Option<T>, ClientError> {
-    let question = Bytes::from(serde_json::to_vec(question).unwrap_or_default());
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, question)]));
-    let response = soon(client.call(to, &request)).await?;
-    let diagnostics = response.unknown_tagged_fields.get(&TAG);
-    Ok(diagnostics.and_then(|diagnostics| serde_json::from_slice(diagnostics).ok()))
+    let body = serde_json::to_vec(question).unwrap_or_default();
+    send_query(client, to, TAG, body).await
 }
 
 /// The health of the first broker that the client reaches.

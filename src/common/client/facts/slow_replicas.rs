@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::timeout;
 
+use super::send_query;
 use crate::{Client, To};
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_explain::Finding;
@@ -52,17 +52,11 @@ async fn reports(client: &Client, topic: &str) -> BTreeMap<i32, Report> {
     let Ok(Ok(cluster)) = timeout(RESPONSE_TIMEOUT, client.call(To::Any, &request)).await else {
         return BTreeMap::new();
     };
-    let request =
-        &request.with_unknown_tagged_fields([(TAG, Bytes::from(topic.to_owned()))].into());
     let queries = cluster.brokers.into_iter().map(|broker| async move {
         let id = broker.broker_id.0;
-        let response = timeout(RESPONSE_TIMEOUT, client.call(To::Broker(id), request))
-            .await
-            .ok()?
-            .ok()?;
-        let report: Report =
-            serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()?;
-        Some((id, report))
+        let query = send_query::<Report>(client, To::Broker(id), TAG, topic.into());
+        let report = timeout(RESPONSE_TIMEOUT, query).await.ok()?.ok()?;
+        Some((id, report?))
     });
     join_all(queries).await.into_iter().flatten().collect_map()
 }

@@ -2,15 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use serde::de::DeserializeOwned;
 
-use super::{soon, topic_configs};
+use super::{send_query, soon, topic_configs};
 use crate::{Client, To};
 use dohle_explain::disk::DirFacts;
 use dohle_explain::tiers::{Query, Subject, TAG, Usages};
-use dohle_protocol::messages::DescribeClusterRequest;
 
 /// `None` selects all topics.
 pub type Topics = Option<BTreeSet<String>>;
@@ -20,11 +18,8 @@ pub async fn query_broker<T: DeserializeOwned>(
     to: To,
     query: &Query,
 ) -> Option<T> {
-    let query = Bytes::from(serde_json::to_vec(query).ok()?);
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, query)]));
-    let response = soon(client.call(to, &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
+    let body = serde_json::to_vec(query).ok()?;
+    send_query(client, to, TAG, body).await.ok()?
 }
 
 /// Returns the tiered partitions in the metadata, and the brokers' responses about them. Without tiered partitions, it sends only one request.

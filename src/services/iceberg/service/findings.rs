@@ -1,17 +1,13 @@
 //! Adds Iceberg tables to `dohle explain`. One broker gathers their statuses from the committers.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+use dohle_client::facts::send_query;
 use dohle_client::facts::services::{Explainer, Inquiry, Target};
-use dohle_client::facts::soon;
 use dohle_client::{Client, To};
 use dohle_explain::Finding;
 use dohle_explain::disk::DirFacts;
 use dohle_iceberg_logic::status::{TAG, TableStatus, delayed_retention, disk_usage, explain};
-use dohle_protocol::messages::DescribeClusterRequest;
 use dohle_security::{Operation, ResourceType};
 
 struct TableFindings;
@@ -87,13 +83,7 @@ async fn visible(inquiry: Inquiry<'_>, topic: Option<&str>) -> Vec<TableStatus> 
 
 /// The tables of one topic, or of all. Empty if the broker runs Apache Kafka or an earlier dohle release.
 async fn statuses(client: &Client, topic: Option<&str>) -> Vec<TableStatus> {
-    query_broker(client, topic).await.unwrap_or_default()
-}
-
-async fn query_broker(client: &Client, topic: Option<&str>) -> Option<Vec<TableStatus>> {
-    let topic = Bytes::from(topic.unwrap_or_default().to_owned());
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, topic)]));
-    let response = soon(client.call(To::Any, &request)).await.ok()?;
-    serde_json::from_slice(response.unknown_tagged_fields.get(&TAG)?).ok()
+    let body = topic.unwrap_or_default().into();
+    let response = send_query(client, To::Any, TAG, body).await;
+    response.ok().flatten().unwrap_or_default()
 }

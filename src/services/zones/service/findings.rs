@@ -1,13 +1,10 @@
 //! Requests the brokers' reports on traffic between zones, for `dohle explain` and the console.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use dohle_base::cold::join_all;
 use dohle_client::facts::services::{Explainer, Inquiry, Target};
-use dohle_client::facts::soon;
+use dohle_client::facts::{query_report, soon};
 use dohle_client::{Client, ClientError, To};
 use dohle_explain::Finding;
 use dohle_explain::broker::State;
@@ -68,12 +65,9 @@ impl Explainer for ZoneFindings {
 }
 
 async fn query_brokers(client: &Client, ids: Vec<i32>, is_visible: Visibility<'_>) -> Vec<Report> {
-    let requests = ids.into_iter().map(|id| async move {
-        let request = DescribeClusterRequest::default()
-            .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
-        let response = soon(client.call(To::Broker(id), &request)).await.ok()?;
-        serde_json::from_slice::<Report>(response.unknown_tagged_fields.get(&TAG)?).ok()
-    });
+    let requests = ids
+        .into_iter()
+        .map(|id| query_report::<Report>(client, To::Broker(id), TAG));
     let mut reports: Vec<Report> = join_all(requests).await.into_iter().flatten().collect();
     for report in &mut reports {
         report.hide_topics(is_visible);
