@@ -214,6 +214,29 @@ fn log_lines_have_stable_logger_names() {
     );
 }
 
+/// A node checks only the tags of the handlers that it has registered.
+#[test]
+fn private_tags_are_unique() {
+    fn private_tag(line: &str) -> Option<u32> {
+        let (name, rest) = line.split_once("const ")?.1.split_once(':')?;
+        let digits = rest.split_once("= ")?.1.replace(['_', ';'], "");
+        let tag: u32 = digits.parse().ok()?;
+        // Kafka's own tags are small numbers.
+        (name.ends_with("TAG") && tag >= 1000).then_some(tag)
+    }
+    let (mut seen, mut broken) = (BTreeMap::new(), Vec::new());
+    for source in sources().iter().filter(|source| !source.is_test()) {
+        let path = source.path.display();
+        for tag in source.code().lines().filter_map(private_tag) {
+            if let Some(other) = seen.insert(tag, path.to_string()) {
+                broken.push(format!("{tag}: src/{other} and src/{path}"));
+            }
+        }
+    }
+    assert!(seen.len() > 15, "the tags were not found");
+    report("two tagged fields have the same number", broken);
+}
+
 /// `tools/command/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
 #[test]
 fn only_the_terminal_module_and_the_log_write_to_the_terminal() {
