@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dohle_base::config::{TOPIC_OPTIONS, broker_options};
+use dohle_base::logging::{LogLevels, LoggerName};
 
 /// The maximum length of a file, not counting its inline test modules.
 const MAX_FILE_LINES: usize = 700;
@@ -210,6 +211,34 @@ fn log_lines_have_stable_logger_names() {
     }
     report(
         "log with the macros of `dohle_base`, or name a target",
+        broken,
+    );
+}
+
+/// Only the level of a listed logger can be changed at runtime.
+#[test]
+fn every_top_level_logger_is_listed() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let (levels, mut broken) = (LogLevels::detached("").unwrap(), Vec::new());
+    for source in sources() {
+        let code = source.code();
+        let logs = |level: &&str| code.contains(&format!("::{level}!("));
+        let manifest = root.join(&source.crate_dir).join("Cargo.toml");
+        if source.is_test() || !LEVELS.iter().any(logs) || !manifest.exists() {
+            continue;
+        }
+        let manifest = fs::read_to_string(manifest).unwrap();
+        let package = manifest.split('"').nth(1).unwrap().replace('-', "_");
+        let file = source.path.strip_prefix(&source.crate_dir).unwrap();
+        let module = file.with_extension("").to_string_lossy().replace('/', "::");
+        let logger = LoggerName::of(&format!("{package}::{module}"));
+        let top_level: Vec<&str> = logger.as_str().split("::").take(2).collect();
+        if !levels.exists(&top_level.join("::")) {
+            broken.push(logger.as_str().to_owned());
+        }
+    }
+    report(
+        "`MODULES` in `common/base/logging.rs` must cover these loggers",
         broken,
     );
 }

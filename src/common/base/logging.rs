@@ -35,20 +35,34 @@ pub const ROOT: &str = "root";
 pub const STARTED: &str = "dohle::started";
 
 /// The loggers that exist even without their own level: `dohle` and its modules.
-const MODULES: [&str; 13] = [
+const MODULES: [&str; 27] = [
     "dohle",
     "dohle::api",
+    "dohle::audit",
     "dohle::broker",
+    "dohle::bucket",
+    "dohle::cli",
     "dohle::config",
+    "dohle::console",
     "dohle::controller",
+    "dohle::disk",
+    "dohle::embedded",
     "dohle::group",
+    "dohle::jmx",
     "dohle::log",
+    "dohle::logging",
+    "dohle::memory",
     "dohle::net",
     "dohle::protocol",
+    "dohle::registry",
     "dohle::replication",
     "dohle::runtime",
+    "dohle::tables",
+    "dohle::tiered",
+    "dohle::tiering",
     "dohle::zab",
     "dohle::zab_log",
+    "dohle::zones",
 ];
 
 /// Levels by Kafka's names.
