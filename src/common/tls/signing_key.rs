@@ -13,6 +13,8 @@ use rustls::{Error, SignatureAlgorithm, SignatureScheme};
 use sha2::{Digest as _, Sha256, Sha384, Sha512};
 use x509_parser::certificate::X509Certificate;
 
+use dohle_security::der::{Reader, element};
+
 /// Loads the private key of this certificate, or explains why it is unusable.
 pub fn signing_key(
     key: PrivateKeyDer<'static>,
@@ -23,8 +25,9 @@ pub fn signing_key(
         return Err("RSA-PSS keys are not supported; generate a plain RSA key".to_owned());
     }
     let other = |reason| {
-        RsaKey::read(&key)
-            .map(|key| Arc::new(key) as _)
+        minimal_pkcs8(key.secret_der())
+            .and_then(|der| any_supported_type(&PrivateKeyDer::Pkcs8(der.into())).ok())
+            .or_else(|| RsaKey::read(&key).map(|key| Arc::new(key) as _))
             .ok_or(reason)
     };
     let key = any_supported_type(&key).or_else(other);
@@ -40,6 +43,34 @@ pub fn signing_key(
         return Err("the certificate does not match the private key".to_owned());
     }
     Ok(key)
+}
+
+/// Encodes a PKCS#8 key again as version 1, with minimal outer lengths and no optional fields. AWS-LC rejects BER lengths, EC keys of
+/// version 2, and the public key field that `ring` 0.16 writes into Ed25519 keys.
+fn minimal_pkcs8(pkcs8: &[u8]) -> Option<Vec<u8>> {
+    const VERSION_1: &[u8] = &[0x02, 0x01, 0x00];
+    const EC_OID: &[u8] = &[0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
+    let (algorithm, key) = split_pkcs8(pkcs8)?;
+    let key = if algorithm.starts_with(EC_OID) {
+        let mut fields = Reader(Reader(key).der().ok()?);
+        let (version, secret) = (fields.element().ok()?, fields.element().ok()?);
+        element(0x30, &[version, secret].concat())
+    } else {
+        key.to_vec()
+    };
+    let fields = [
+        VERSION_1.to_vec(),
+        element(0x30, algorithm),
+        element(0x04, &key),
+    ];
+    Some(element(0x30, &fields.concat()))
+}
+
+/// The contents of the algorithm field and of the private key field.
+fn split_pkcs8(pkcs8: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut fields = Reader(Reader(pkcs8).der().ok()?);
+    let _version = fields.der().ok()?;
+    Some((fields.der().ok()?, fields.der().ok()?))
 }
 
 struct RsaKey {
@@ -136,5 +167,65 @@ impl Signer for RsaSigner {
 
     fn scheme(&self) -> SignatureScheme {
         self.scheme
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, KeyPair};
+
+    use super::*;
+
+    /// Loads `pkcs8` with a certificate for `pair`.
+    fn load(pkcs8: &[u8], pair: &KeyPair) -> Result<(), String> {
+        let certificate = CertificateParams::default().self_signed(pair).unwrap();
+        let certificate = dohle_security::certificate::parse(certificate.der()).unwrap();
+        signing_key(PrivateKeyDer::Pkcs8(pkcs8.to_vec().into()), &certificate).map(drop)
+    }
+
+    /// An element whose length takes three bytes.
+    fn padded(tag: u8, content: &[u8]) -> Vec<u8> {
+        let [high, low] = u16::try_from(content.len()).unwrap().to_be_bytes();
+        [&[tag, 0x83, 0, high, low][..], content].concat()
+    }
+
+    #[test]
+    fn ec_keys_with_ber_lengths_load_only_with_their_certificate() {
+        for curve in [
+            &rcgen::PKCS_ECDSA_P256_SHA256,
+            &rcgen::PKCS_ECDSA_P384_SHA384,
+            &rcgen::PKCS_ECDSA_P521_SHA512,
+        ] {
+            let pair = KeyPair::generate_for(curve).unwrap();
+            let (algorithm, key) = split_pkcs8(pair.serialized_der()).unwrap();
+            let key = padded(0x30, Reader(key).der().unwrap());
+            let fields = [
+                element(0x02, &[0]),
+                element(0x30, algorithm),
+                padded(0x04, &key),
+            ];
+            let pkcs8 = padded(0x30, &fields.concat());
+            assert_eq!(load(&pkcs8, &pair), Ok(()));
+            let error = load(&pkcs8, &KeyPair::generate_for(curve).unwrap()).unwrap_err();
+            assert!(error.contains("does not match"), "{error}");
+        }
+    }
+
+    #[test]
+    fn version_2_keys_load_with_either_public_key_tag() {
+        for kind in [&rcgen::PKCS_ED25519, &rcgen::PKCS_ECDSA_P521_SHA512] {
+            let pair = KeyPair::generate_for(kind).unwrap();
+            let (algorithm, key) = split_pkcs8(pair.serialized_der()).unwrap();
+            let bits = [&[0][..], pair.public_key_raw()].concat();
+            for public in [element(0x81, &bits), element(0xa1, &element(0x03, &bits))] {
+                let fields = [
+                    element(0x02, &[1]),
+                    element(0x30, algorithm),
+                    element(0x04, key),
+                    public,
+                ];
+                assert_eq!(load(&element(0x30, &fields.concat()), &pair), Ok(()));
+            }
+        }
     }
 }
