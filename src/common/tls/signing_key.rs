@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use rsa::pkcs1::DecodeRsaPrivateKey as _;
+use rsa::pkcs1::der::Decode as _;
+use rsa::pkcs1::{DecodeRsaPrivateKey as _, RsaPrivateKeyRef};
 use rsa::pkcs8::{DecodePrivateKey as _, EncodePublicKey as _};
-use rsa::{Pkcs1v15Sign, Pss};
+use rsa::{BoxedUint, Pkcs1v15Sign, Pss};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
 use rustls::sign::{Signer, SigningKey};
@@ -88,16 +89,28 @@ impl std::fmt::Debug for RsaKey {
 impl RsaKey {
     fn read(key: &PrivateKeyDer<'_>) -> Option<Self> {
         let der = key.secret_der();
-        let secret = match key {
-            PrivateKeyDer::Pkcs1(_) => rsa::PrivateKey::from_pkcs1_der(der).ok()?,
-            _ => rsa::PrivateKey::from_pkcs8_der(der).ok()?,
+        let (secret, pkcs1) = match key {
+            PrivateKeyDer::Pkcs1(_) => (rsa::PrivateKey::from_pkcs1_der(der).ok(), der),
+            _ => (
+                rsa::PrivateKey::from_pkcs8_der(der).ok(),
+                split_pkcs8(der)?.1,
+            ),
         };
+        let secret = secret.or_else(|| rsa_from_primes(pkcs1))?;
         let public = secret.to_public_key().to_public_key_der().ok()?;
         Some(Self {
             secret: Arc::new(secret),
             public: public.as_bytes().into(),
         })
     }
+}
+
+/// Recomputes the private exponent. Signing needs only the primes, so a key with a wrong exponent can be in use.
+fn rsa_from_primes(pkcs1: &[u8]) -> Option<rsa::PrivateKey> {
+    let key = RsaPrivateKeyRef::from_der(pkcs1).ok()?;
+    let [p, q, e] = [key.prime1, key.prime2, key.public_exponent]
+        .map(|number| BoxedUint::from_be_slice_vartime(number.as_bytes()));
+    rsa::PrivateKey::from_p_q(p, q, e).ok()
 }
 
 /// Omits RSA-PSS with SHA-512, for which a short RSA key is too small.
@@ -209,6 +222,21 @@ mod tests {
             let error = load(&pkcs8, &KeyPair::generate_for(curve).unwrap()).unwrap_err();
             assert!(error.contains("does not match"), "{error}");
         }
+    }
+
+    #[test]
+    fn an_rsa_key_with_a_wrong_private_exponent_loads() {
+        let pair = KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
+        let (_, key) = split_pkcs8(pair.serialized_der()).unwrap();
+        let mut fields = Reader(Reader(key).der().unwrap());
+        // The private exponent is the fourth field.
+        for _ in 0..4 {
+            fields.der().unwrap();
+        }
+        let mut pkcs8 = pair.serialize_der();
+        let last_byte = pkcs8.len() - fields.0.len() - 1;
+        pkcs8[last_byte] ^= 2;
+        assert_eq!(load(&pkcs8, &pair), Ok(()));
     }
 
     #[test]
