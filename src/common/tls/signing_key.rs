@@ -28,7 +28,7 @@ pub fn signing_key(
     let other = |reason| {
         minimal_pkcs8(key.secret_der())
             .and_then(|der| any_supported_type(&PrivateKeyDer::Pkcs8(der.into())).ok())
-            .or_else(|| RsaKey::read(&key).map(|key| Arc::new(key) as _))
+            .or_else(|| RsaKey::read(&key).map(|key| Arc::new(key) as Arc<dyn SigningKey>))
             .ok_or(reason)
     };
     let key = any_supported_type(&key).or_else(other);
