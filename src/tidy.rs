@@ -10,6 +10,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dohle_base::config::{TOPIC_OPTIONS, broker_options};
+use dohle_base::logging::{LogLevels, LoggerName};
 
 /// The maximum length of a file, not counting its inline test modules.
 const MAX_FILE_LINES: usize = 700;
@@ -212,6 +213,57 @@ fn log_lines_have_stable_logger_names() {
         "log with the macros of `dohle_base`, or name a target",
         broken,
     );
+}
+
+/// Only the level of a listed logger can be changed at runtime.
+#[test]
+fn every_top_level_logger_is_listed() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let (levels, mut broken) = (LogLevels::detached("").unwrap(), Vec::new());
+    for source in sources() {
+        let code = source.code();
+        let logs = |level: &&str| code.contains(&format!("::{level}!("));
+        let manifest = root.join(&source.crate_dir).join("Cargo.toml");
+        if source.is_test() || !LEVELS.iter().any(logs) || !manifest.exists() {
+            continue;
+        }
+        let manifest = fs::read_to_string(manifest).unwrap();
+        let package = manifest.split('"').nth(1).unwrap().replace('-', "_");
+        let file = source.path.strip_prefix(&source.crate_dir).unwrap();
+        let module = file.with_extension("").to_string_lossy().replace('/', "::");
+        let logger = LoggerName::of(&format!("{package}::{module}"));
+        let top_level: Vec<&str> = logger.as_str().split("::").take(2).collect();
+        if !levels.exists(&top_level.join("::")) {
+            broken.push(logger.as_str().to_owned());
+        }
+    }
+    report(
+        "`MODULES` in `common/base/logging.rs` must cover these loggers",
+        broken,
+    );
+}
+
+/// A node checks only the tags of the handlers that it has registered.
+#[test]
+fn private_tags_are_unique() {
+    fn private_tag(line: &str) -> Option<u32> {
+        let (name, rest) = line.split_once("const ")?.1.split_once(':')?;
+        let digits = rest.split_once("= ")?.1.replace(['_', ';'], "");
+        let tag: u32 = digits.parse().ok()?;
+        // Kafka's own tags are small numbers.
+        (name.ends_with("TAG") && tag >= 1000).then_some(tag)
+    }
+    let (mut seen, mut broken) = (BTreeMap::new(), Vec::new());
+    for source in sources().iter().filter(|source| !source.is_test()) {
+        let path = source.path.display();
+        for tag in source.code().lines().filter_map(private_tag) {
+            if let Some(other) = seen.insert(tag, path.to_string()) {
+                broken.push(format!("{tag}: src/{other} and src/{path}"));
+            }
+        }
+    }
+    assert!(seen.len() > 15, "the tags were not found");
+    report("two tagged fields have the same number", broken);
 }
 
 /// `tools/command/terminal.rs`, the log and the audit log escape control characters. Clippy's `print_stdout` and `print_stderr` cover the macros.
