@@ -4,13 +4,20 @@
 //! one copy of the algorithm.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 
-/// Stable sorts, with the same results as `sort_by` and `sort_by_key`.
+/// Stable sorts, with the same results as `sort`, `sort_by` and `sort_by_key`.
 pub trait ColdSort<T> {
     fn cold_sort_by(&mut self, compare: impl FnMut(&T, &T) -> Ordering);
+
+    fn cold_sort(&mut self)
+    where
+        T: Ord,
+    {
+        self.cold_sort_by(T::cmp);
+    }
 
     fn cold_sort_by_key<K: Ord>(&mut self, mut key: impl FnMut(&T) -> K) {
         self.cold_sort_by(|a, b| key(a).cmp(&key(b)));
@@ -46,6 +53,7 @@ fn permute(mut order: Vec<usize>, swap: &mut dyn FnMut(usize, usize)) {
     }
 }
 
+/// The nodes of the resulting trees can be half empty, so use `collect` for large, long-lived state.
 pub trait CollectMap: Sized {
     /// Like `collect`, which contains a sort. The last value of a key wins.
     fn collect_map<K: Ord, V>(self) -> BTreeMap<K, V>
@@ -57,6 +65,18 @@ pub trait CollectMap: Sized {
             map.insert(key, value);
         }
         map
+    }
+
+    /// Like `collect`, which contains a sort. The first of several equal items wins.
+    fn collect_set<T: Ord>(self) -> BTreeSet<T>
+    where
+        Self: Iterator<Item = T>,
+    {
+        let mut set = BTreeSet::new();
+        for item in self {
+            set.insert(item);
+        }
+        set
     }
 }
 
@@ -112,6 +132,9 @@ mod tests {
             actual.cold_sort_by_key(|pair| pair.0);
             expected.sort_by_key(|pair| pair.0);
             assert_eq!(actual, expected);
+            actual.reverse();
+            actual.cold_sort();
+            assert_eq!(actual, expected);
         }
     }
 
@@ -119,6 +142,12 @@ mod tests {
     fn the_map_matches_the_collected_map() {
         let expected: BTreeMap<_, _> = pairs(100).into_iter().collect();
         assert_eq!(pairs(100).into_iter().collect_map(), expected);
+    }
+
+    #[test]
+    fn the_set_matches_the_collected_set() {
+        let keys = || pairs(100).into_iter().map(|pair| pair.0);
+        assert_eq!(keys().collect_set(), keys().collect());
     }
 
     #[test]
