@@ -42,6 +42,22 @@ pub fn sniff(first_bytes: &[u8]) -> Option<&'static str> {
     HTTP.contains(&word).then_some("HTTP")
 }
 
+/// An `Encodable` that can be a trait object, so that the code around it is compiled only once.
+pub trait ResponseBody {
+    fn size(&self, version: i16) -> anyhow::Result<usize>;
+    fn append_to(&self, out: &mut BytesMut, version: i16) -> anyhow::Result<()>;
+}
+
+impl<T: Encodable> ResponseBody for T {
+    fn size(&self, version: i16) -> anyhow::Result<usize> {
+        self.compute_size(version)
+    }
+
+    fn append_to(&self, out: &mut BytesMut, version: i16) -> anyhow::Result<()> {
+        self.encode(out, version)
+    }
+}
+
 /// Encodes a whole response frame (length, header and body) into one buffer of the exact size.
 ///
 /// Header version 0 contains only the correlation id. Version 1 adds an empty list of tagged fields.
@@ -51,13 +67,23 @@ pub fn encode_response<T: Encodable>(
     body: &T,
     version: i16,
 ) -> anyhow::Result<BytesMut> {
+    encode_dyn_response(correlation_id, response_header_version, body, version)
+}
+
+/// Like `encode_response`, for a trait object.
+pub fn encode_dyn_response(
+    correlation_id: i32,
+    response_header_version: i16,
+    body: &dyn ResponseBody,
+    version: i16,
+) -> anyhow::Result<BytesMut> {
     let header = 4 + usize::from(response_header_version >= 1);
-    let size = header + body.compute_size(version)?;
+    let size = header + body.size(version)?;
     let length = i32::try_from(size)?;
     let mut out = BytesMut::with_capacity(LENGTH_BYTES + size);
     out.put_i32(length);
     put_response_header(&mut out, correlation_id, response_header_version);
-    body.encode(&mut out, version)?;
+    body.append_to(&mut out, version)?;
     ensure!(
         out.len() == LENGTH_BYTES + size,
         "the encoded response has {} bytes, but its computed size was {size}",

@@ -260,12 +260,9 @@ pub(crate) fn string<B: ByteBuf>(input: &mut B, flexible: bool) -> Result<Option
 /// The maximum capacity reserved for an array before its elements are read. Larger arrays grow as needed.
 const MAX_RESERVED: usize = 1024;
 
-/// Reads the elements of an array; `None` is null.
-pub(crate) fn array<B: ByteBuf, T>(
-    input: &mut B,
-    flexible: bool,
-    mut element: impl FnMut(&mut B) -> Result<T>,
-) -> Result<Option<Vec<T>>> {
+/// Separate from `array`, which is compiled for every field.
+#[inline(never)]
+fn element_count<B: ByteBuf>(input: &mut B, flexible: bool) -> Result<Option<usize>> {
     let Some(count) = length(input, flexible)? else {
         return Ok(None);
     };
@@ -273,6 +270,18 @@ pub(crate) fn array<B: ByteBuf, T>(
         count <= input.remaining(),
         "length {count} exceeds the remaining size of the message"
     );
+    Ok(Some(count))
+}
+
+/// Reads the elements of an array; `None` is null.
+pub(crate) fn array<B: ByteBuf, T>(
+    input: &mut B,
+    flexible: bool,
+    mut element: impl FnMut(&mut B) -> Result<T>,
+) -> Result<Option<Vec<T>>> {
+    let Some(count) = element_count(input, flexible)? else {
+        return Ok(None);
+    };
     let mut elements = Vec::with_capacity(count.min(MAX_RESERVED));
     for _ in 0..count {
         elements.push(element(input)?);
