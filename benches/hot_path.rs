@@ -24,10 +24,10 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use criterion::{Criterion, Throughput};
 use dohle::Embedded;
-use dohle_api::RequestContext;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_broker::Broker;
 use dohle_coordinator_driver::share_partitions::ShareConnection;
+use dohle_data_plane::RequestContext;
 use dohle_node::clients::client_activity::Activity;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::header::RequestHeader;
@@ -197,9 +197,9 @@ impl Bench {
             principal: Principal::anonymous(),
             may_have_tokens: false,
             listener: "PLAINTEXT".into(),
-            broker_hosts: dohle_api::BrokerHosts::default(),
-            unsettled: dohle_api::Unsettled::default(),
-            refused: dohle_api::RefusedBatches::default(),
+            broker_hosts: dohle_data_plane::BrokerHosts::default(),
+            unsettled: dohle_data_plane::Unsettled::default(),
+            refused: dohle_data_plane::RefusedBatches::default(),
             shares: ShareConnection::default(),
             pace: Arc::default(),
             activity: Arc::clone(&self.activity),

@@ -27,10 +27,11 @@ pub mod zab_log;
 pub use dohle_base::KAFKA_VERSION;
 
 pub mod api {
-    pub use dohle_api::{
-        APIS, Api, BrokerHosts, ConnectionEndpoint as Meeting, FileRange, Overlap, RefusedBatches,
-        RequestContext, RequestError, Response, ResponsePart, ServedRequest, Unsettled,
-        advertised_listener as told, answer, find, read, start,
+    pub use dohle_api::{APIS, Api, Overlap, answer, find, read, start};
+    pub use dohle_data_plane::{
+        BrokerHosts, ConnectionEndpoint as Meeting, FileRange, RefusedBatches, RequestContext,
+        RequestError, Response, ResponsePart, ServedRequest, Unsettled,
+        advertised_listener as told,
     };
 }
 

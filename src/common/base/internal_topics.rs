@@ -11,6 +11,8 @@ pub const TRANSACTION_STATE: &str = "__transaction_state";
 pub const SHARE_GROUP_STATE: &str = "__share_group_state";
 pub const SCHEMAS: &str = "_schemas";
 pub const AUDIT: &str = "__dohle_audit";
+/// KRaft's metadata topic. The name stays reserved, so that no topic is mistaken for it.
+pub const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// The part of dohle that writes a topic. It determines what clients may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

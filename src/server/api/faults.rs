@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::share_groups::{share_acknowledge, share_fetch};
-use crate::{Api, RequestContext, RequestError, ResponsePart, ServedRequest, decode};
+use crate::Api;
+use dohle_data_plane::codec::decode;
+use dohle_data_plane::share_groups::{share_acknowledge, share_fetch};
+use dohle_data_plane::{RequestContext, RequestError, ResponsePart, ServedRequest};
 use dohle_node::hooks::faults::{Action, ClientRequest};
 
 type Handler = fn(&Api, RequestContext, Bytes) -> ServedRequest;
@@ -67,10 +69,10 @@ async fn advance_share_session(
     // If the session is invalid, the next request reports it.
     let _ = match api.name {
         "ShareFetch" => {
-            share_fetch::advance_session(ctx, decode(api.name, ctx.version, body)?).await
+            share_fetch::advance_session(ctx, decode(api.key, ctx.version, body)?).await
         }
         "ShareAcknowledge" => {
-            share_acknowledge::advance_session(ctx, &decode(api.name, ctx.version, body)?).map(drop)
+            share_acknowledge::advance_session(ctx, &decode(api.key, ctx.version, body)?).map(drop)
         }
         _ => Ok(()),
     };

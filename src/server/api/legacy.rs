@@ -13,8 +13,9 @@ mod zookeeper_offsets;
 use anyhow::Result;
 use bytes::{BufMut, Bytes};
 
-use crate::{Api, RequestContext, RequestError, Response, ResponsePart, ServedRequest};
+use crate::Api;
 use dohle_base::config::LegacyVersions;
+use dohle_data_plane::{RequestContext, RequestError, Response, ResponsePart, ServedRequest};
 use dohle_host::{long_work, monotonic_clock};
 use dohle_protocol::legacy::{self, translate};
 use dohle_protocol::{guard, schema};

@@ -8,7 +8,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Api, Overlap, RequestContext, ServedRequest};
+use super::{Api, Overlap};
+use dohle_data_plane::{RequestContext, ServedRequest};
 use dohle_host::long_work;
 use dohle_host::sharing::Permits;
 use dohle_security::quota::QuotaKey;
@@ -90,9 +91,11 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::testing::{context, node};
-    use crate::{Response, find};
+    use crate::find;
+    use crate::testing::node;
     use dohle_base::config::BrokerConfig;
+    use dohle_data_plane::Response;
+    use dohle_data_plane::testing::context;
 
     /// Responds only if another task can run while this one blocks its thread.
     fn blocks_its_thread(_: RequestContext, _: Bytes) -> ServedRequest {

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use kafka_protocol::protocol::StrBytes;
 
-use super::RequestContext;
 use dohle_base::error::ErrorCode;
-use dohle_controller::command::{ApiError, Command, Paid, Reply};
+use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::security_changes::SecurityCommand;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::topic_changes::{received, with_quota_charge};
 use dohle_node::clients::declared_access::Rejected;
-use dohle_security::quota::QuotaKey;
-use dohle_security::token_bucket::Payer;
 
 /// Submits a command and waits for the controller's reply. Without a timeout, it waits for as long as the ensemble has a leader.
 pub(crate) async fn submit(
@@ -41,40 +40,6 @@ pub(crate) async fn submit_undeclared(
     ))
 }
 
-/// Wraps a partition change so that it is charged to the client's quota, if there is one (KIP-599).
-pub(crate) fn with_quota_charge(
-    ctx: &RequestContext,
-    command: Command,
-    is_refused: bool,
-) -> Command {
-    let image = ctx.node.metadata();
-    let (user, client_id) = (ctx.principal.name(), ctx.client_id());
-    let quotas = image.security().quotas();
-    let key = QuotaKey::ControllerMutationRate;
-    if ctx.principal.is_server() || quotas.of_client(key, user, client_id).is_none() {
-        return command;
-    }
-    Command::Paid(Paid {
-        by: Payer {
-            user: user.to_owned(),
-            client_id: client_id.to_owned(),
-            is_refused,
-        },
-        command: Box::new(command),
-    })
-}
-
-/// Splits a reply into the result of the change and the throttle time in milliseconds.
-pub(crate) fn received(reply: Reply) -> (Reply, i32) {
-    match reply {
-        Reply::Paid(paid) => {
-            let throttle_ms = i32::try_from(paid.throttle_ms).unwrap_or(i32::MAX);
-            (*paid.reply, throttle_ms)
-        }
-        reply => (reply, 0),
-    }
-}
-
 /// Submits a quota-charged change with the client's timeout. From version `refused_since`, the client understands a rejection for exceeding the quota.
 pub(crate) async fn submit_with_quota(
     ctx: &RequestContext,
@@ -90,25 +55,6 @@ pub(crate) async fn submit_with_quota(
         }
         Err(error) => (Err(error), 0),
     }
-}
-
-/// The most topics that one log line lists.
-const NAMED: usize = 20;
-
-/// Logs who created or deleted topics, which is the first question when a topic is missing.
-pub(crate) fn log_topic_change(ctx: &RequestContext, what: &str, topics: &[String]) {
-    let Some(named) = topics
-        .get(..topics.len().min(NAMED))
-        .filter(|named| !named.is_empty())
-    else {
-        return;
-    };
-    let more = match topics.len() - named.len() {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    let named = named.join(", ");
-    dohle_base::info!(principal = %ctx.principal, client = %ctx.client, "{what}: {named}{more}");
 }
 
 /// The error for a reply of the wrong type. That is a bug, and is reported as Kafka reports bugs.

@@ -1,6 +1,5 @@
 //! Create, describe and delete topics, and place their replicas.
 
-pub(crate) mod all_topics;
 pub(crate) mod alter_partition_reassignments;
 pub(crate) mod alter_replica_log_dirs;
 pub(crate) mod create_partitions;
@@ -10,5 +9,3 @@ pub(crate) mod describe_log_dirs;
 pub(crate) mod describe_topic_partitions;
 pub(crate) mod elect_leaders;
 pub(crate) mod list_partition_reassignments;
-pub(crate) mod metadata;
-pub(crate) mod partition_view;

@@ -1,11 +1,5 @@
-//! Producer ids and transactions.
+//! Assign producer ids, and describe transactions.
 
-pub(crate) mod add_offsets_to_txn;
-pub(crate) mod add_partitions_to_txn;
 pub(crate) mod describe_transactions;
-pub(crate) mod end_txn;
 pub(crate) mod init_producer_id;
 pub(crate) mod list_transactions;
-pub(crate) mod txn_offset_commit;
-pub(crate) mod txn_text;
-pub(crate) mod write_txn_markers;

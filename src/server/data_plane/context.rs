@@ -82,7 +82,7 @@ impl RequestContext {
     }
 
     /// Records a denial in the node's log and in the audit log.
-    pub(crate) fn report_denial(&self, operation: Operation, resource: ResourceType, name: &str) {
+    pub fn report_denial(&self, operation: Operation, resource: ResourceType, name: &str) {
         self.node
             .denials
             .log_denial(&self.principal, self.client, operation, resource, name);
@@ -119,12 +119,7 @@ impl RequestContext {
 
     /// Whether a service forbids the operation, as the audit log does on its topic. A handler that accepts a permission on the cluster instead of
     /// one on the topic must check this first.
-    pub(crate) fn is_forbidden(
-        &self,
-        operation: Operation,
-        resource: ResourceType,
-        name: &str,
-    ) -> bool {
+    pub fn is_forbidden(&self, operation: Operation, resource: ResourceType, name: &str) -> bool {
         self.node.hooks.forbids(operation, resource, name) && !self.principal.is_server()
     }
 
@@ -183,7 +178,7 @@ impl RequestContext {
     }
 
     /// The client that pays for the state that this request creates. `None` for a cluster node, which acts for many clients.
-    pub(crate) fn sender(&self) -> Option<Client<'_>> {
+    pub fn sender(&self) -> Option<Client<'_>> {
         (!self.principal.is_server()).then(|| Client {
             user: self.principal.name(),
             client_id: self.client_id(),
@@ -191,7 +186,7 @@ impl RequestContext {
         })
     }
 
-    pub(crate) fn application(&self) -> Application {
+    pub fn application(&self) -> Application {
         Application::new(self.client.ip(), self.principal.name(), self.client_id())
     }
 

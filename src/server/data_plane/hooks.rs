@@ -28,7 +28,7 @@ impl RequestContext {
             .is_some_and(|(hook, client)| hook.may_mistake_leader(&self.node, client))
     }
 
-    pub(crate) fn has_proxies(&self) -> bool {
+    pub fn has_proxies(&self) -> bool {
         self.leader_hook()
             .is_some_and(|(hook, client)| hook.has_proxies(&self.node, client))
     }
@@ -60,7 +60,7 @@ impl RequestContext {
         }
     }
 
-    pub(crate) async fn consult_leaders(&self, exchange: Exchange<'_>) {
+    pub async fn consult_leaders(&self, exchange: Exchange<'_>) {
         let Some((hook, client)) = self.leader_hook() else {
             return;
         };

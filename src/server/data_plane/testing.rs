@@ -1,4 +1,4 @@
-//! A complete in-memory node for the API tests.
+//! Request contexts and topics for the tests of handlers.
 
 #![allow(
     clippy::unwrap_used,
@@ -12,8 +12,6 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use dohle_base::config::BrokerConfig;
-use dohle_base::metrics::Metrics;
 use dohle_controller::command::CreatableTopic;
 use dohle_controller::{Command, Reply};
 use dohle_coordinator_driver::share_partitions::ShareConnection;
@@ -22,15 +20,9 @@ use dohle_node::clients::client_activity::Activity;
 use dohle_security::Principal;
 use kafka_protocol::protocol::Encodable;
 
-use super::{APIS, BrokerHosts, RefusedBatches, RequestContext, Unsettled};
+use super::{BrokerHosts, RefusedBatches, RequestContext, Unsettled};
 
 pub const LISTENER: &str = "PLAINTEXT";
-
-/// Node 1, registered, with metrics for every API.
-pub async fn node(config: BrokerConfig) -> Arc<Node> {
-    let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name))).unwrap();
-    dohle_node::testing::node_with(config, metrics).await
-}
 
 /// Creates a topic with one partition and the broker's defaults.
 pub async fn make_topic(node: &Arc<Node>, name: &str) {

@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::failed_login::FailedLogin;
-use dohle_api::RequestError;
+use dohle_data_plane::RequestError;
 use dohle_protocol::header::HeaderError;
 
 /// Why a connection ended.

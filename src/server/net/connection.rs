@@ -29,12 +29,12 @@ use crate::request_timer::RequestTimer;
 use crate::throttle::throttle;
 use crate::transport::Transport;
 use acks_zero::{AcksZero, BACKGROUND_APIS};
-use dohle_api::{self as api, BrokerHosts, RefusedBatches, RequestContext, Unsettled};
 use dohle_audit_events::Actor;
 use dohle_base::config::BrokerConfig;
 use dohle_base::memory::budget;
 use dohle_base::metrics::Stages;
 use dohle_coordinator_driver::share_partitions::ShareConnection;
+use dohle_data_plane::{BrokerHosts, RefusedBatches, RequestContext, Unsettled};
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::clients::client_activity::Activity;
@@ -396,7 +396,7 @@ impl Connection {
             }
         };
         if FlushReport::is_in(&frame) {
-            api::apply_flush_report(&self.context_of(0, 0), &frame)?;
+            dohle_data_plane::apply_flush_report(&self.context_of(0, 0), &frame)?;
             return Ok(true);
         }
         let (header, body) = RequestHeader::parse(frame)?;

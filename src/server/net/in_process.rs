@@ -15,7 +15,7 @@ use crate::listener::report;
 use crate::listener_security::ListenerSecurity;
 use crate::login::Login;
 use crate::transport::Transport;
-use dohle_api::BrokerHosts;
+use dohle_data_plane::BrokerHosts;
 use dohle_host::log_limit::Repeated;
 use dohle_node::Node;
 use dohle_security::Principal;

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use dohle_api::{FileRange, ResponsePart};
 use dohle_base::disk::storage::{is_cached, read_exact_at, read_exact_cached_at};
 use dohle_base::memory::{Budget, Purpose};
 use dohle_client::tls_io::{BATCH_BYTES, RECORD_BYTES};
+use dohle_data_plane::{FileRange, ResponsePart};
 use dohle_log::NotCached;
 use dohle_partition_driver::storage::cold_reads::ColdReads;
 

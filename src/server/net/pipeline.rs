@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use crate::outbox::heap_bytes;
 use crate::request_memory::SMALL_RESPONSE_BYTES;
-use dohle_api::{Api, Overlap, RequestError, Response, ServedRequest};
+use dohle_api::{Api, Overlap};
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_base::metrics::Stages;
+use dohle_data_plane::{RequestError, Response, ServedRequest};
 
 /// The limit on the total size of overlapping requests of one API. A single request may exceed it.
 const ALIKE_BYTES: usize = 1024 * 1024;

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dohle_api::{Api, Response};
+use dohle_api::Api;
 use dohle_base::metrics::events::{Event, EventSink, TimedRequest};
 use dohle_base::metrics::{Metrics, Stages};
+use dohle_data_plane::Response;
 
 /// The client chooses its software name.
 const MAX_SOFTWARE_CHARS: usize = 96;

@@ -3,7 +3,8 @@
 
 use bytes::BytesMut;
 
-use dohle_api::{Api, Response, ResponsePart};
+use dohle_api::Api;
+use dohle_data_plane::{Response, ResponsePart};
 use dohle_protocol::{guard, schema};
 
 /// CreateTopics, DeleteTopics and CreatePartitions, whose responses may already contain a throttle time.

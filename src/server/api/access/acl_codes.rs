@@ -1,8 +1,8 @@
 //! The wire form of ACLs in CreateAcls, DeleteAcls and DescribeAcls, and the authorization check for these requests.
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::ApiError;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::acl::{AclFilter, PatternFilter, Permission};
 use dohle_security::{Operation, ResourceType};

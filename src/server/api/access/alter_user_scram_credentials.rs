@@ -9,10 +9,10 @@ use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
 };
 
-use crate::RequestContext;
 use crate::submit::{message, submit_undeclared, unexpected};
 use dohle_controller::command::{ApiError, Reply};
 use dohle_controller::security_changes::{ScramChange, SecurityCommand, SecurityReply};
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::Operation;
 use dohle_security::scram::{ScramCredential, ScramMechanism};

@@ -8,11 +8,11 @@ use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
 
 use super::acl_codes::check;
-use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
+use dohle_data_plane::RequestContext;
 use dohle_security::acl::{Acl, PatternType, Permission, is_host};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};

@@ -5,14 +5,14 @@
 
 use kafka_protocol::messages::{CreateDelegationTokenRequest, CreateDelegationTokenResponse};
 
-use crate::RequestContext;
-use crate::groups::group_text::wire;
 use crate::submit::{submit, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{TopicId, random_uuid};
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::delegation_tokens::TokenCommand;
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
 use dohle_security::authorizer::Requester;
 use dohle_security::delegation_token::{DelegationToken, TokenUser, credentials, password};
 use dohle_security::{Operation, ResourceType, USER};

@@ -10,10 +10,10 @@ use kafka_protocol::messages::delete_acls_response::{
 use kafka_protocol::messages::{DeleteAclsRequest, DeleteAclsResponse};
 
 use super::acl_codes::{FilterCodes, check};
-use crate::RequestContext;
 use crate::submit::{message, submit_undeclared, unexpected};
 use dohle_controller::command::{ApiError, Reply};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::Operation;
 use dohle_security::acl::{Acl, AclFilter};

@@ -8,9 +8,9 @@ use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeA
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 
 use super::acl_codes::{FilterCodes, InvalidFilter, check};
-use crate::RequestContext;
 use crate::submit::message;
 use dohle_controller::command::ApiError;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::Operation;
 use dohle_security::acl::{Acl, AclFilter};

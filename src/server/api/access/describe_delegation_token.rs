@@ -7,10 +7,10 @@ use kafka_protocol::messages::describe_delegation_token_response::{
 };
 use kafka_protocol::messages::{DescribeDelegationTokenRequest, DescribeDelegationTokenResponse};
 
-use crate::RequestContext;
-use crate::groups::group_text::wire;
 use dohle_base::config::Password;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
 use dohle_security::delegation_token::{DelegationToken, TokenUser, password};
 use dohle_security::{Operation, ResourceType};
 

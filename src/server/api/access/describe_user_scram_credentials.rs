@@ -11,9 +11,9 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_controller::security_image::SecurityImage;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::scram::ScramMechanism;

@@ -3,10 +3,10 @@
 use kafka_protocol::messages::{ExpireDelegationTokenRequest, ExpireDelegationTokenResponse};
 
 use super::renew_delegation_token::{find, set_expiry, submit_token, without_token};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::ApiError;
 use dohle_controller::delegation_tokens::TokenCommand;
+use dohle_data_plane::RequestContext;
 use dohle_security::delegation_token::TokenUser;
 
 pub(crate) async fn handle(

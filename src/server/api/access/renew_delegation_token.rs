@@ -5,12 +5,12 @@
 
 use kafka_protocol::messages::{RenewDelegationTokenRequest, RenewDelegationTokenResponse};
 
-use crate::RequestContext;
 use crate::submit::{submit, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::delegation_tokens::{NewExpiry, TokenCommand};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
+use dohle_data_plane::RequestContext;
 use dohle_security::delegation_token::{DelegationToken, TokenUser, password};
 use dohle_security::is_same;
 

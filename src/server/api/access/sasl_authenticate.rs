@@ -5,8 +5,8 @@
 
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 
 pub(crate) async fn handle(

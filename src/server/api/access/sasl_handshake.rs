@@ -5,8 +5,8 @@
 
 use kafka_protocol::messages::{SaslHandshakeRequest, SaslHandshakeResponse};
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
 
 pub(crate) async fn handle(_: RequestContext, _: SaslHandshakeRequest) -> SaslHandshakeResponse {
     SaslHandshakeResponse::default().with_error_code(ErrorCode::IllegalSaslState.code())

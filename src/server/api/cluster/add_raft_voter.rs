@@ -10,10 +10,10 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::describe_quorum::LISTENER;
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::ApiError;
+use dohle_data_plane::RequestContext;
 use dohle_metadata_driver::zab_peer::AddVoter;
 use dohle_protocol::messages::{AddRaftVoterRequest, AddRaftVoterResponse};
 use dohle_security::Operation;

@@ -5,8 +5,9 @@
 //! the version range of ApiVersions itself, so that the client can retry.
 
 use super::controller_port;
-use crate::{APIS, Api, RequestContext, RequestError, Response};
+use crate::{APIS, Api};
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::{RequestContext, RequestError, Response};
 use dohle_protocol::frame::encode_response;
 use dohle_protocol::messages::api_versions_response::{
     ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,

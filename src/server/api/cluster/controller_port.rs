@@ -1,12 +1,12 @@
 //! The APIs available on the ensemble port, for tools that use `--bootstrap-controller` (KIP-919). These are the admin requests that
 //! Kafka's controllers accept; record and group APIs are excluded.
 
-use crate::RequestContext;
 use dohle_base::config::{AuthorizerClass, BrokerConfig};
 use dohle_base::error::ErrorCode;
 use dohle_controller::MetadataImage;
 use dohle_controller::command::ApiError;
 use dohle_controller::records::SecurityProtocol;
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
 /// The listener name of the controller port. It cannot clash with configured names, which are uppercase.

@@ -9,12 +9,12 @@ use kafka_protocol::messages::{BrokerId, DescribeClusterRequest, DescribeCluster
 use kafka_protocol::protocol::StrBytes;
 
 use super::controller_port;
-use super::shown_brokers::{controller, shown};
-use crate::{BrokerHosts, RequestContext};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
+use dohle_data_plane::cluster::shown_brokers::{controller, shown};
+use dohle_data_plane::{BrokerHosts, RequestContext};
 use dohle_node::peer_requests;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};

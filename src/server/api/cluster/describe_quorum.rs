@@ -13,15 +13,14 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::METADATA_TOPIC;
 use dohle_base::types::{TimestampMs, Zxid};
 use dohle_controller::command::ApiError;
+use dohle_data_plane::RequestContext;
 use dohle_metadata_driver::zab_peer::{Quorum, QuorumMember};
 use dohle_security::Operation;
 
-/// KRaft's metadata topic. The name stays reserved, so that no topic is mistaken for it.
-pub(crate) const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The listener name under which tools look up a voter's address.
 pub(crate) const LISTENER: &str = "CONTROLLER";
 

@@ -8,9 +8,9 @@ use kafka_protocol::messages::{
 };
 use uuid::Uuid;
 
-use crate::RequestContext;
-use crate::groups::group_text::wire;
 use dohle_base::types::{TopicId, random_uuid};
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
 use dohle_host::monotonic_clock;
 use dohle_node::clients::client_metrics::Client;
 

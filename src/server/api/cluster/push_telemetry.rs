@@ -6,8 +6,8 @@
 use kafka_protocol::messages::{PushTelemetryRequest, PushTelemetryResponse};
 
 use super::get_telemetry_subscriptions::client;
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
 use dohle_host::monotonic_clock;
 use dohle_node::clients::client_metrics::{Push, Values};
 use dohle_protocol::compression::{Compression, DecompressError, decompress};

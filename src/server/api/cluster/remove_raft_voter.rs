@@ -5,9 +5,9 @@ use kafka_protocol::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use kafka_protocol::protocol::StrBytes;
 
 use super::add_raft_voter::{check_cluster, check_voter, within};
-use crate::RequestContext;
 use dohle_base::types::NodeId;
 use dohle_controller::command::ApiError;
+use dohle_data_plane::RequestContext;
 use dohle_metadata_driver::zab_peer::RemoveVoter;
 use dohle_security::Operation;
 

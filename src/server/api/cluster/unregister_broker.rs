@@ -4,10 +4,10 @@
 
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
 use dohle_base::types::NodeId;
 use dohle_controller::command::{ApiError, Command, Reply};
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
 /// The request has no timeout field.

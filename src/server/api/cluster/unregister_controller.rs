@@ -3,11 +3,11 @@
 //! In dohle, a controller is a voter of the ensemble and has no registration, so the request succeeds without effect for any current or
 //! former voter. As in Apache Kafka 4.4.0, it does not remove the voter; RemoveRaftVoter does that.
 
-use crate::RequestContext;
 use crate::submit::message;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::ApiError;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::{UnregisterControllerRequest, UnregisterControllerResponse};
 use dohle_security::Operation;
 
@@ -42,8 +42,9 @@ fn unregister(ctx: &RequestContext, id: NodeId) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{context, node};
+    use crate::testing::node;
     use dohle_base::config::{BrokerConfig, Origin};
+    use dohle_data_plane::testing::context;
 
     #[tokio::test]
     async fn a_node_that_is_no_longer_a_voter_can_be_unregistered() {

@@ -8,9 +8,9 @@ use kafka_protocol::messages::update_features_response::UpdatableFeatureResult;
 use kafka_protocol::messages::{UpdateFeaturesRequest, UpdateFeaturesResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
 use dohle_controller::command::{ApiError, Command, FeatureUpdate, Reply, UpdateFeatures};
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
 pub(crate) async fn handle(

@@ -6,11 +6,11 @@ use kafka_protocol::messages::alter_client_quotas_request::EntryData as Wanted;
 use kafka_protocol::messages::alter_client_quotas_response::{EntityData, EntryData};
 use kafka_protocol::messages::{AlterClientQuotasRequest, AlterClientQuotasResponse};
 
-use crate::RequestContext;
 use crate::submit::{message, submit_undeclared, unexpected};
 use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::{ApiError, Reply};
 use dohle_controller::security_changes::{SecurityCommand, SecurityReply};
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 use dohle_security::quota::Limit;
 

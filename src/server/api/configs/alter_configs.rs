@@ -12,7 +12,6 @@ use super::config_changes::{
     Prepared, check_authorized, check_broker, check_keys, join, kind, repeated, repeated_resource,
     split,
 };
-use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
 use dohle_base::config::ConfigOverrides;
 use dohle_base::error::ErrorCode;
@@ -21,6 +20,7 @@ use dohle_controller::command::{
 };
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
 pub(crate) async fn handle(

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::RequestContext;
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::logging::{LogLevels, ROOT};
 use dohle_base::types::NodeId;
 use dohle_controller::command::{AlterConfigOp, ApiError, OpType};
+use dohle_data_plane::RequestContext;
 use dohle_node::clients::audit_trail::change_log_level;
 
 /// In Kafka's order.

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use crate::RequestContext;
 use crate::cluster::controller_port;
 use crate::submit::unexpected;
 use dohle_base::config::broker::{is_listener_option, validate_overrides};
@@ -15,6 +14,7 @@ use dohle_controller::configs::quorum;
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::releases::ReleaseObstacle;
+use dohle_data_plane::RequestContext;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 

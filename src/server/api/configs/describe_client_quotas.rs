@@ -8,10 +8,10 @@ use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::describe_client_quotas_response::{EntityData, EntryData, ValueData};
 use kafka_protocol::messages::{DescribeClientQuotasRequest, DescribeClientQuotasResponse};
 
-use crate::RequestContext;
 use crate::submit::message;
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::ApiError;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::quota::{EntityName, Limit, QuotaEntity, QuotaKey};

@@ -14,7 +14,6 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::broker_logger;
 use super::config_changes::check_authorized;
-use crate::RequestContext;
 use crate::submit::message;
 use dohle_base::config::describe::{self, ConfigEntry, ConfigSource, ConfigSynonym};
 use dohle_base::config::kafka_only::kafka_only;
@@ -27,6 +26,7 @@ use dohle_controller::configs::defaults::{TopicDefaults, is_for_copies};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topics::validate_name;
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
 const UNKNOWN_TYPE: i8 = 0;

@@ -7,10 +7,10 @@ use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{ListConfigResourcesRequest, ListConfigResourcesResponse};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
+use dohle_data_plane::RequestContext;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 

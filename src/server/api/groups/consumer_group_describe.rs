@@ -8,10 +8,10 @@ use kafka_protocol::messages::consumer_group_describe_response::{
 };
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
 
-use super::consumer_group_heartbeat::is_enabled;
-use super::group_text::{group_id, shared, wire, wire_option};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::consumer_group_heartbeat::is_enabled;
+use dohle_data_plane::groups::group_text::{group_id, shared, wire, wire_option};
 use dohle_group::command::{
     ConsumerGroupDescription, ConsumerMemberDescription, DescribedPartitions,
 };

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use kafka_protocol::messages::GroupId;
 
-use super::group_text::{group_id, shared};
-use crate::RequestContext;
 use crate::audit::OldOffsets;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{group_id, shared};
 use dohle_protocol::messages::delete_groups_response::DeletableGroupResult;
 use dohle_protocol::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
 use dohle_security::{Operation, ResourceType};

@@ -8,9 +8,9 @@ use kafka_protocol::messages::describe_groups_response::{
 };
 use kafka_protocol::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
 
-use super::group_text::{group_id, shared, wire, wire_option};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{group_id, shared, wire, wire_option};
 use dohle_group::command::{DescribedGroup, DescribedMember};
 use dohle_security::{Operation, ResourceType};
 

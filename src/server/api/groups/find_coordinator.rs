@@ -8,14 +8,14 @@
 use kafka_protocol::messages::find_coordinator_response::Coordinator;
 use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinatorResponse};
 
-use super::group_text::wire;
-use crate::RequestContext;
-use crate::topics::partition_view::leader;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::command::ApiError;
 use dohle_controller::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
 use dohle_coordinator_driver::internal_topics::unavailable;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
+use dohle_data_plane::topics::partition_view::leader;
 use dohle_security::{Operation, ResourceType};
 
 const GROUP: i8 = 0;

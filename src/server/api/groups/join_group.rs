@@ -10,12 +10,12 @@ use kafka_protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
-use super::group_text::{
-    check_group, client_host, copied, shared, shared_option, wire, wire_option,
-};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::random_uuid;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{
+    check_group, client_host, copied, shared, shared_option, wire, wire_option,
+};
 use dohle_group::command::{JoinGroup, JoinGroupReply, Reply, Request};
 use dohle_security::Operation;
 

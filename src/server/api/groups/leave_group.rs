@@ -6,9 +6,9 @@
 use kafka_protocol::messages::leave_group_response::MemberResponse;
 use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
-use super::group_text::{check_group, shared, shared_option, wire, wire_option};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{check_group, shared, shared_option, wire, wire_option};
 use dohle_group::command::{LeaveGroup, LeaveGroupReply, LeavingMember, Reply, Request};
 use dohle_security::Operation;
 

@@ -6,10 +6,10 @@
 use kafka_protocol::messages::list_groups_response::ListedGroup as WireGroup;
 use kafka_protocol::messages::{ListGroupsRequest, ListGroupsResponse};
 
-use super::group_text::{group_id, shared, wire};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::CONSUMER_OFFSETS;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{group_id, shared, wire};
 use dohle_group::command::{ListGroups, ListedGroup};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};

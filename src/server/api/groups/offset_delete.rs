@@ -12,10 +12,10 @@ use kafka_protocol::messages::offset_delete_response::{
 };
 use kafka_protocol::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::group_text::{check_group, shared, wire};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{check_group, shared, wire};
 use dohle_group::command::{OffsetDelete, OffsetDeleteReply, Reply, Request};
 use dohle_security::{Operation, ResourceType};
 
@@ -38,7 +38,7 @@ pub(crate) async fn handle(
         group_id: group_id.clone(),
         topics,
     });
-    match crate::audit::change_offsets(&ctx, &group_id, delete).await {
+    match dohle_data_plane::audit::change_offsets(&ctx, &group_id, delete).await {
         Reply::OffsetDelete(reply) => answer(refused, reply),
         _ => OffsetDeleteResponse::default().with_error_code(ErrorCode::UnknownServerError.code()),
     }

@@ -6,11 +6,11 @@
 
 use std::sync::Arc;
 
-use super::group_text::{group_id, shared, wire};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TopicId};
 use dohle_controller::image::MetadataImage;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{group_id, shared, wire};
 use dohle_group::command::{
     FetchedOffset, OffsetFetch, OffsetFetchReply, OffsetFetchTopic, OffsetFetchTopicReply, Reply,
     Request,

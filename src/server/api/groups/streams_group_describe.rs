@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::group_text::{group_id, shared, wire, wire_option};
 use super::streams_text::{check_group, message, wire_names};
-use crate::RequestContext;
 use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{group_id, shared, wire, wire_option};
 use dohle_group::consumer::Refusal;
 use dohle_group::streams::ASSIGNOR;
 use dohle_group::streams::command::{

@@ -7,14 +7,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::group_text::{client_host, shared, shared_option, wire};
 use super::streams_text::{check_filled, check_group, invalid, message, shared_names};
-use crate::RequestContext;
-use crate::cluster::describe_quorum::METADATA_TOPIC;
-use crate::submit::{log_topic_change, submit_with_quota};
+use crate::submit::submit_with_quota;
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::METADATA_TOPIC;
 use dohle_controller::command::{Command, ConfigEntry, CreatableTopic, Reply};
 use dohle_controller::topics::{is_internal, validate_name};
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{client_host, shared, shared_option, wire};
+use dohle_data_plane::topic_changes::log_topic_change;
 use dohle_group::consumer::Refusal;
 use dohle_group::streams::command::{
     NamedPartitions, StatusCode, StreamsHeartbeat, StreamsHeartbeatReply, StreamsReply,
@@ -323,7 +324,7 @@ async fn create(ctx: &RequestContext, missing: &[InternalTopic]) -> Option<Strin
         let name = &topic.name;
         match result {
             Ok(_) => {
-                crate::audit::topic_creation(ctx, "StreamsGroupHeartbeat", name);
+                dohle_data_plane::audit::topic_creation(ctx, "StreamsGroupHeartbeat", name);
                 made.push(format!("{name} (partitions: {})", topic.partitions));
             }
             // Another member created it first.

@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use super::group_text::shared;
 use super::streams_text::{check_filled, check_group, invalid, message, shared_names};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::shared;
 use dohle_group::consumer::Refusal;
 use dohle_group::streams::command::{StreamsReply, StreamsRequest, UpdateDescription, plain};
 use dohle_group::streams::description::{Node, TopologyDescription};

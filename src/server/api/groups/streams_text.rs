@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use super::group_text::wire;
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_controller::features::STREAMS_VERSION;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
 use dohle_group::consumer::Refusal;
 use dohle_group::streams::command::plain;
 use dohle_protocol::messages::{StrBytes, TopicName};

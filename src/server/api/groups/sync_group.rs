@@ -5,9 +5,11 @@
 
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
 
-use super::group_text::{check_group, copied, shared, shared_option, wire_option};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{
+    check_group, copied, shared, shared_option, wire_option,
+};
 use dohle_group::command::{Reply, Request, SyncGroup, SyncGroupReply};
 use dohle_security::Operation;
 

@@ -7,8 +7,8 @@ use std::time::Instant;
 use anyhow::Result;
 use bytes::Bytes;
 
-use crate::RequestContext;
 use dohle_base::memory::{Budget, Lease, Purpose, budget};
+use dohle_data_plane::RequestContext;
 use dohle_host::long_work;
 use dohle_host::sharing::lease_in_turn;
 use dohle_security::quota::QuotaKey;

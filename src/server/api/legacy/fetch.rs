@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use super::conversion::{self, Limit};
 use super::{HEADER_BYTES, LegacyRequest, NoResponse, offset_records};
-use crate::{FileRange, Response, ResponsePart};
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::metrics::events::Event;
 use dohle_base::types::Offset;
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_data_plane::{FileRange, Response, ResponsePart};
 use dohle_protocol::legacy::ConversionError;
 use dohle_protocol::legacy::down_conversion::{Converted, DownConversion};
 use dohle_protocol::legacy::partitions::{self, Key};

@@ -10,9 +10,9 @@ use bytes::{Buf, BufMut, Bytes};
 use indexmap::IndexMap;
 
 use super::{HEADER_BYTES, LegacyRequest, NoResponse};
-use crate::{RequestContext, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
+use dohle_data_plane::{RequestContext, Response, ResponsePart};
 use dohle_host::long_work;
 use dohle_protocol::legacy::partitions::{self, Key};
 

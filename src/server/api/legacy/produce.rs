@@ -8,12 +8,12 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::conversion::{self, Limit};
 use super::{HEADER_BYTES, LegacyRequest};
-use crate::records::decompression::count_rejection;
-use crate::{RequestContext, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::events::Event;
 use dohle_base::types::PartitionId;
+use dohle_data_plane::records::decompression::count_rejection;
+use dohle_data_plane::{RequestContext, Response, ResponsePart};
 use dohle_protocol::legacy::ConversionError;
 use dohle_protocol::legacy::message_set::is_batch;
 use dohle_protocol::legacy::partitions::{self, Key};

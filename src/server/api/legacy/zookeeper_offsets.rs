@@ -7,13 +7,17 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_protocol::protocol::Request as _;
 use tokio::time::{Instant, sleep};
 
-use crate::groups::{offset_commit, offset_fetch};
-use crate::{Api, RequestContext, RequestError, RequestInfo, Response, ServedRequest, decode};
+use crate::Api;
+use crate::groups::offset_fetch;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_data_plane::codec::{RequestInfo, decode};
+use dohle_data_plane::groups::offset_commit;
+use dohle_data_plane::{RequestContext, RequestError, Response, ServedRequest};
 use dohle_protocol::messages::offset_fetch_request::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics,
 };
@@ -57,8 +61,8 @@ async fn remote_coordinator(ctx: &RequestContext, group: &str) -> Option<NodeId>
 }
 
 async fn commit(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
-    let info = RequestInfo::of(&ctx, "OffsetCommit", 8);
-    let request: OffsetCommitRequest = decode(info.api, ctx.version, body)?;
+    let info = RequestInfo::of(&ctx, OffsetCommitRequest::KEY);
+    let request: OffsetCommitRequest = decode(OffsetCommitRequest::KEY, ctx.version, body)?;
     let (_unsettled, deadline) = (ctx.unsettled.hold(), Instant::now() + COORDINATOR_WAIT);
     let is_pending = |response: &OffsetCommitResponse| {
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
@@ -123,8 +127,8 @@ async fn forward_commit(
 }
 
 async fn fetch(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
-    let info = RequestInfo::of(&ctx, "OffsetFetch", 9);
-    let request: OffsetFetchRequest = decode(info.api, ctx.version, body)?;
+    let info = RequestInfo::of(&ctx, OffsetFetchRequest::KEY);
+    let request: OffsetFetchRequest = decode(OffsetFetchRequest::KEY, ctx.version, body)?;
     let deadline = Instant::now() + COORDINATOR_WAIT;
     let is_pending = |response: &OffsetFetchResponse| {
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);

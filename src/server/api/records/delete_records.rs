@@ -17,7 +17,6 @@ use kafka_protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
 
 use tokio::time::{Instant, timeout_at};
 
-use crate::RequestContext;
 use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId};
@@ -25,6 +24,8 @@ use dohle_controller::Reply;
 use dohle_controller::deleted_records::DeletedRecords;
 use dohle_controller::tiers::TierChange;
 use dohle_controller::topics::is_internal;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::records::unflushed_acks;
 use dohle_host::long_work;
 use dohle_log::CheckpointKind;
 use dohle_node::hooks::leaders::Exchange;
@@ -54,7 +55,7 @@ pub(crate) async fn handle(
             .map(|requested| PartitionId(requested.partition_index));
         named.extend(indexes.map(|index| (topic.name.as_str(), index)));
     }
-    let stalled = super::unflushed_acks::wait(&ctx, &named).await;
+    let stalled = unflushed_acks::wait(&ctx, &named).await;
     let minimum = Instant::now() + MIN_CONTROLLER_WAIT;
     // Delete from all partitions before waiting for any.
     let mut deleted = Vec::new();
@@ -266,6 +267,6 @@ fn delete(
             .map_err(|_| ErrorCode::KafkaStorageError)?;
         Ok(view.log.log_start_offset())
     })??;
-    crate::audit::log_start(topic, index, old_start, start.max(old_start));
+    dohle_data_plane::audit::log_start(topic, index, old_start, start.max(old_start));
     Ok((partition, start))
 }

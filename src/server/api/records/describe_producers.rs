@@ -7,10 +7,10 @@ use kafka_protocol::messages::describe_producers_response::{
 };
 use kafka_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse};
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
 use dohle_controller::topics::validate_name;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::{Operation, ResourceType};
 

@@ -8,9 +8,9 @@ use kafka_protocol::messages::offset_for_leader_epoch_response::{
 };
 use kafka_protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId};
+use dohle_data_plane::RequestContext;
 use dohle_node::hooks::leaders::Exchange;
 use dohle_partition_driver::leadership_check::Certain;
 use dohle_security::authorizer::CLUSTER;

@@ -12,13 +12,13 @@ use kafka_protocol::messages::alter_share_group_offsets_response::{
 use kafka_protocol::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
 use super::share_offsets::check;
-use crate::RequestContext;
 use crate::audit::OldOffsets;
-use crate::groups::group_text::{shared, wire};
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_coordinator_driver::share_groups::OfPlaces;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{shared, wire};
 use dohle_group::consumer::Refusal;
 use dohle_group::share::command::{AlterOffsets, ShareReply, ShareRequest};
 use dohle_group::share::coordinator::Refused;

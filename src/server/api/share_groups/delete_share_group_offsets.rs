@@ -8,11 +8,11 @@ use kafka_protocol::messages::delete_share_group_offsets_response::DeleteShareGr
 use kafka_protocol::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
 use super::share_offsets::check;
-use crate::RequestContext;
 use crate::audit::OldOffsets;
-use crate::groups::group_text::{shared, wire};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{shared, wire};
 use dohle_group::consumer::Refusal;
 use dohle_group::share::command::{ShareReply, ShareRequest};
 use dohle_group::share::coordinator::Refused;

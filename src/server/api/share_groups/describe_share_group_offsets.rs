@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::share_acks::is_enabled;
-use crate::RequestContext;
-use crate::groups::group_text::{group_id, shared, wire};
 use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_coordinator_driver::share_progress::Progress;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{group_id, shared, wire};
+use dohle_data_plane::share_groups::share_acks::is_enabled;
 use dohle_group::share::command::{ShareReply, ShareRequest};
 use dohle_group::share::session::Place;
 use dohle_protocol::messages::describe_share_group_offsets_request::{

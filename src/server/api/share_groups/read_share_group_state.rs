@@ -6,10 +6,10 @@ use kafka_protocol::messages::read_share_group_state_response::{
 };
 use kafka_protocol::messages::{ReadShareGroupStateRequest, ReadShareGroupStateResponse};
 
-use super::share_states::{error_of, submit_all};
-use crate::RequestContext;
-use crate::groups::group_text::wire;
 use dohle_base::types::TopicId;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
+use dohle_data_plane::share_groups::share_states::{error_of, submit_all};
 use dohle_group::share::coordinator::{Answer, StateOperation};
 
 pub(crate) async fn handle(

@@ -2,10 +2,10 @@
 //!
 //! v1 adds the number of completed records, for computing lag (KIP-1226). Matches Apache Kafka 4.4.0.
 
-use super::share_states::{error_of, submit_all};
-use crate::RequestContext;
-use crate::groups::group_text::wire;
 use dohle_base::types::TopicId;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
+use dohle_data_plane::share_groups::share_states::{error_of, submit_all};
 use dohle_group::share::coordinator::{Answer, StateOperation};
 use dohle_protocol::messages::read_share_group_state_summary_response::{
     PartitionResult, ReadStateSummaryResult,

@@ -10,11 +10,11 @@ use kafka_protocol::messages::share_group_describe_response::{
 };
 use kafka_protocol::messages::{ShareGroupDescribeRequest, ShareGroupDescribeResponse};
 
-use super::share_acks::is_enabled;
-use crate::RequestContext;
-use crate::groups::group_text::{group_id, shared, wire, wire_option};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::{group_id, shared, wire, wire_option};
+use dohle_data_plane::share_groups::share_acks::is_enabled;
 use dohle_group::consumer::Refusal;
 use dohle_group::share::command::{
     ShareGroupDescription, ShareMemberDescription, ShareReply, ShareRequest,

@@ -1,9 +1,9 @@
 //! The initial checks shared by AlterShareGroupOffsets and DeleteShareGroupOffsets, with Kafka's error messages.
 
-use super::share_acks::is_enabled;
-use crate::RequestContext;
-use crate::groups::group_text::check_group;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::check_group;
+use dohle_data_plane::share_groups::share_acks::is_enabled;
 use dohle_group::consumer::Refusal;
 use dohle_security::Operation;
 

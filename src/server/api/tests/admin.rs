@@ -21,13 +21,14 @@ use crate::configs::{
     alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
 };
 use crate::records::delete_records;
-use crate::testing::{check_encodes, context, node};
+use crate::testing::node;
 use crate::topics::{create_partitions, create_topics, delete_topics};
 use crate::transactions::init_producer_id;
-use crate::*;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::testing::{check_encodes, context};
 use dohle_protocol::messages::ApiVersionsRequest;
 
 const TOPIC: i8 = 2;
@@ -604,9 +605,9 @@ async fn record_deletion_is_durable_before_the_response() {
 
     use kafka_protocol::messages::delete_records_request as delete;
 
-    use crate::testing::make_topic;
     use dohle_base::disk::storage::OpenMode;
     use dohle_base::types::{AppendOrigin, TimestampMs};
+    use dohle_data_plane::testing::make_topic;
 
     let node = node(BrokerConfig::default()).await;
     make_topic(&node, "t").await;

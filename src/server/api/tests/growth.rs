@@ -16,16 +16,18 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use crate::groups::{offset_commit, offset_delete};
-use crate::testing::{context, node};
+use crate::groups::offset_delete;
+use crate::testing::node;
 use crate::topics::describe_topic_partitions;
-use crate::transactions::{add_partitions_to_txn, write_txn_markers};
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs, TopicId};
 use dohle_controller::Command;
 use dohle_controller::command::CreatableTopic;
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_controller::testing::{cluster_of, run};
+use dohle_data_plane::groups::offset_commit;
+use dohle_data_plane::testing::context;
+use dohle_data_plane::transactions::{add_partitions_to_txn, write_txn_markers};
 use dohle_group::GroupCoordinatorState;
 use dohle_group::records::{OffsetCommitValue, Record};
 use dohle_partition_logic::fetch_session::{

@@ -1,18 +1,22 @@
 //! Tests the authorization of share group requests and dohle's own requests. Each must be denied to a user who has every permission
 //! except the one that Apache Kafka requires, and allowed for any user who has that one.
 
-use kafka_protocol::protocol::Decodable as _;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use kafka_protocol::protocol::{Decodable as _, Encodable as _};
 
 use crate::share_groups::{
     alter_share_group_offsets, delete_share_group_offsets, describe_share_group_offsets,
-    read_share_group_state, share_acknowledge, share_fetch, share_group_describe,
-    share_group_heartbeat,
+    read_share_group_state, share_group_describe,
 };
-use crate::testing::{context, make_topic, node};
-use crate::*;
+use crate::testing::node;
 use dohle_base::error::ErrorCode;
 use dohle_controller::Command;
 use dohle_controller::security_changes::SecurityCommand;
+use dohle_data_plane::share_groups::{share_acknowledge, share_fetch, share_group_heartbeat};
+use dohle_data_plane::testing::{context, make_topic};
+use dohle_data_plane::{RequestContext, ResponsePart};
 use dohle_explain::diagnostics::TAG;
 use dohle_node::Node;
 use dohle_node::peer_requests::serve_queries;

@@ -1,5 +1,8 @@
 //! Tests how each API version reports transactions.
 
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
 use kafka_protocol::messages::delete_records_request as delete;
 use kafka_protocol::messages::describe_producers_request as describe;
 use kafka_protocol::messages::describe_producers_response::ProducerState;
@@ -10,16 +13,18 @@ use kafka_protocol::messages::{
     CreateTopicsRequest, DeleteRecordsRequest, DescribeProducersRequest, FetchRequest,
     FetchResponse, ProduceRequest, ProduceResponse, TopicName, TransactionalId,
 };
-use kafka_protocol::protocol::{Decodable, StrBytes};
+use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
-use crate::records::{delete_records, describe_producers, fetch, list_offsets, produce};
-use crate::testing::{check_encodes, context, node};
+use crate::records::{delete_records, describe_producers};
+use crate::testing::node;
 use crate::topics::create_topics;
-use crate::*;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, TimestampMs, TopicId};
+use dohle_data_plane::ResponsePart;
+use dohle_data_plane::records::{fetch, list_offsets, produce};
+use dohle_data_plane::testing::{check_encodes, context};
 use dohle_log::test_log::{batch, flush};
 use dohle_log::test_txn::{txn_batch, txn_marker};
 use dohle_node::Node;

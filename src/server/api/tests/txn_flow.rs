@@ -1,24 +1,28 @@
 //! Runs complete transactions through the APIs of one node, as both old and new clients do.
 
+use std::sync::Arc;
+
+use bytes::BytesMut;
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::{
     AddPartitionsToTxnRequest, CreateTopicsRequest, DescribeTransactionsRequest, EndTxnRequest,
     FindCoordinatorRequest, InitProducerIdRequest, ProduceRequest, ProduceResponse, TopicName,
     TransactionalId, add_partitions_to_txn_request, create_topics_request,
 };
-use kafka_protocol::protocol::StrBytes;
+use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use crate::groups::find_coordinator;
-use crate::records::produce;
-use crate::testing::{check_encodes, context, node};
+use crate::testing::node;
 use crate::topics::create_topics;
-use crate::transactions::{
-    add_partitions_to_txn, describe_transactions, end_txn, init_producer_id,
-};
-use crate::*;
+use crate::transactions::{describe_transactions, init_producer_id};
 use dohle_base::config::BrokerConfig;
 use dohle_base::config::broker::Origin;
+use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs};
+use dohle_data_plane::ResponsePart;
+use dohle_data_plane::records::produce;
+use dohle_data_plane::testing::{check_encodes, context};
+use dohle_data_plane::transactions::{add_partitions_to_txn, end_txn};
 use dohle_node::Node;
 use dohle_protocol::batch_builder::BatchBuilder;
 use dohle_protocol::compression::Compression;

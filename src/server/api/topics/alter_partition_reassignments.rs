@@ -10,10 +10,10 @@ use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
 };
 
-use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
 use dohle_base::types::{NodeId, PartitionId};
 use dohle_controller::command::{AlterReassignments, ApiError, Command, Reassignment, Reply};
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
 pub(crate) async fn handle(

@@ -14,9 +14,9 @@ use kafka_protocol::messages::{
     AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse, TopicName,
 };
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
@@ -86,10 +86,11 @@ mod tests {
     };
 
     use super::*;
-    use crate::testing::{check_encodes, context, node};
+    use crate::testing::node;
     use dohle_base::config::BrokerConfig;
     use dohle_controller::command::{Command, Reply};
     use dohle_controller::testing::topic;
+    use dohle_data_plane::testing::{check_encodes, context};
 
     fn move_request(dirs: &[(&str, &str, &[i32])]) -> AlterReplicaLogDirsRequest {
         let dirs = dirs.iter().map(|(path, topic, partitions)| {

@@ -8,13 +8,14 @@ use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicR
 use kafka_protocol::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
 use super::create_topics::duplicates;
-use crate::RequestContext;
-use crate::submit::{log_topic_change, message, submit_with_quota, unexpected};
+use crate::submit::{message, submit_with_quota, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{
     ApiError, Command, CreatePartitions, CreatePartitionsTopic, Reply,
 };
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::topic_changes::log_topic_change;
 use dohle_security::{Operation, ResourceType};
 
 /// From this version, a client over its quota is rejected (KIP-599). Older clients are throttled instead.

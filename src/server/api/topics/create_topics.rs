@@ -13,17 +13,18 @@ use kafka_protocol::messages::create_topics_response::{
 use kafka_protocol::messages::{CreateTopicsRequest, CreateTopicsResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::RequestContext;
-use crate::cluster::describe_quorum::METADATA_TOPIC;
-use crate::submit::{log_topic_change, message, submit_with_quota, unexpected};
+use crate::submit::{message, submit_with_quota, unexpected};
 use dohle_base::cold::ColdSort;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, describe};
 use dohle_base::error::ErrorCode;
+use dohle_base::internal_topics::METADATA_TOPIC;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{
     ApiError, Command, ConfigEntry, CreatableTopic, CreateTopics, CreatedTopic, ReplicaAssignment,
     Reply,
 };
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::topic_changes::log_topic_change;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 

@@ -11,12 +11,13 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{DeleteTopicsRequest, DeleteTopicsResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::RequestContext;
-use crate::submit::{log_topic_change, message, submit_with_quota, unexpected};
+use crate::submit::{message, submit_with_quota, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::topic_changes::log_topic_change;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 

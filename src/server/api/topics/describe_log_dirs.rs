@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::RequestContext;
 use dohle_base::cold::ColdSort;
 use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
 use dohle_protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
@@ -139,8 +139,9 @@ fn describe(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{context, node};
+    use crate::testing::node;
     use dohle_base::config::BrokerConfig;
+    use dohle_data_plane::testing::context;
 
     #[tokio::test]
     async fn a_cordoned_directory_is_shown_as_one() {

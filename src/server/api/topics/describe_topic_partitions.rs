@@ -13,13 +13,15 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use super::partition_view::{broker_ids, offline_replicas, serving_leader, shown_leader};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topics::{is_internal, validate_name};
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::topics::partition_view::{
+    broker_ids, offline_replicas, serving_leader, shown_leader,
+};
 use dohle_security::{Operation, ResourceType};
 
 pub(crate) async fn handle(

@@ -9,13 +9,13 @@ use kafka_protocol::messages::elect_leaders_response::{PartitionResult, ReplicaE
 use kafka_protocol::messages::{ElectLeadersRequest, ElectLeadersResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
-use crate::RequestContext;
 use crate::submit::{message, submit, unexpected};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::PartitionId;
 use dohle_controller::command::{
     ApiError, Command, ElectLeaders, ElectedPartition, ElectionType, Reply,
 };
+use dohle_data_plane::RequestContext;
 use dohle_security::Operation;
 
 pub(crate) async fn handle(
@@ -129,7 +129,7 @@ fn refuse(version: i16, request: &ElectLeadersRequest, error: &ApiError) -> Elec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::check_encodes;
+    use dohle_data_plane::testing::check_encodes;
     use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 
     #[test]

@@ -13,10 +13,10 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, PartitionId};
 use dohle_controller::topic_image::{PartitionState, TopicImage};
+use dohle_data_plane::RequestContext;
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 

@@ -6,11 +6,11 @@ use kafka_protocol::messages::{
     TransactionalId,
 };
 
-use super::txn_text::transactional_id;
-use crate::RequestContext;
-use crate::groups::group_text::wire;
 use dohle_base::cold::join_all;
 use dohle_base::error::ErrorCode;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
+use dohle_data_plane::transactions::txn_text::transactional_id;
 use dohle_security::{Operation, ResourceType};
 use dohle_txn::TransactionMetadata;
 use dohle_txn::command::{Answer, Request};

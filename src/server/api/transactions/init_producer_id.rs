@@ -9,11 +9,11 @@ use kafka_protocol::messages::{
     InitProducerIdRequest, InitProducerIdResponse, ProducerId as WireProducerId,
 };
 
-use super::txn_text::{fenced_before, transactional_id};
-use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId, TimestampMs};
 use dohle_client::ABORT_TAG;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::transactions::txn_text::{fenced_before, transactional_id};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 use dohle_txn::command::{Answer, InitProducerId};

@@ -8,10 +8,10 @@ use kafka_protocol::messages::list_transactions_response::TransactionState as Li
 use kafka_protocol::messages::{ListTransactionsRequest, ListTransactionsResponse, ProducerId};
 use regex::Regex;
 
-use crate::RequestContext;
-use crate::groups::group_text::wire;
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::TRANSACTION_STATE;
+use dohle_data_plane::RequestContext;
+use dohle_data_plane::groups::group_text::wire;
 use dohle_protocol::messages::StrBytes;
 use dohle_security::{Operation, ResourceType};
 use dohle_txn::TransactionState;

@@ -14,7 +14,7 @@ use dohle_controller::image::{BrokerRegistration, MetadataImage};
 use dohle_controller::records::BrokerEndpoint;
 
 /// The brokers that have this listener, including fenced ones if `fenced` is set.
-pub(crate) fn shown<'a>(
+pub fn shown<'a>(
     image: &'a MetadataImage,
     listener: &'a str,
     fenced: bool,
@@ -26,7 +26,7 @@ pub(crate) fn shown<'a>(
 }
 
 /// The broker to which clients of this listener send controller requests.
-pub(crate) fn controller(ctx: &RequestContext, image: &MetadataImage) -> BrokerId {
+pub fn controller(ctx: &RequestContext, image: &MetadataImage) -> BrokerId {
     if ctx.node.is_admin_only {
         return BrokerId(ctx.node.id.0);
     }

@@ -6,13 +6,15 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kafka_protocol::messages::consumer_group_heartbeat_response::{
     Assignment, TopicPartitions as WirePartitions,
 };
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
 use super::group_text::{client_host, shared, shared_option, wire};
-use crate::RequestContext;
+use crate::codec::serve_message;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{TopicId, random_uuid};
 use dohle_controller::features::GROUP_VERSION;
@@ -21,7 +23,11 @@ use dohle_group::command::{ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply, 
 use dohle_group::consumer::{Refusal, TopicPartitions, Visibility};
 use dohle_security::{Operation, ResourceType};
 
-pub(crate) async fn handle(
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(
     ctx: RequestContext,
     request: ConsumerGroupHeartbeatRequest,
 ) -> ConsumerGroupHeartbeatResponse {
@@ -46,7 +52,7 @@ pub(crate) async fn handle(
 }
 
 /// Whether the consumer group protocol is enabled.
-pub(crate) fn is_enabled(ctx: &RequestContext) -> bool {
+pub fn is_enabled(ctx: &RequestContext) -> bool {
     let config = ctx.node.config();
     let mut protocols = config.group_coordinator_rebalance_protocols.iter();
     ctx.node.metadata().feature(GROUP_VERSION) > 0 && protocols.any(|name| name == "consumer")

@@ -13,37 +13,37 @@ use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_security::{Operation, ResourceType};
 
-pub(crate) fn shared(text: &StrBytes) -> Arc<str> {
+pub fn shared(text: &StrBytes) -> Arc<str> {
     text.as_str().into()
 }
 
-pub(crate) fn shared_option(text: Option<&StrBytes>) -> Option<Arc<str>> {
+pub fn shared_option(text: Option<&StrBytes>) -> Option<Arc<str>> {
     text.map(shared)
 }
 
-pub(crate) fn copied(bytes: &Bytes) -> Bytes {
+pub fn copied(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-pub(crate) fn wire(text: &str) -> StrBytes {
+pub fn wire(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-pub(crate) fn wire_option(text: Option<&Arc<str>>) -> Option<StrBytes> {
+pub fn wire_option(text: Option<&Arc<str>>) -> Option<StrBytes> {
     text.map(|text| wire(text))
 }
 
-pub(crate) fn group_id(text: &str) -> GroupId {
+pub fn group_id(text: &str) -> GroupId {
     GroupId(wire(text))
 }
 
 /// A member's host is stored in the format in which Java prints a connection's address.
-pub(crate) fn client_host(address: IpAddr) -> Arc<str> {
+pub fn client_host(address: IpAddr) -> Arc<str> {
     format!("/{address}").into()
 }
 
 /// Checks the permission on the group, and that its id is valid.
-pub(crate) fn check_group(
+pub fn check_group(
     ctx: &RequestContext,
     operation: Operation,
     group_id: &str,

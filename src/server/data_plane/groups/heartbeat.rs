@@ -3,15 +3,21 @@
 //! v3 adds static members (KIP-345); v4 is flexible. Heartbeats succeed while the coordinator is loading, so no member is dropped.
 //! Matches Apache Kafka 4.4.0.
 
+use bytes::Bytes;
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
 
 use super::group_text::{check_group, shared, shared_option};
-use crate::RequestContext;
+use crate::codec::serve_message;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_group::command::{Heartbeat, Reply, Request};
 use dohle_security::Operation;
 
-pub(crate) async fn handle(ctx: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse {
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(ctx: RequestContext, request: HeartbeatRequest) -> HeartbeatResponse {
     let group_id = shared(&request.group_id);
     let error = match check_group(&ctx, Operation::Read, &group_id) {
         Err(error) => error,

@@ -6,12 +6,14 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use indexmap::IndexMap;
 use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::group_text::{shared, shared_option, wire};
-use crate::RequestContext;
+use crate::codec::serve_message;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_controller::image::MetadataImage;
@@ -27,10 +29,11 @@ use dohle_protocol::messages::offset_commit_response::{
 use dohle_protocol::messages::{OffsetCommitRequest, OffsetCommitResponse};
 use dohle_security::{Operation, ResourceType};
 
-pub(crate) async fn handle(
-    ctx: RequestContext,
-    request: OffsetCommitRequest,
-) -> OffsetCommitResponse {
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(ctx: RequestContext, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let group_id = shared(&request.group_id);
     let by_id = ctx.version >= 10;
     let mut answers = ResponseBuilder::new(by_id);

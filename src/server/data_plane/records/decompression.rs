@@ -56,7 +56,7 @@ pub(super) fn needed_bytes(
 }
 
 /// Counts a batch that cannot be decompressed or converted as a failed append. The client must be authorized to write to the topic.
-pub(crate) fn count_rejection(
+pub fn count_rejection(
     ctx: &RequestContext,
     topic: &str,
     bytes: usize,

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use self::reader::Reader;
 use self::session_state::SessionState;
 use super::long_polls;
-use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart};
+use crate::{FileRange, RequestContext, RequestError, Response, ResponsePart, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Holder;
 use dohle_base::memory::budget;
@@ -72,10 +72,11 @@ enum Session {
     Continue(Box<FetchSession>, Box<SessionState>),
 }
 
-pub(crate) async fn handle(
-    ctx: RequestContext,
-    body: Bytes,
-) -> Result<Option<Response>, RequestError> {
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    Box::pin(handle(ctx, body))
+}
+
+pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
     let body_bytes = body.len();
     let (request, unflushed) = FetchRequest::parse_pipelined(body, ctx.version)?;
     let from_follower = request.replica_id.0 >= 0;

@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use crate::RequestContext;
+use bytes::Bytes;
+
+use crate::codec::serve_message;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs};
 use dohle_host::long_work;
@@ -43,10 +46,11 @@ type OffsetResult = (TimestampMs, Offset, LeaderEpoch);
 
 const NOT_FOUND: OffsetResult = (TimestampMs::NONE, Offset(-1), LeaderEpoch::UNKNOWN);
 
-pub(crate) async fn handle(
-    ctx: RequestContext,
-    request: ListOffsetsRequest,
-) -> ListOffsetsResponse {
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(ctx: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let partitions = || request.topics.iter().flat_map(|topic| &topic.partitions);
     let mut stalled = BTreeSet::new();
     let certain = match request.replica_id.0 == CONSUMER {

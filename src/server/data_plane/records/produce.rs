@@ -26,7 +26,7 @@ use super::forwarded_produce::{Forwarding, RequestIndex};
 use super::leader_hints::redirect;
 use super::transactional_produce::DeferredBatch;
 use super::{decompression, write_admission};
-use crate::{RequestContext, RequestError, Response};
+use crate::{RequestContext, RequestError, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::Lease;
 use dohle_host::long_work;
@@ -69,11 +69,12 @@ impl RequestOptions {
     }
 }
 
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    Box::pin(handle(ctx, body))
+}
+
 /// Rare steps are boxed, because every request allocates and copies this future.
-pub(crate) async fn handle(
-    ctx: RequestContext,
-    body: Bytes,
-) -> Result<Option<Response>, RequestError> {
+pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
     let bytes = body.len();
     let mut request = ProduceRequest::parse(body, ctx.version)?;
     let options = RequestOptions::of(&request);

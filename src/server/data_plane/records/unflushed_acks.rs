@@ -6,7 +6,7 @@ use crate::RequestContext;
 use dohle_base::types::PartitionId;
 
 /// Returns the partitions whose disk has stalled.
-pub(super) async fn wait<'a>(
+pub async fn wait<'a>(
     ctx: &RequestContext,
     named: &[(&'a str, PartitionId)],
 ) -> BTreeSet<(&'a str, PartitionId)> {

@@ -3,11 +3,13 @@
 //! v2 can renew acquisition locks (KIP-1222). The response is sent once all changes are stored. The final request of a session releases
 //! the records that the member still holds. Matches Apache Kafka 4.4.0.
 
+use bytes::Bytes;
 use kafka_protocol::messages::BrokerId;
 
 use super::share_acks::{AckSender, Batch, acknowledge, check, lock_ms};
-use crate::RequestContext;
+use crate::codec::serve_message;
 use crate::groups::group_text::wire;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_group::share::session::{FINAL_EPOCH, Place, SessionKey};
@@ -16,7 +18,11 @@ use dohle_protocol::messages::share_acknowledge_response::{
 };
 use dohle_protocol::messages::{ShareAcknowledgeRequest, ShareAcknowledgeResponse};
 
-pub(crate) async fn handle(
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(
     ctx: RequestContext,
     request: ShareAcknowledgeRequest,
 ) -> ShareAcknowledgeResponse {
@@ -29,7 +35,7 @@ pub(crate) async fn handle(
     }
 }
 
-pub(crate) fn advance_session(
+pub fn advance_session(
     ctx: &RequestContext,
     request: &ShareAcknowledgeRequest,
 ) -> Result<SessionKey, ErrorCode> {

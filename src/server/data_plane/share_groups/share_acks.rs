@@ -48,7 +48,7 @@ pub(crate) struct AckSender<'a> {
 }
 
 /// Share groups need support on all nodes, since any of them may become a group's next coordinator.
-pub(crate) fn is_enabled(ctx: &RequestContext) -> bool {
+pub fn is_enabled(ctx: &RequestContext) -> bool {
     let image = ctx.node.metadata();
     image.feature(SHARE_VERSION) > 0 && image.serves_share_groups()
 }

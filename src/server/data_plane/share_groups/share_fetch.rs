@@ -14,8 +14,9 @@ use kafka_protocol::messages::BrokerId;
 
 use super::client_errors;
 use super::share_acks::{AckSender, Acknowledged, Batch, acknowledge, check, lock_ms, may_read};
+use crate::codec::{RequestInfo, decode};
 use crate::groups::group_text::wire;
-use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
+use crate::{RequestContext, RequestError, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::{Holder, pattern};
 use dohle_base::types::{PartitionId, TopicId};
@@ -34,12 +35,13 @@ const RECORD_LIMIT: i8 = 1;
 
 type PartitionResults = BTreeMap<Place, Result<Fetched, ErrorCode>>;
 
-pub(crate) async fn handle(
-    ctx: RequestContext,
-    body: Bytes,
-) -> Result<Option<Response>, RequestError> {
-    let info = RequestInfo::of(&ctx, "ShareFetch", KEY);
-    let request: ShareFetchRequest = decode("ShareFetch", ctx.version, body)?;
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    Box::pin(handle(ctx, body))
+}
+
+pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
+    let info = RequestInfo::of(&ctx, KEY);
+    let request: ShareFetchRequest = decode(KEY, ctx.version, body)?;
     let mut response = match serve(&ctx, request).await {
         Ok(response) => response,
         Err(error) => ShareFetchResponse {
@@ -138,7 +140,7 @@ async fn serve(
 }
 
 /// Applies a request to its session, without acknowledging or fetching records.
-pub(crate) async fn advance_session(
+pub async fn advance_session(
     ctx: &RequestContext,
     mut request: ShareFetchRequest,
 ) -> Result<(), ErrorCode> {

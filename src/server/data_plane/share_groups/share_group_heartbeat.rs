@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kafka_protocol::messages::share_group_heartbeat_response::{
     Assignment, TopicPartitions as WirePartitions,
 };
@@ -12,8 +13,9 @@ use kafka_protocol::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatRe
 
 use super::client_errors;
 use super::share_acks::{is_enabled, is_member_id};
-use crate::RequestContext;
+use crate::codec::serve_message;
 use crate::groups::group_text::{client_host, shared, shared_option, wire};
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_group::consumer::Refusal;
 use dohle_group::share::command::{
@@ -22,7 +24,11 @@ use dohle_group::share::command::{
 use dohle_host::task::boxed;
 use dohle_security::{Operation, ResourceType};
 
-pub(crate) async fn handle(
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(
     ctx: RequestContext,
     request: ShareGroupHeartbeatRequest,
 ) -> ShareGroupHeartbeatResponse {

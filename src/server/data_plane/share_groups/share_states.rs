@@ -11,10 +11,10 @@ use dohle_group::share::coordinator::{Refused, Reply, Request, ShareKey, StateOp
 use dohle_security::Operation;
 
 /// The request for each partition, by topic.
-pub(crate) type Topics = Vec<(TopicId, Vec<(i32, StateOperation)>)>;
+pub type Topics = Vec<(TopicId, Vec<(i32, StateOperation)>)>;
 
 /// Returns the reply for each partition, in the same order.
-pub(crate) async fn submit_all(
+pub async fn submit_all(
     ctx: &RequestContext,
     group: &str,
     topics: Topics,
@@ -53,7 +53,7 @@ pub(crate) async fn submit_all(
 }
 
 /// The error code and message of a reply, or NONE on success.
-pub(crate) fn error_of<T>(reply: &Result<T, Refused>) -> (i16, Option<&'static str>) {
+pub fn error_of<T>(reply: &Result<T, Refused>) -> (i16, Option<&'static str>) {
     match reply {
         Ok(_) => (ErrorCode::None.code(), None),
         Err(refused) => (refused.error.code(), refused.message),

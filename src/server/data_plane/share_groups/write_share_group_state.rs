@@ -2,9 +2,12 @@
 //!
 //! v1 adds the number of completed records, for computing lag (KIP-1226). Matches Apache Kafka 4.4.0.
 
+use bytes::Bytes;
+
 use super::share_states::{error_of, submit_all};
-use crate::RequestContext;
+use crate::codec::serve_message;
 use crate::groups::group_text::wire;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::types::TopicId;
 use dohle_group::share::coordinator::{StateOperation, Write};
 use dohle_group::share::partition::{DeliveryState, StateBatch};
@@ -14,7 +17,11 @@ use dohle_protocol::messages::write_share_group_state_response::{
 };
 use dohle_protocol::messages::{WriteShareGroupStateRequest, WriteShareGroupStateResponse};
 
-pub(crate) async fn handle(
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(
     ctx: RequestContext,
     request: WriteShareGroupStateRequest,
 ) -> WriteShareGroupStateResponse {

@@ -8,11 +8,12 @@ use kafka_protocol::protocol::{Encodable, StrBytes};
 use super::produce::produce_records;
 use crate::RequestContext;
 use crate::records::fetch;
-use crate::testing::{context, make_topic, node};
+use crate::testing::{context, make_topic};
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_host::clock::testing::SIMULATED;
+use dohle_node::testing::node;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

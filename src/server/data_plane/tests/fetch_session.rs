@@ -11,7 +11,7 @@ use kafka_protocol::messages::{FetchRequest, FetchResponse, TopicName};
 use kafka_protocol::protocol::{Decodable as _, Encodable as _, StrBytes};
 
 use crate::records::fetch;
-use crate::testing::{context, make_topic, node};
+use crate::testing::{context, make_topic};
 use crate::{RequestContext, ResponsePart};
 use dohle_base::config::{BrokerConfig, Origin};
 use dohle_base::error::ErrorCode;
@@ -20,6 +20,7 @@ use dohle_base::state_machine::Tick;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, PartitionId, TimestampMs};
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_controller::{Command, PartitionState};
+use dohle_node::testing::node;
 use dohle_partition_driver::partition::Partition;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;

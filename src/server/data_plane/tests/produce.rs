@@ -9,12 +9,13 @@ use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 
 use crate::records::produce;
-use crate::testing::{context, make_topic, node};
+use crate::testing::{context, make_topic};
 use crate::{RequestContext, ResponsePart};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_node::Node;
+use dohle_node::testing::node;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
 

@@ -8,7 +8,8 @@ use kafka_protocol::messages::MetadataResponse;
 use kafka_protocol::protocol::Encodable;
 
 use super::metadata::{KEY, adapt_leaders, describe};
-use crate::{RequestContext, RequestError, Response, ResponsePart, encode};
+use crate::codec::encode;
+use crate::{RequestContext, RequestError, Response, ResponsePart};
 use dohle_base::error::ErrorCode;
 use dohle_controller::image::MetadataImage;
 use dohle_host::long_work;
@@ -47,7 +48,7 @@ pub async fn answer(
     for code in list.topics.iter().flat_map(|topic| &topic.errors) {
         ctx.node.metrics.replied_error(KEY, *code);
     }
-    let frame = encode("Metadata", KEY, ctx.version, ctx.correlation_id, rest)?;
+    let frame = encode(KEY, ctx.version, ctx.correlation_id, rest)?;
     insert_topics(ctx.version, frame, &list).ok_or_else(|| {
         failed(
             ctx.version,
@@ -170,8 +171,9 @@ mod tests {
 
     use super::super::metadata;
     use super::*;
-    use crate::testing::{context, make_topic, node};
+    use crate::testing::{context, make_topic};
     use dohle_base::config::{BrokerConfig, Origin};
+    use dohle_node::testing::node;
 
     async fn response_bytes(ctx: &RequestContext, request: &MetadataRequest) -> Vec<u8> {
         let mut body = BytesMut::new();
@@ -198,7 +200,7 @@ mod tests {
                 let image = node.metadata();
                 let topics = image.topics().map(|topic| describe(&ctx, &image, topic));
                 let expected = metadata::with_brokers(&ctx).with_topics(topics.collect());
-                let expected = encode("Metadata", KEY, version, 1, &expected).unwrap();
+                let expected = encode(KEY, version, 1, &expected).unwrap();
                 for _ in 0..2 {
                     assert_eq!(
                         response_bytes(&ctx, &all).await,

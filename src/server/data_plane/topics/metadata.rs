@@ -18,12 +18,12 @@ use super::all_topics;
 use super::partition_view::{
     broker_ids, is_reachable, offline_replicas, serving_leader, shown_leader,
 };
-use crate::cluster::describe_quorum::METADATA_TOPIC;
 use crate::cluster::shown_brokers::{controller, shown};
-use crate::submit::{log_topic_change, received, with_quota_charge};
-use crate::{RequestContext, RequestError, RequestInfo, Response, decode};
+use crate::codec::{RequestInfo, decode};
+use crate::topic_changes::{log_topic_change, received, with_quota_charge};
+use crate::{RequestContext, RequestError, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
-use dohle_base::internal_topics::{self, Owner};
+use dohle_base::internal_topics::{self, METADATA_TOPIC, Owner};
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::command::{Command, CreatableTopic, Reply};
 use dohle_controller::image::MetadataImage;
@@ -50,12 +50,13 @@ enum RequestedTopics {
     Ids(BTreeSet<TopicId>),
 }
 
-pub(crate) async fn handle(
-    ctx: RequestContext,
-    body: Bytes,
-) -> Result<Option<Response>, RequestError> {
-    let info = RequestInfo::of(&ctx, "Metadata", KEY);
-    let request: MetadataRequest = decode("Metadata", ctx.version, body)?;
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    Box::pin(handle(ctx, body))
+}
+
+pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
+    let info = RequestInfo::of(&ctx, KEY);
+    let request: MetadataRequest = decode(KEY, ctx.version, body)?;
     let wanted = match wanted(&ctx, &request) {
         Ok(wanted) => wanted,
         Err(code) => return info.reply(&refuse(&ctx, &request, code)),

@@ -18,11 +18,11 @@ pub(crate) fn is_reachable(image: &MetadataImage, id: NodeId, listener: &str) ->
         .is_some_and(|broker| !broker.fenced && broker.endpoint(listener).is_some())
 }
 
-pub(crate) fn broker_ids(nodes: &NodeList) -> Vec<BrokerId> {
+pub fn broker_ids(nodes: &NodeList) -> Vec<BrokerId> {
     nodes.iter().map(|node| BrokerId(node.0)).collect()
 }
 
-pub(crate) fn offline_replicas(
+pub fn offline_replicas(
     image: &MetadataImage,
     partition: &PartitionState,
     listener: &str,
@@ -38,7 +38,7 @@ pub(crate) fn offline_replicas(
 }
 
 /// The leader, or the reason why clients cannot reach it.
-pub(crate) fn leader(
+pub fn leader(
     ctx: &RequestContext,
     image: &MetadataImage,
     partition: &PartitionState,
@@ -57,7 +57,7 @@ pub(crate) fn leader(
 
 /// Like `leader`, for producers and consumers. An isolated leader does not report itself as the leader, except to consumers while its peers are down, so that
 /// they can still read.
-pub(crate) fn serving_leader(
+pub fn serving_leader(
     ctx: &RequestContext,
     image: &MetadataImage,
     topic_id: TopicId,
@@ -77,7 +77,7 @@ pub(crate) fn serving_leader(
 
 /// The leader and the epoch to show to this client, given the result of `serving_leader`. Only the metadata may pair a leader with an epoch, because
 /// a client must see one leader per epoch.
-pub(crate) fn shown_leader(
+pub fn shown_leader(
     ctx: &RequestContext,
     image: &MetadataImage,
     (topic, state): (TopicId, &PartitionState),
@@ -106,7 +106,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_hidden_leader_has_no_epoch_for_clients_that_would_not_accept_its_return() {
-        let node = crate::testing::node(Default::default()).await;
+        let node = dohle_node::testing::node(Default::default()).await;
         let (ctx, state) = (
             crate::testing::context(&node, 12),
             PartitionState::alone(NodeId(1), LeaderEpoch(7)),

@@ -5,17 +5,23 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
 use super::txn_text::{fenced_before, transactional_id};
-use crate::RequestContext;
+use crate::codec::serve_message;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_security::{Operation, ResourceType};
 use dohle_txn::command::{AddPartitions, Request};
 
-pub(crate) async fn handle(
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(
     ctx: RequestContext,
     request: AddOffsetsToTxnRequest,
 ) -> AddOffsetsToTxnResponse {

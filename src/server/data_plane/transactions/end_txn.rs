@@ -3,16 +3,22 @@
 //! v2 adds PRODUCER_FENCED; v3 is flexible; v4 adds TRANSACTION_ABORTABLE; v5 returns the producer id and epoch for the next transaction
 //! (KIP-890). The response is sent once the decision is stored; the markers are written afterward.
 
+use bytes::Bytes;
 use kafka_protocol::messages::{EndTxnRequest, EndTxnResponse, ProducerId as WireProducerId};
 
 use super::txn_text::{fenced_before, transactional_id};
-use crate::RequestContext;
+use crate::codec::serve_message;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_security::{Operation, ResourceType};
 use dohle_txn::command::{Answer, EndTxn};
 
-pub(crate) async fn handle(ctx: RequestContext, request: EndTxnRequest) -> EndTxnResponse {
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(ctx: RequestContext, request: EndTxnRequest) -> EndTxnResponse {
     let (error, id, epoch) = match end(&ctx, &request).await {
         Ok((id, epoch)) => (ErrorCode::None, id, epoch),
         Err(error) => (error, ProducerId::NONE, ProducerEpoch::NONE),

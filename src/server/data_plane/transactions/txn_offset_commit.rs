@@ -5,10 +5,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::txn_text::transactional_id;
-use crate::RequestContext;
+use crate::codec::serve_message;
 use crate::groups::group_text::{shared, shared_option};
 use crate::groups::offset_commit::{ResponseBuilder, check};
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{ProducerEpoch, ProducerId};
 use dohle_controller::topics::CONSUMER_OFFSETS;
@@ -34,7 +37,11 @@ const JOINS_SINCE: i16 = 5;
 const KNOWS_ABORTABLE_SINCE: i16 = 4;
 const TOPIC_IDS_SINCE: i16 = 6;
 
-pub(crate) async fn handle(
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(
     ctx: RequestContext,
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {

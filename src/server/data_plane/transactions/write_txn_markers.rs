@@ -7,7 +7,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::RequestContext;
+use bytes::Bytes;
+
+use crate::codec::serve_message;
+use crate::{RequestContext, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_coordinator_driver::txn_markers;
@@ -22,7 +25,11 @@ use dohle_protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
-pub(crate) async fn handle(
+pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
+    serve_message(ctx, body, handle)
+}
+
+pub async fn handle(
     ctx: RequestContext,
     request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {

@@ -70,7 +70,7 @@ impl Requests {
 fn replies(numbers: &[u8]) -> Vec<String> {
     let bytes = numbers.iter().map(|n| Bytes::from(n.to_string()));
     bytes
-        .map(|bytes| format!("{:?}", api::ResponsePart::Bytes(bytes)))
+        .map(|bytes| format!("{:?}", dohle_data_plane::ResponsePart::Bytes(bytes)))
         .collect()
 }
 

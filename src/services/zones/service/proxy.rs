@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use futures_util::future::join_all;
 
-use dohle_api::{audit_log_start, is_searched_for, search_follower};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId};
+use dohle_data_plane::records::list_offsets::{is_searched_for, search_follower};
 use dohle_metadata_driver::peers::broker_connection::InterBrokerRequest;
 use dohle_node::hooks::leaders::{Exchange, ProxyContext};
 use dohle_partition_driver::fetch::{FetchResult, FetchTarget};
@@ -279,7 +279,7 @@ async fn delete_records(
                 .get(&(topic.name.clone(), index))
                 .filter(|_| found.error_code == 0)
             {
-                audit_log_start(
+                dohle_data_plane::audit::log_start(
                     &topic.name,
                     PartitionId(index),
                     before,

@@ -10,10 +10,10 @@ use rustls::ClientConnection;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use super::*;
-use dohle_api::{FileRange, ResponsePart};
 use dohle_base::disk::cold::ColdStorage;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_client::tls_io::{self, BATCH_BYTES, RECORD_BYTES};
+use dohle_data_plane::{FileRange, ResponsePart};
 use dohle_partition_driver::storage::cold_reads::ColdReads;
 
 fn pattern(len: usize) -> Vec<u8> {

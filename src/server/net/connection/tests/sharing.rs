@@ -55,7 +55,10 @@ async fn a_connection_with_a_pending_join_is_not_idle() {
     connection.transport = connection
         .transport
         .with_limits(Default::default(), Some(slot));
-    let (join_group, pending) = (api::find(11).unwrap(), Box::pin(std::future::pending()));
+    let (join_group, pending) = (
+        dohle_api::find(11).unwrap(),
+        Box::pin(std::future::pending()),
+    );
     connection.pipeline.start(join_group, 5, 0, pending).await;
     run_until_blocked(&mut connection);
     assert!(!slots.evict(|slot| !slot.is_waiting));

@@ -1,0 +1,5 @@
+//! Tests that span several modules.
+
+mod fetch;
+mod fetch_session;
+mod produce;
