@@ -11,6 +11,7 @@ const CORE_USES_OF_SERVICES: &[(&str, &str)] = &[
     // The core creates the audit events, because only it sees logins and requests.
     ("server/api", "dohle-audit-events"),
     ("server/broker", "dohle-audit-events"),
+    ("server/connections", "dohle-audit-events"),
     ("server/data_plane", "dohle-audit-events"),
     ("server/net", "dohle-audit-events"),
     ("server/node", "dohle-audit-events"),

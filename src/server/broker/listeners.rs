@@ -23,11 +23,11 @@ use dohle_api::cluster::controller_port;
 use dohle_base::backoff::Backoff;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
 use dohle_base::metrics::{Collect as _, Samples};
+use dohle_connections::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
 use dohle_data_plane::advertised_listener;
 use dohle_host::listen::{listen, resolve};
 use dohle_host::task::boxed;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
-use dohle_net::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
 use dohle_net::listener_security::{ListenerSecurity, Secured};
 use dohle_node::Node;
 use dohle_partition_driver::storage::descriptor_budget::FileShares;
@@ -369,7 +369,8 @@ impl Listeners {
     /// Runs until the node stops and all connections are closed. `options` signals config changes.
     async fn run(mut self, mut options: watch::Receiver<()>, mut shutdown: watch::Receiver<bool>) {
         self.serve_tools(shutdown.clone());
-        let in_process = dohle_net::in_process::serve(Arc::clone(&self.node), shutdown.clone());
+        let in_process =
+            dohle_connections::in_process::serve(Arc::clone(&self.node), shutdown.clone());
         self.tasks.spawn(in_process);
         let mut retries: u32 = 0;
         loop {

@@ -12,11 +12,11 @@ use tokio::task::JoinSet;
 
 use crate::connection::{Authentication, Connection, Limits};
 use crate::listener::report;
-use crate::listener_security::ListenerSecurity;
-use crate::login::Login;
 use crate::transport::Transport;
 use dohle_data_plane::BrokerHosts;
 use dohle_host::log_limit::Repeated;
+use dohle_net::listener_security::ListenerSecurity;
+use dohle_net::login::Login;
 use dohle_node::Node;
 use dohle_security::Principal;
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::Instant;
 
-use crate::closed::Closed;
 use crate::frame_pool;
 use crate::frame_queue::{self, FrameLease};
 use crate::request_memory;
@@ -21,6 +20,7 @@ use crate::transport::Transport;
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_host::sharing::Application;
 use dohle_host::timer::Timer;
+use dohle_net::closed::Closed;
 use dohle_protocol::frame::{self, LENGTH_BYTES};
 use dohle_protocol::produce;
 

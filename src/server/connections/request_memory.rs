@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::closed::Closed;
 use dohle_api::{self as api, Api};
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_data_plane::{RequestContext, Response, ResponsePart, ServedRequest};
+use dohle_net::closed::Closed;
 use dohle_protocol::{guard, produce, schema};
 
 /// The usual maximum of a request's decoded size, as a multiple of its frame.

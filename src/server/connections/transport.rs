@@ -15,12 +15,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::closed::Closed;
 use crate::outbox::{Outbox, Part, Sending};
 use crate::socket_buffers::SocketBuffers;
 use crate::tls_records::RecordReader;
 use dohle_client::tls_io;
 use dohle_host::sharing::{Application, Slot};
+use dohle_net::closed::Closed;
 use dohle_partition_driver::storage::cold_reads::ColdReads;
 
 #[derive(Debug)]

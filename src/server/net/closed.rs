@@ -64,7 +64,7 @@ pub enum Closed {
 
 impl Closed {
     /// The metric's label.
-    pub(crate) fn reason(&self) -> &'static str {
+    pub fn reason(&self) -> &'static str {
         match self {
             Closed::ByClient => "client",
             Closed::Shutdown => "shutdown",
@@ -85,7 +85,7 @@ impl Closed {
     }
 
     /// The details of a failed login, for the log.
-    pub(crate) fn login_failure(&self) -> Option<&FailedLogin> {
+    pub fn login_failure(&self) -> Option<&FailedLogin> {
         match self {
             Closed::Login(kept_out) => Some(kept_out),
             _ => None,
@@ -93,7 +93,7 @@ impl Closed {
     }
 
     /// Whether the broker was at fault, because of a disk failure or a bug.
-    pub(crate) fn is_own_fault(&self) -> bool {
+    pub fn is_own_fault(&self) -> bool {
         matches!(
             self,
             Closed::Disk(_) | Closed::Request(RequestError::Encode { .. })
@@ -101,7 +101,7 @@ impl Closed {
     }
 
     /// Whether the client sent invalid input or stalled.
-    pub(crate) fn is_client_fault(&self) -> bool {
+    pub fn is_client_fault(&self) -> bool {
         matches!(
             self,
             Closed::Frame { .. }

@@ -9,10 +9,10 @@ pub struct FailedLogin {
     pub(crate) why: &'static str,
     /// Explains `why` with the names and numbers involved.
     pub(crate) detail: Option<String>,
-    pub(crate) user: Option<String>,
-    pub(crate) mechanism: Option<String>,
+    pub user: Option<String>,
+    pub mechanism: Option<String>,
     /// The subject of the client's certificate, in the form that `ssl.principal.mapping.rules` receives.
-    pub(crate) certificate: Option<String>,
+    pub certificate: Option<String>,
 }
 
 impl FailedLogin {

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 /// The most bytes sent with one key. Java requests a key update after twice as many, which is not supported here.
-pub(crate) const MOST_BYTES: u64 = 1 << 36;
+pub const MOST_BYTES: u64 = 1 << 36;
 
 /// The kernel has no TLS support. This is cached, because probing may trigger a search for the module.
 static IS_MISSING: AtomicBool = AtomicBool::new(false);

@@ -1,12 +1,8 @@
-//! Sockets: the Kafka listeners and the HTTP endpoint.
+//! TLS, logins and the HTTP server. `dohle-connections` serves the Kafka listeners.
 
-mod broker_slots;
-mod closed;
-mod connection;
+pub mod closed;
 pub mod external_url;
 mod failed_login;
-mod frame_pool;
-mod frame_queue;
 pub mod http;
 pub mod http_access;
 pub mod http_audit;
@@ -20,29 +16,17 @@ mod http_responses;
 pub mod http_routes;
 pub mod https;
 mod https_client;
-pub mod in_process;
-mod inbox;
 mod kerberos;
-mod kernel_tls;
-pub mod listener;
+pub mod kernel_tls;
 pub mod listener_security;
-mod login;
-mod login_audit;
+pub mod login;
+pub mod login_audit;
 pub mod node_identity;
 pub mod oauth_keys;
 pub mod oauth_tokens;
-mod outbox;
-mod pipeline;
-mod request_memory;
-mod request_timer;
 pub mod same_site;
 mod sasl_exchange;
 pub mod single_sign_on;
-mod socket_buffers;
-mod socket_options;
-mod throttle;
 pub mod tls;
-mod tls_records;
-mod transport;
 
 pub use kerberos::warnings as kerberos_warnings;

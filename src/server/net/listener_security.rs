@@ -142,7 +142,7 @@ impl ListenerSecurity {
     }
 
     /// For in-process connections, which use neither TLS nor the SASL mechanisms of clients.
-    pub(crate) fn in_process(config: &BrokerConfig) -> Self {
+    pub fn in_process(config: &BrokerConfig) -> Self {
         Self {
             protocol: SecurityProtocol::Plaintext,
             tls: None,
@@ -230,7 +230,7 @@ impl ListenerSecurity {
 
     /// Runs the handshake on the handshake thread, within the login timeout. Also returns whether the kernel now encrypts outgoing data, which is
     /// possible only if `kernel_may` is set.
-    pub(crate) async fn tls_handshake(
+    pub async fn tls_handshake(
         self: &Arc<Self>,
         stream: TcpStream,
         kernel_may: bool,

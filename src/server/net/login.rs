@@ -72,7 +72,7 @@ struct Authenticated {
     may_renew: bool,
 }
 
-pub(crate) struct Login {
+pub struct Login {
     security: Arc<ListenerSecurity>,
     stage: Stage,
     /// The client's software name.
@@ -82,20 +82,20 @@ pub(crate) struct Login {
 }
 
 /// The outcome of handling a frame.
-pub(crate) enum FrameOutcome {
+pub enum FrameOutcome {
     /// An ordinary request.
     Request(Bytes),
     Answered(LoginResponse),
 }
 
-pub(crate) struct LoginResponse {
-    pub(crate) api: &'static Api,
-    pub(crate) version: i16,
-    pub(crate) served: ServedRequest,
+pub struct LoginResponse {
+    pub api: &'static Api,
+    pub version: i16,
+    pub served: ServedRequest,
     /// The connection's principal from now on.
-    pub(crate) is: Option<Principal>,
+    pub is: Option<Principal>,
     /// The connection closes after the response.
-    pub(crate) refused: Option<Closed>,
+    pub refused: Option<Closed>,
 }
 
 struct KnownAccounts<'a> {
@@ -185,7 +185,7 @@ fn principal_changed(old: &Principal, new: &Principal) -> Refusal {
 }
 
 impl Login {
-    pub(crate) fn new(security: Arc<ListenerSecurity>, binding: Vec<u8>) -> Self {
+    pub fn new(security: Arc<ListenerSecurity>, binding: Vec<u8>) -> Self {
         let stage = match security.protocol.has_sasl() {
             true => Stage::Outside,
             false => Stage::Open,
@@ -199,14 +199,14 @@ impl Login {
     }
 
     /// The frame size limit, if it is lower than usual.
-    pub(crate) fn limit(&self) -> Option<i32> {
+    pub fn limit(&self) -> Option<i32> {
         let is_outside = self.is_outside();
         let sasl = self.security.sasl.as_ref().filter(|_| is_outside);
         sasl.map(|sasl| sasl.max_receive_size)
     }
 
     /// The deadline for the login, measured from the start of the connection.
-    pub(crate) fn due(&self) -> Option<Duration> {
+    pub fn due(&self) -> Option<Duration> {
         self.is_outside().then_some(self.security.login_within)
     }
 
@@ -215,14 +215,14 @@ impl Login {
     }
 
     /// The SASL mechanism with which the client has authenticated.
-    pub(crate) fn mechanism(&self) -> Option<&str> {
+    pub fn mechanism(&self) -> Option<&str> {
         match &self.stage {
             Stage::Inside(inside) => Some(inside.mechanism.name()),
             Stage::Open | Stage::Outside | Stage::Tokens(_) => None,
         }
     }
 
-    pub(crate) fn kerberos_principal(&self) -> Option<&str> {
+    pub fn kerberos_principal(&self) -> Option<&str> {
         match &self.stage {
             Stage::Inside(inside) => inside.kerberos_principal.as_deref(),
             Stage::Open | Stage::Outside | Stage::Tokens(_) => None,
@@ -238,7 +238,7 @@ impl Login {
     }
 
     /// Whether the client may create delegation tokens. It must have authenticated, and not with such a token.
-    pub(crate) fn may_have_tokens(&self, principal: &Principal) -> bool {
+    pub fn may_have_tokens(&self, principal: &Principal) -> bool {
         match &self.stage {
             Stage::Inside(inside) => !inside.by_token && self.security.protocol.has_sasl(),
             Stage::Open => self.security.tls.is_some() && *principal != Principal::anonymous(),
@@ -247,7 +247,7 @@ impl Login {
     }
 
     /// Builds the login failure, with what the client has claimed so far.
-    pub(crate) fn login_failure(&self, reason: &'static str) -> Closed {
+    pub fn login_failure(&self, reason: &'static str) -> Closed {
         let (mechanism, user) = match &self.stage {
             Stage::Open | Stage::Outside => (None, None),
             Stage::Tokens(Tokens { exchange, .. }) => {
@@ -268,7 +268,7 @@ impl Login {
     }
 
     /// Whether a frame starts a broker's login, or continues a login.
-    pub(crate) fn is_broker_login(&self, frame: &Bytes) -> bool {
+    pub fn is_broker_login(&self, frame: &Bytes) -> bool {
         match RequestHeader::parse(frame.clone()) {
             Ok((header, body)) if header.api_key == SASL_HANDSHAKE && header.api_version > 0 => {
                 let request =
@@ -281,7 +281,7 @@ impl Login {
     }
 
     /// Intercepts each frame before it is handled as a request.
-    pub(crate) fn on_frame(
+    pub fn on_frame(
         &mut self,
         node: &Node,
         from: SocketAddr,

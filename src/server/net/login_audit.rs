@@ -8,10 +8,10 @@ use dohle_audit_events::{Actor, Event};
 use dohle_node::hooks::Hooks;
 use dohle_security::Principal;
 
-pub(crate) const CERTIFICATE: &str = "mTLS";
+pub const CERTIFICATE: &str = "mTLS";
 
 /// Records a successful login, unless the client is one of the cluster's own nodes.
-pub(crate) fn succeeded(
+pub fn succeeded(
     hooks: &Hooks,
     actor: impl FnOnce() -> Actor,
     principal: &Principal,
@@ -26,7 +26,7 @@ pub(crate) fn succeeded(
 }
 
 /// Records a failed login if that is why the connection was closed.
-pub(crate) fn closed(hooks: &Hooks, actor: impl FnOnce() -> Actor, closed: &Closed) {
+pub fn closed(hooks: &Hooks, actor: impl FnOnce() -> Actor, closed: &Closed) {
     match closed {
         Closed::Login(failure) => hooks.emit(|| {
             let certificate = failure.certificate.as_deref();
@@ -47,7 +47,7 @@ pub(crate) fn closed(hooks: &Hooks, actor: impl FnOnce() -> Actor, closed: &Clos
 }
 
 /// Like `closed`, for a client that was rejected before its first request. Returns `cause`.
-pub(crate) fn rejected(hooks: &Hooks, listener: &str, client: SocketAddr, cause: Closed) -> Closed {
+pub fn rejected(hooks: &Hooks, listener: &str, client: SocketAddr, cause: Closed) -> Closed {
     closed(hooks, || Actor::kafka(client, listener, None), &cause);
     cause
 }

@@ -50,6 +50,7 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_api::topics", "dohle::api"),
     ("dohle_broker::startup", "dohle::broker"),
     ("dohle_cli::launch", "dohle::cli"),
+    ("dohle_connections", "dohle::net"),
     ("dohle_console::admission", "dohle::console"),
     ("dohle_coordinator_driver", "dohle::runtime"),
     ("dohle_data_plane::records", "dohle::api"),
@@ -177,7 +178,7 @@ mod tests {
     fn loggers_keep_the_names_of_the_single_crate() {
         for (module, logger) in [
             ("dohle_net", "dohle::net"),
-            ("dohle_net::listener", "dohle::net::listener"),
+            ("dohle_connections::listener", "dohle::net::listener"),
             ("dohle_zab_log::recovery", "dohle::zab_log::recovery"),
             ("dohle_base::disk::log_dir", "dohle::disk::log_dir"),
             (

@@ -274,14 +274,14 @@ const MADE_IN: [(&str, usize); 13] = [
     // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
     ("metadata/driver/zab_link/gate.rs", 1),
     // The principal is created only for a comparison.
-    ("server/net/connection.rs", 1),
+    ("server/connections/connection.rs", 1),
     // Tested by `every_http_login_has_a_user_principal`.
     ("server/net/http_access.rs", 1),
     // The principal is created only for the audit log.
     ("server/net/http_audit.rs", 1),
     // Anonymous until it authenticates, like a connection to a listener.
-    ("server/net/in_process.rs", 1),
-    ("server/net/listener.rs", 1),
+    ("server/connections/in_process.rs", 1),
+    ("server/connections/listener.rs", 1),
     // Tested by `a_certificate_makes_a_user`.
     ("server/net/listener_security.rs", 2),
     // The principal is created only for a comparison. `tests/broker/login.rs` tests re-authentication.

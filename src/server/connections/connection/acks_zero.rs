@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use bytes::Buf as _;
 
 use super::Connection;
-use crate::closed::Closed;
 use crate::request_memory::SMALL_RESPONSE_BYTES;
 use dohle_base::memory::{Lease, Purpose};
 use dohle_data_plane::RequestError;
+use dohle_net::closed::Closed;
 use dohle_protocol::frame::LENGTH_BYTES;
 use dohle_protocol::produce;
 

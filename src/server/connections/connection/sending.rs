@@ -9,9 +9,9 @@ use futures_util::future::poll_immediate;
 use tokio::sync::watch;
 
 use super::Connection;
-use crate::closed::Closed;
 use crate::request_memory::SMALL_RESPONSE_BYTES;
 use dohle_base::memory::{Budget, Lease, Purpose};
+use dohle_net::closed::Closed;
 
 /// How long a response may stall during shutdown.
 const UNREAD_AT_SHUTDOWN: Duration = Duration::from_millis(500);

@@ -12,10 +12,10 @@ use tokio_rustls::server::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
 use super::*;
-use crate::listener_security::ListenerSecurity;
 use dohle_api::testing::node;
 use dohle_base::config::BrokerConfig;
 use dohle_metadata_driver::peers::broker_connection::client_tls;
+use dohle_net::listener_security::ListenerSecurity;
 
 /// Both ends of a TLS connection, with no handshake data left to read.
 async fn tls() -> (client::TlsStream<TcpStream>, TlsStream<TcpStream>) {
