@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
 use rustls::sign::SingleCertAndKey;
@@ -230,27 +231,29 @@ impl ListenerSecurity {
 
     /// Runs the handshake on the handshake thread, within the login timeout. Also returns whether the kernel now encrypts outgoing data, which is
     /// possible only if `kernel_may` is set.
-    pub async fn tls_handshake(
+    pub fn tls_handshake(
         self: &Arc<Self>,
         stream: TcpStream,
         kernel_may: bool,
-    ) -> io::Result<(TlsStream<TcpStream>, bool)> {
-        let Some((_, thread)) = &self.tls else {
-            return Err(io::ErrorKind::Unsupported.into());
-        };
-        let own = Arc::clone(self);
-        let handshake = async move {
-            match &own.tls {
-                Some((tls, _)) => tls.accept(stream, kernel_may).await,
-                None => Err(io::ErrorKind::Unsupported.into()),
-            }
-        };
-        let within = self.login_within;
-        let handshake = async move {
-            let shaken = tokio::time::timeout(within, handshake).await;
-            shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
-        };
-        thread.run(handshake).await
+    ) -> BoxFuture<'_, io::Result<(TlsStream<TcpStream>, bool)>> {
+        Box::pin(async move {
+            let Some((_, thread)) = &self.tls else {
+                return Err(io::ErrorKind::Unsupported.into());
+            };
+            let own = Arc::clone(self);
+            let handshake = async move {
+                match &own.tls {
+                    Some((tls, _)) => tls.accept(stream, kernel_may).await,
+                    None => Err(io::ErrorKind::Unsupported.into()),
+                }
+            };
+            let within = self.login_within;
+            let handshake = async move {
+                let shaken = tokio::time::timeout(within, handshake).await;
+                shaken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+            };
+            thread.run(handshake).await
+        })
     }
 
     /// Whether a client certificate is required.

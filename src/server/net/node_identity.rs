@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::{Component, Path, PathBuf};
 
+use dohle_base::cold::CollectMap;
 use dohle_base::config::{BrokerConfig, Origin};
 
 /// The request that returns a node's [`Identity`] in the field `identity`. Earlier releases omit the field.
@@ -38,7 +39,9 @@ pub fn of(config: &BrokerConfig) -> Identity {
     let names = OPTIONS.into_iter().chain(["cluster.id"]);
     let names = names.filter(|name| !is_override(name));
     let value = |name: &str| config.get(name).unwrap_or_default();
-    let mut identity: Identity = names.map(|name| (name.to_owned(), value(name))).collect();
+    let mut identity: Identity = names
+        .map(|name| (name.to_owned(), value(name)))
+        .collect_map();
     if !is_override("log.dirs") {
         let dirs = config.log_dirs.iter();
         let dirs = dirs.filter_map(|dir| std::path::absolute(dir).ok());

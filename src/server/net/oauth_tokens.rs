@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::config::{BrokerOptions, LoginModule};
 use dohle_client::connection::Connection;
 use dohle_client::{ClientOptions, Enter, Entering, InvalidOption, Login, LoginError};
@@ -121,7 +122,7 @@ impl TokenEndpoint {
             client_id: client_id.to_owned(),
             authorization,
             scope: scope.filter(|scope| !scope.is_empty()).map(str::to_owned),
-            extensions: extensions.collect(),
+            extensions: extensions.collect_map(),
             cached: Mutex::default(),
         })
     }

@@ -2,14 +2,13 @@
 //!
 //! Matches Apache Kafka 4.4.0. The client sends the salted password; the credential derived from it cannot be used to log in.
 
-use std::collections::BTreeMap;
-
 use kafka_protocol::messages::alter_user_scram_credentials_response::AlterUserScramCredentialsResult;
 use kafka_protocol::messages::{
     AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
 };
 
 use crate::submit::{message, submit_undeclared, unexpected};
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_controller::command::{ApiError, Reply};
 use dohle_controller::security_changes::{ScramChange, SecurityCommand, SecurityReply};
 use dohle_data_plane::RequestContext;
@@ -75,7 +74,7 @@ async fn alter(ctx: &RequestContext, changes: Vec<ScramChange>) -> Vec<Outcome> 
                 .0
                 .into_iter()
                 .filter_map(|(index, error)| Some((changes.get(index)?.user.clone(), Err(error))));
-            let by_user = BTreeMap::from_iter(outcomes.into_iter().chain(rejected));
+            let by_user = outcomes.into_iter().chain(rejected).collect_map();
             by_user.into_iter().collect()
         }
         Ok(_) => all(&changes, &unexpected()),
@@ -86,7 +85,7 @@ async fn alter(ctx: &RequestContext, changes: Vec<ScramChange>) -> Vec<Outcome> 
 /// Returns the same error for every user.
 fn all(changes: &[ScramChange], error: &ApiError) -> Vec<Outcome> {
     let mut users: Vec<&String> = changes.iter().map(|change| &change.user).collect();
-    users.sort();
+    users.cold_sort();
     users.dedup();
     let outcomes = users.into_iter();
     outcomes

@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
 
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_controller::security_image::SecurityImage;
 use dohle_data_plane::RequestContext;
@@ -36,7 +37,7 @@ pub(crate) async fn handle(
     }
     if requested.is_empty() {
         let users = image.security().scram_users();
-        requested = users.map(|(user, ..)| (user.to_owned(), 1)).collect();
+        requested = users.map(|(user, ..)| (user.to_owned(), 1)).collect_map();
     }
     let results = requested.into_iter();
     let results = results.map(|(user, times)| describe(image.security(), user, times));

@@ -8,6 +8,7 @@ use kafka_protocol::messages::{
 };
 use uuid::Uuid;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{TopicId, random_uuid};
 use dohle_data_plane::RequestContext;
 use dohle_data_plane::groups::group_text::wire;
@@ -62,7 +63,7 @@ pub(crate) fn client(ctx: &RequestContext, id: Uuid) -> Client {
         ("user", ctx.principal.name().to_owned()),
         ("client_source_port", ctx.client.port().to_string()),
     ];
-    let attributes = attributes.into();
+    let attributes = attributes.into_iter().collect_map();
     Client {
         id,
         says: attributes,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::cluster::controller_port;
 use crate::submit::unexpected;
+use dohle_base::cold::CollectMap;
 use dohle_base::config::broker::{is_listener_option, validate_overrides};
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
@@ -70,7 +71,7 @@ pub(crate) fn join(
 /// The items that occur more than once.
 pub(crate) fn repeated<T: Ord + Copy>(items: impl Iterator<Item = T>) -> BTreeSet<T> {
     let mut seen = BTreeSet::new();
-    items.filter(|item| !seen.insert(*item)).collect()
+    items.filter(|item| !seen.insert(*item)).collect_set()
 }
 
 /// `nulls` are the keys whose value is missing.

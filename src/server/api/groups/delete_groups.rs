@@ -2,7 +2,7 @@
 //!
 //! v2 is flexible; v3 adds an error message, which classic groups never use. Matches Apache Kafka 4.4.0.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use kafka_protocol::messages::GroupId;
 
@@ -18,7 +18,7 @@ pub(crate) async fn handle(
     ctx: RequestContext,
     request: DeleteGroupsRequest,
 ) -> DeleteGroupsResponse {
-    let mut seen: BTreeSet<&GroupId> = BTreeSet::new();
+    let mut seen: HashSet<&GroupId> = HashSet::new();
     let (mut allowed, mut refused) = (Vec::new(), Vec::new());
     for id in request.groups_names.iter().filter(|id| seen.insert(*id)) {
         let id = shared(id);

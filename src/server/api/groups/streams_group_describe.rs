@@ -132,7 +132,7 @@ fn pair(key: &str, value: &str) -> wire_response::KeyValue {
 fn topology(topology: &Topology) -> wire_response::Topology {
     let names = |all: &[Arc<str>]| {
         let mut names = wire_names(all);
-        names.sort();
+        names.cold_sort();
         names
     };
     let topics = |all: &[InternalTopic]| {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_coordinator_driver::share_progress::Progress;
@@ -128,9 +128,9 @@ async fn all(ctx: &RequestContext, id: &Arc<str>) -> Result<RequestedTopics, Err
     let topics = topics.into_iter().filter_map(|(topic, partitions)| {
         let name = image.topic_by_id(topic)?.name.clone();
         let is_allowed = ctx.authorize(Operation::Describe, ResourceType::Topic, &name);
-        is_allowed.then(|| (topic, (name, partitions.into_iter().collect())))
+        is_allowed.then(|| (topic, (name, Vec::from_iter(partitions))))
     });
-    Ok(topics.collect())
+    Ok(topics.collect_map())
 }
 
 fn topic_answer(

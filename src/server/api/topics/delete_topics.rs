@@ -4,7 +4,7 @@
 //! ids (KIP-516). As in Apache Kafka 4.4.0, the response does not reveal whether a topic exists unless the client may describe it, and
 //! a topic listed twice is not deleted. Results are in request order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
@@ -22,7 +22,7 @@ use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
 
 /// A topic as a request names it.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Named {
     Name(String),
     Id(TopicId),
@@ -149,7 +149,7 @@ fn precheck(
         *counts.entry(named.clone()).or_default() += 1;
     }
     // Count each topic id, whether it was given directly or by name.
-    let mut ids: BTreeMap<TopicId, usize> = BTreeMap::new();
+    let mut ids: HashMap<TopicId, usize> = HashMap::new();
     let distinct = counts.keys().filter_map(|named| match named {
         Named::Id(id) => Some(*id),
         Named::Name(name) => image.topic_id(name),
@@ -158,8 +158,8 @@ fn precheck(
     for id in distinct {
         *ids.entry(id).or_default() += 1;
     }
-    let mut answered = BTreeSet::new();
-    let mut refused = BTreeSet::new();
+    let mut answered = HashSet::new();
+    let mut refused = HashSet::new();
     let mut verdicts = Vec::new();
     for named in requested {
         let is_duplicate = counts.get(&named).is_some_and(|count| *count > 1);
@@ -206,7 +206,7 @@ fn invalid(named: Named, reason: &str) -> Verdict {
 fn precheck_name(
     image: &MetadataImage,
     name: String,
-    ids: &BTreeMap<TopicId, usize>,
+    ids: &HashMap<TopicId, usize>,
     allows: &impl Fn(Operation, &str) -> bool,
 ) -> Verdict {
     let refused = |name, error| Verdict {
@@ -244,7 +244,7 @@ fn precheck_name(
 fn precheck_id(
     image: &MetadataImage,
     id: TopicId,
-    ids: &BTreeMap<TopicId, usize>,
+    ids: &HashMap<TopicId, usize>,
     allows: &impl Fn(Operation, &str) -> bool,
 ) -> Verdict {
     let verdict = |name: Option<&str>, outcome| Verdict {

@@ -3,7 +3,7 @@
 //! v2 is flexible; v3 adds a top-level error; v4 adds total and usable bytes (KIP-827); v5 reports whether a directory is cordoned
 //! (KIP-1066). A client that may not describe the cluster gets no directories.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use dohle_base::cold::ColdSort;
 use dohle_base::disk::LogDir;
@@ -35,7 +35,7 @@ pub(crate) async fn handle(
             .get(topic)
             .is_some_and(|partitions| partitions.contains(&partition)),
     };
-    let mut found: BTreeMap<_, BTreeMap<_, Vec<_>>> = BTreeMap::new();
+    let mut found: HashMap<_, BTreeMap<_, Vec<_>>> = HashMap::new();
     for partition in ctx.node.partitions.all() {
         if !wanted(&partition.topic, partition.index.0) {
             continue;

@@ -2,7 +2,7 @@
 //!
 //! v1 can filter by how long a transaction has been open (KIP-994); v2 can filter ids by regular expression (KIP-1152).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use kafka_protocol::messages::list_transactions_response::TransactionState as ListedState;
 use kafka_protocol::messages::{ListTransactionsRequest, ListTransactionsResponse, ProducerId};
@@ -51,7 +51,7 @@ pub(crate) async fn handle(
 }
 
 struct Filter {
-    producer_ids: BTreeSet<i64>,
+    producer_ids: HashSet<i64>,
     /// `None` matches any value.
     states: Option<BTreeSet<&'static str>>,
     /// Matches transactions that began before this time.

@@ -8,7 +8,7 @@
 
 mod tiered;
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
 
 pub async fn handle(ctx: RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
     let partitions = || request.topics.iter().flat_map(|topic| &topic.partitions);
-    let mut stalled = BTreeSet::new();
+    let mut stalled = HashSet::new();
     let certain = match request.replica_id.0 == CONSUMER {
         true => {
             let named = request.topics.iter().flat_map(|topic| {
@@ -146,9 +146,9 @@ struct Bound {
     read_committed: bool,
 }
 
-fn repeated_partitions(request: &ListOffsetsRequest) -> BTreeSet<(String, i32)> {
-    let mut seen = BTreeSet::new();
-    let mut repeated = BTreeSet::new();
+fn repeated_partitions(request: &ListOffsetsRequest) -> HashSet<(String, i32)> {
+    let mut seen = HashSet::new();
+    let mut repeated = HashSet::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
             let key = (topic.name.to_string(), partition.partition_index);

@@ -1,6 +1,6 @@
 //! Waits until the end offsets of a request's partitions include the records that were acknowledged before their flush.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use crate::RequestContext;
 use dohle_base::types::PartitionId;
@@ -9,8 +9,8 @@ use dohle_base::types::PartitionId;
 pub async fn wait<'a>(
     ctx: &RequestContext,
     named: &[(&'a str, PartitionId)],
-) -> BTreeSet<(&'a str, PartitionId)> {
-    let (mut flushes, mut stalled) = (Vec::new(), BTreeSet::new());
+) -> HashSet<(&'a str, PartitionId)> {
+    let (mut flushes, mut stalled) = (Vec::new(), HashSet::new());
     for &(topic, index) in named {
         if let Ok(partition) = ctx.node.partition_by_name(topic, index)
             && let Some(flush) = partition.flush_of_acks()

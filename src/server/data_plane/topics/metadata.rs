@@ -115,7 +115,7 @@ fn describe_wanted(
     ctx: &RequestContext,
     request: &MetadataRequest,
     wanted: RequestedTopics,
-    mut refused: Refusals,
+    refused: Refusals,
     image: &MetadataImage,
 ) -> MetadataResponse {
     let mut topics: Vec<MetadataResponseTopic> = match wanted {
@@ -128,7 +128,7 @@ fn describe_wanted(
         RequestedTopics::Names(names) => {
             let names = names.iter();
             names
-                .map(|name| by_name(ctx, image, name, refused.remove(name)))
+                .map(|name| by_name(ctx, image, name, refused.get(name).copied()))
                 .collect()
         }
     };

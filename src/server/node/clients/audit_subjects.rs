@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use dohle_audit_events::changes::{Resource, State, quota_name};
 use dohle_audit_events::redaction;
+use dohle_base::cold::CollectMap;
 use dohle_base::config::ConfigOverrides;
 use dohle_base::types::PartitionId;
 use dohle_controller::ConfigResource;
@@ -126,7 +127,7 @@ impl Subject {
 
     pub(super) fn all(image: &MetadataImage) -> BTreeSet<Self> {
         let security = image.security();
-        let mut all: BTreeSet<Self> = security.acls().iter().cloned().map(Self::Acl).collect();
+        let mut all = security.acls().iter().cloned().map(Self::Acl).collect_set();
         all.extend(
             security
                 .scram_users()

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use super::audit_subjects::Subject;
 use dohle_audit_events::changes::{Changes, Resource, State};
+use dohle_base::cold::CollectMap;
 use dohle_base::logging::LogLevels;
 use dohle_controller::command::Command;
 use dohle_controller::image::MetadataImage;
@@ -88,7 +89,7 @@ impl<'a> Watch<'a> {
         subjects: impl FnOnce(&MetadataImage) -> Vec<Subject>,
     ) -> Option<Self> {
         let (trail, before) = (Trail::current()?, metadata.image());
-        let subjects = subjects(&before).into_iter().collect();
+        let subjects = subjects(&before).into_iter().collect_set();
         Some(Self {
             trail,
             metadata,

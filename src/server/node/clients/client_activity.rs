@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
+use dohle_base::cold::ColdSort;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::state_machine::Tick;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
@@ -241,7 +242,7 @@ impl Activity {
                 read_bytes_per_second: read.per_second(now),
             });
         let mut topics: Vec<TopicActivity> = topics.collect();
-        topics.sort();
+        topics.cold_sort();
         // Convert milliseconds per second to percent.
         let rested = match seen.rested.per_second(now).min(1000) / 10 {
             0 if seen.throttled_until > now.0 + PART_MS => 100,

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use uuid::Uuid;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::config::{ConfigOverrides, ConfigText};
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::{self, Holder, Slots};
@@ -95,7 +96,7 @@ impl Values {
                 values.left_out += 1;
                 return;
             }
-            point.attributes.sort_unstable();
+            point.attributes.cold_sort();
             let pairs = point.attributes.iter().map(|(a, b)| format!("{a}={b}"));
             let key = (point.name.to_owned(), pairs.collect::<Vec<_>>().join(","));
             values.kept.insert(key, (point.value, point.is_counter));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::Node;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::quorum_options::{is_requested, own_value};
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides};
 use dohle_base::metrics::{Samples, table};
@@ -115,7 +116,7 @@ fn with_topic_names(
     is_visible: impl Fn(&str) -> bool,
 ) -> String {
     names.retain(|name| is_visible(name));
-    names.sort_unstable();
+    names.cold_sort();
     let more = names.len().saturating_sub(MAX_NAMED_TOPICS);
     names.truncate(MAX_NAMED_TOPICS);
     match more {
@@ -129,7 +130,7 @@ fn leaderless_set(image: &MetadataImage, state: &PartitionState) -> Option<Leade
     let members = state.quorum_set()?.iter().map(|node| node.0);
     let (available, mut missing): (Vec<i32>, Vec<i32>) =
         members.partition(|id| image.may_lead(state, NodeId(*id)));
-    missing.sort_unstable();
+    missing.cold_sort();
     (available.len() < MEMBERS_TO_CONFIRM).then_some(LeaderlessSet {
         available: available.first().copied(),
         missing,

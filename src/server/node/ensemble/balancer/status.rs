@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::exchange::received_overview;
 use crate::node::Node;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::PartitionId;
 use dohle_controller::balance::overview::Overview;
 use dohle_controller::brokers::capacity::admin_only_brokers;
@@ -53,7 +54,11 @@ impl Status {
             }
             (spread.partitions_to_come, spread.copies_to_come) = (moves, copies);
         }
-        let mut leaders = BTreeMap::from_iter(spread.brokers.iter().map(|broker| (broker.id, 0)));
+        let mut leaders = spread
+            .brokers
+            .iter()
+            .map(|broker| (broker.id, 0))
+            .collect_map();
         for (_, state) in image.topics().flat_map(|topic| topic.partitions()) {
             leaders
                 .entry(state.leader.0)
