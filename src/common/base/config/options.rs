@@ -184,27 +184,21 @@ macro_rules! option_table {
 
         impl $fields {
             /// Returns `None` for an unknown option.
-            #[allow(clippy::too_many_lines, reason = "a match table, one arm a row")]
             pub(super) fn set(
                 &mut self,
                 name: &str,
                 text: &str,
             ) -> Option<Result<(), $crate::config::options::InvalidConfig>> {
-                match name {
-                    $($key => Some($crate::config::options::parse(
-                        $key, text, $valid,
-                    ).map(|value| self.$field = value)),)*
-                    _ => None,
-                }
+                let (index, spec) = $crate::config::options::find($name, name)?;
+                let fields: &mut [&mut dyn $crate::config::options::Field] = &mut [$(&mut self.$field),*];
+                Some(fields.get_mut(index)?.assign(spec, text))
             }
 
             /// The value as text, or `None` if it is unset.
-            #[allow(clippy::too_many_lines, reason = "a match table, one arm a row")]
             pub fn get(&self, name: &str) -> Option<String> {
-                match name {
-                    $($key => $crate::config::value::OptionValue::show(&self.$field),)*
-                    _ => None,
-                }
+                let (index, _) = $crate::config::options::find($name, name)?;
+                let fields: &[&dyn $crate::config::options::Field] = &[$(&self.$field),*];
+                fields.get(index)?.text()
             }
         }
 
@@ -223,25 +217,62 @@ pub(super) use option_table;
 
 use super::value::{OptionValue, Refusal};
 
+/// A field of a generated struct. Access through `dyn` is compiled once per type, instead of once per option.
+pub(super) trait Field {
+    fn assign(&mut self, spec: &OptionSpec, text: &str) -> Result<(), InvalidConfig>;
+    fn text(&self) -> Option<String>;
+}
+
+impl<T: OptionValue> Field for T {
+    fn assign(&mut self, spec: &OptionSpec, text: &str) -> Result<(), InvalidConfig> {
+        *self = parse::<T>(spec.name, text, spec.valid)?;
+        Ok(())
+    }
+
+    fn text(&self) -> Option<String> {
+        self.show()
+    }
+}
+
+pub(super) fn find<'a>(table: &'a [OptionSpec], name: &str) -> Option<(usize, &'a OptionSpec)> {
+    table.iter().enumerate().find(|(_, spec)| spec.name == name)
+}
+
 /// Parses a value in the same order as Kafka: first the type, and then the range.
+#[inline(never)]
 pub(super) fn parse<T: OptionValue>(
     name: &str,
     text: &str,
     valid: Valid,
 ) -> Result<T, InvalidConfig> {
-    let value = T::parse(text).map_err(|refusal| match refusal {
+    let value = T::parse(text).map_err(|refusal| type_error(name, text, refusal))?;
+    check_range(name, text, valid, value.number(), value.show())?;
+    Ok(value)
+}
+
+#[inline(never)]
+fn type_error(name: &str, text: &str, refusal: Refusal) -> InvalidConfig {
+    match refusal {
         Refusal::Text(reason) => InvalidConfig::value(name, text, reason),
         Refusal::Value { value, reason } => InvalidConfig::value(name, &value, reason),
         Refusal::Form { value, form } => {
             InvalidConfig::value(name, &value, format!("{name} {form}"))
         }
         Refusal::Of(what) => InvalidConfig::Other(format!("Configuration '{name}' {what}")),
-    })?;
-    let shown = value.show();
+    }
+}
+
+#[inline(never)]
+fn check_range(
+    name: &str,
+    text: &str,
+    valid: Valid,
+    number: Option<f64>,
+    shown: Option<String>,
+) -> Result<(), InvalidConfig> {
     valid
-        .check(value.number(), shown.as_deref())
-        .map_err(|reason| InvalidConfig::value(name, shown.as_deref().unwrap_or(text), reason))?;
-    Ok(value)
+        .check(number, shown.as_deref())
+        .map_err(|reason| InvalidConfig::value(name, shown.as_deref().unwrap_or(text), reason))
 }
 
 /// Parses an option's default. A test parses all of them.
@@ -249,6 +280,7 @@ pub(super) fn parse<T: OptionValue>(
     clippy::panic,
     reason = "a default that its own type refuses is a bug in the table"
 )]
+#[inline(never)]
 pub(super) fn default<T: OptionValue>(name: &str, text: &str) -> T {
     if let Some(unset) = T::unset().filter(|_| text.is_empty()) {
         return unset;
