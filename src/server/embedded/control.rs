@@ -11,6 +11,7 @@ use dohle_base::error::ErrorCode;
 use dohle_broker::Broker;
 use dohle_client::{Client, ClientError};
 use dohle_node::Node;
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
 
@@ -63,6 +64,29 @@ impl From<ClientError> for Incomplete {
             }
             Some(_) => Self::Failed(error.to_string()),
         }
+    }
+}
+
+/// Hides the types of a closure and its output, so that the retry loop, its thread and its runtime are compiled once.
+trait Attempt: Send {
+    fn run<'a>(&'a mut self, client: &'a Client) -> LocalBoxFuture<'a, Result<(), Incomplete>>;
+}
+
+struct TypedAttempt<F, T> {
+    attempt: F,
+    output: Option<T>,
+}
+
+impl<F, T> Attempt for TypedAttempt<F, T>
+where
+    F: AsyncFnMut(&Client) -> Result<T, Incomplete> + Send,
+    T: Send,
+{
+    fn run<'a>(&'a mut self, client: &'a Client) -> LocalBoxFuture<'a, Result<(), Incomplete>> {
+        Box::pin(async move {
+            self.output = Some((self.attempt)(client).await?);
+            Ok(())
+        })
     }
 }
 
@@ -144,8 +168,20 @@ impl Control {
         goal: &str,
         attempt: impl AsyncFnMut(&Client) -> Result<T, Incomplete> + Send,
     ) -> Result<T, EmbeddedError> {
+        let mut typed = TypedAttempt {
+            attempt,
+            output: None::<T>,
+        };
+        self.repeat_on_thread(goal, &mut typed)?;
+        match typed.output {
+            Some(output) => Ok(output),
+            None => unreachable!("a successful attempt stores its output"),
+        }
+    }
+
+    fn repeat_on_thread(&self, goal: &str, attempt: &mut dyn Attempt) -> Result<(), EmbeddedError> {
         // The caller's thread may already be inside a runtime.
-        let run = move || -> Result<T, String> {
+        let run = move || -> Result<(), String> {
             let runtime = runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| format!("cannot start a runtime: {error}"))?;
             runtime.block_on(self.repeat(goal, attempt))
@@ -164,18 +200,16 @@ impl Control {
         }
     }
 
-    async fn repeat<T>(
-        &self,
-        goal: &str,
-        mut attempt: impl AsyncFnMut(&Client) -> Result<T, Incomplete>,
-    ) -> Result<T, String> {
+    async fn repeat(&self, goal: &str, attempt: &mut dyn Attempt) -> Result<(), String> {
         let (started, mut attempt_timeout) = (Instant::now(), FIRST_ATTEMPT_TIMEOUT);
         let mut reusable: Option<Client> = None;
         loop {
             let remaining = self.timeout.saturating_sub(started.elapsed());
             let limit = remaining.clamp(FIRST_ATTEMPT_TIMEOUT, attempt_timeout);
             let outcome = match reusable.take().map_or_else(|| self.client(), Ok) {
-                Ok(client) => tokio::time::timeout(limit, attempt(reusable.insert(client))).await,
+                Ok(client) => {
+                    tokio::time::timeout(limit, attempt.run(reusable.insert(client))).await
+                }
                 Err(incomplete) => Ok(Err(incomplete)),
             };
             let outcome = outcome.unwrap_or_else(|_| {
@@ -185,7 +219,7 @@ impl Control {
                 ))
             });
             let state = match outcome {
-                Ok(value) => return Ok(value),
+                Ok(()) => return Ok(()),
                 Err(Incomplete::Failed(error)) => return Err(error),
                 Err(Incomplete::Pending(state)) => state,
                 Err(Incomplete::Unreachable(state)) => {

@@ -72,11 +72,10 @@ impl Control {
                 replicas.cold_sort_by_key(|id| !self.is_responsive(*id));
                 replicas.insert(0, target);
                 replicas.truncate(state.replicas.len());
-                let assignment = reassignments::Assignments::from([(name.clone(), Some(replicas))]);
-                if let Some((_, refusal)) = reassignments::alter(client, &assignment, true)
-                    .await?
-                    .pop_first()
-                {
+                let mut assignment = reassignments::Assignments::new();
+                assignment.insert(name.clone(), Some(replicas));
+                let refused = reassignments::alter(client, &assignment, true).await?;
+                if let Some(refusal) = refused.into_values().next() {
                     return Err(refusal.about(&name).into());
                 }
             }
