@@ -313,7 +313,7 @@ impl Service for ClientListeners {
             changed.clone(),
             shutdown.clone(),
         )));
-        let task = tokio::spawn(listeners.run(changed, shutdown));
+        let task = tokio::spawn(boxed(listeners.run(changed, shutdown)));
         Ok(Stop::new(join_listeners(task)))
     }
 

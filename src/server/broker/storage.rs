@@ -133,7 +133,9 @@ impl Threads {
     ) -> io::Result<()> {
         let (node, stop) = (Arc::clone(&self.node), Arc::clone(&self.maintenance));
         let thread = std::thread::Builder::new().name(name.into());
-        self.handles.push(thread.spawn(move || run(&node, &stop))?);
+        // Boxed, so that the code that spawns a thread is compiled once.
+        let run: Box<dyn FnOnce() + Send> = Box::new(move || run(&node, &stop));
+        self.handles.push(thread.spawn(run)?);
         Ok(())
     }
 

@@ -127,7 +127,9 @@ pub struct Task<F>(pub fn(Arc<Node>, watch::Receiver<bool>) -> F);
 impl<F: Future<Output = ()> + Send + 'static> Service for Task<F> {
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let (node, shutdown) = (Arc::clone(&context.node), context.shutdown.clone());
-        tokio::spawn((self.0)(node, shutdown));
+        // Boxed, so that all services share one copy of tokio's task code.
+        let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin((self.0)(node, shutdown));
+        tokio::spawn(task);
         Ok(Stop::default())
     }
 }
