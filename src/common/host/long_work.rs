@@ -6,7 +6,7 @@
 
 use std::future::{Future, poll_fn};
 use std::num::NonZero;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::LazyLock;
 use std::task::Poll;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinError, block_in_place, spawn_blocking};
 
 use crate::sharing::{Application, Permits};
+use crate::task::{AnyOutput, downcast};
 use crate::wakeups;
 
 /// A thread that waits longer than this for a lock first hands its connections to another thread.
@@ -39,7 +40,7 @@ fn has_threads() -> bool {
 /// Polls `work` outside the threads that serve connections. A permit is held during each poll, but not while the work is pending. The first poll
 /// happens even if the caller has stopped waiting.
 pub async fn run<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
-    run_queued(None, work).await
+    downcast(run_queued(None, erase(work)).await)
 }
 
 /// Like `run`, for a client's request. Applications take turns.
@@ -47,7 +48,7 @@ pub async fn run_for<T: Send + 'static>(
     application: Application,
     work: impl Future<Output = T> + Send + 'static,
 ) -> T {
-    run_queued(Some(application), work).await
+    downcast(run_queued(Some(application), erase(work)).await)
 }
 
 /// Like `spawn_blocking`, for a client's request. One application cannot occupy the whole pool, which replication also needs.
@@ -64,31 +65,39 @@ pub async fn block_for<T: Send + 'static>(
     .await
 }
 
-async fn run_queued<T: Send + 'static>(
-    application: Option<Application>,
-    work: impl Future<Output = T> + Send + 'static,
-) -> T {
-    if !has_threads() {
-        return work.await;
-    }
-    let (wanted, _waiting) = oneshot::channel();
-    // Use a separate task, because a connection may stop polling a request, which would tie up a permit.
-    match tokio::spawn(run_with_permit(application, work, wanted)).await {
-        Ok(Some(outcome)) => outcome,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down.
-        Ok(None) | Err(_) => std::future::pending().await,
-    }
+/// Erasing the types lets all callers share one copy of the task. The allocations cost far less than the change of threads.
+type AnyFuture = Pin<Box<dyn Future<Output = AnyOutput> + Send>>;
+
+fn erase<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> AnyFuture {
+    Box::pin(async move {
+        let output: AnyOutput = Box::new(work.await);
+        output
+    })
 }
 
-async fn run_with_permit<T>(
+fn run_queued(application: Option<Application>, work: AnyFuture) -> AnyFuture {
+    Box::pin(async move {
+        if !has_threads() {
+            return work.await;
+        }
+        let (wanted, _waiting) = oneshot::channel();
+        // Use a separate task, because a connection may stop polling a request, which would tie up a permit.
+        match tokio::spawn(run_with_permit(application, work, wanted)).await {
+            Ok(Some(outcome)) => outcome,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down.
+            Ok(None) | Err(_) => std::future::pending().await,
+        }
+    })
+}
+
+async fn run_with_permit(
     application: Option<Application>,
-    work: impl Future<Output = T>,
+    mut work: AnyFuture,
     mut wanted: oneshot::Sender<()>,
-) -> Option<T> {
-    let mut work = pin!(work);
+) -> Option<AnyOutput> {
     loop {
-        if let Poll::Ready(outcome) = step(application, work.as_mut()).await {
+        if let Poll::Ready(outcome) = step(application, &mut work).await {
             return Some(outcome);
         }
         let mut has_waited = false;
@@ -104,10 +113,7 @@ async fn run_with_permit<T>(
     }
 }
 
-async fn step<T>(
-    application: Option<Application>,
-    mut work: Pin<&mut impl Future<Output = T>>,
-) -> Poll<T> {
+async fn step(application: Option<Application>, work: &mut AnyFuture) -> Poll<AnyOutput> {
     static QUEUED: Permits = Permits::new(1);
     let queued = match application {
         Some(application) => Some(QUEUED.acquire(application).await),
@@ -120,6 +126,10 @@ async fn step<T>(
 
 /// Runs long work immediately. Use it for work that cannot wait for a permit because it must stay in order with other work.
 pub fn run_immediately<T>(work: impl FnOnce() -> T) -> T {
+    for_partitions(usize::MAX, work)
+}
+
+fn run_on_spare_thread(work: &mut dyn FnMut()) {
     wakeups::run_delayed();
     match has_threads().then(|| SPARE_THREADS.try_acquire()) {
         Some(Ok(_thread)) => block_in_place(work),
@@ -129,12 +139,21 @@ pub fn run_immediately<T>(work: impl FnOnce() -> T) -> T {
 
 /// Like `run_immediately`, for work on `count` partitions. A small count is not worth another thread, and its wake-ups are delayed until the end.
 pub fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
+    let (mut work, mut output) = (Some(work), None);
+    run_by_count(count, &mut || output = work.take().map(|work| work()));
+    match output {
+        Some(output) => output,
+        None => unreachable!("the work runs exactly once"),
+    }
+}
+
+fn run_by_count(count: usize, work: &mut dyn FnMut()) {
     const MANY: usize = 256;
     if count < MANY {
         let _wakeups = wakeups::delay();
-        work()
+        work();
     } else {
-        run_immediately(work)
+        run_on_spare_thread(work);
     }
 }
 

@@ -8,7 +8,14 @@ use std::task::{Context, Poll};
 
 use tokio::task::{JoinError, JoinHandle};
 
-type AnyOutput = Box<dyn Any + Send>;
+pub(crate) type AnyOutput = Box<dyn Any + Send>;
+
+pub(crate) fn downcast<T: 'static>(output: AnyOutput) -> T {
+    match output.downcast::<T>() {
+        Ok(output) => *output,
+        Err(_) => unreachable!("the task returns a `T`"),
+    }
+}
 
 /// Erases the type of a future that is about to be spawned.
 pub fn boxed<T>(
@@ -23,10 +30,7 @@ pub fn spawn_blocking<T: Send + 'static>(
 ) -> BlockingTask<T> {
     BlockingTask {
         handle: spawn_erased(Box::new(move || -> AnyOutput { Box::new(work()) })),
-        downcast: |output| match output.downcast::<T>() {
-            Ok(output) => *output,
-            Err(_) => unreachable!("the task returns a `T`"),
-        },
+        downcast: downcast::<T>,
     }
 }
 
