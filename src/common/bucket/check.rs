@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use crate::{Bucket, BucketError, ErrorKind, PART_BYTES, UPLOAD_SUFFIX};
 
@@ -16,30 +17,32 @@ const INCONSISTENT: &str = "use a store with read-after-write consistency";
 
 impl Bucket {
     /// Writes, overwrites, reads, lists and deletes objects, and completes and aborts a multipart upload.
-    pub async fn check(&self) -> Result<(), BucketError> {
-        static PROBES: AtomicU64 = AtomicU64::new(0);
-        let now = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .unwrap_or_default();
-        let (process, count) = (std::process::id(), PROBES.fetch_add(1, Ordering::Relaxed));
-        let key = format!("{DIRECTORY}{}-{process}-{count}", now.as_nanos());
-        let large = format!("{key}-large");
-        self.within(TIMEOUT, self.put(&key, Bytes::new())).await?;
-        let mut used = self.within(TIMEOUT, self.check_small_object(&key)).await;
-        if used.is_ok() {
-            used = self
-                .within(UPLOAD_TIMEOUT, self.check_uploads(&large))
-                .await;
-        }
-        let mut keys = vec![key.clone(), large.clone()];
-        // Abort the upload explicitly if it may have timed out. After other failures, it has aborted itself.
-        if used
-            .as_ref()
-            .is_err_and(|error| error.kind() == ErrorKind::Unavailable)
-        {
-            keys.push(format!("{large}{UPLOAD_SUFFIX}"));
-        }
-        used.and(self.within(TIMEOUT, self.check_deletion(&key, keys)).await)
+    pub fn check(&self) -> BoxFuture<'_, Result<(), BucketError>> {
+        Box::pin(async move {
+            static PROBES: AtomicU64 = AtomicU64::new(0);
+            let now = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .unwrap_or_default();
+            let (process, count) = (std::process::id(), PROBES.fetch_add(1, Ordering::Relaxed));
+            let key = format!("{DIRECTORY}{}-{process}-{count}", now.as_nanos());
+            let large = format!("{key}-large");
+            self.within(TIMEOUT, self.put(&key, Bytes::new())).await?;
+            let mut used = self.within(TIMEOUT, self.check_small_object(&key)).await;
+            if used.is_ok() {
+                used = self
+                    .within(UPLOAD_TIMEOUT, self.check_uploads(&large))
+                    .await;
+            }
+            let mut keys = vec![key.clone(), large.clone()];
+            // Abort the upload explicitly if it may have timed out. After other failures, it has aborted itself.
+            if used
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::Unavailable)
+            {
+                keys.push(format!("{large}{UPLOAD_SUFFIX}"));
+            }
+            used.and(self.within(TIMEOUT, self.check_deletion(&key, keys)).await)
+        })
     }
 
     async fn within(

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use object_store::multipart::PartId;
 use tokio::task::JoinHandle;
 
@@ -67,53 +68,59 @@ impl Upload {
 
     /// Adds a part, which has `PART_BYTES` unless it is the last. A later call may report this part's failure.
     /// If the future is dropped, the upload can only be aborted.
-    pub async fn write(&mut self, part: Bytes) -> Result<(), BucketError> {
-        if let Some(error) = &self.failed {
-            return Err(error.clone());
-        }
-        if part.is_empty() {
-            return Ok(());
-        }
-        self.failed = Some(BucketError::new(
-            crate::ErrorKind::Unavailable,
-            "the upload was interrupted; start it again",
-        ));
-        let outcome = match &mut self.target {
-            Target::Cloud(multipart) => multipart.write(part).await,
-            Target::Folder(file) => {
-                let file = Arc::clone(file);
-                blocking(move || file.append(&part)).await
+    pub fn write(&mut self, part: Bytes) -> BoxFuture<'_, Result<(), BucketError>> {
+        Box::pin(async move {
+            if let Some(error) = &self.failed {
+                return Err(error.clone());
             }
-        };
-        self.failed = outcome.clone().err();
-        outcome
+            if part.is_empty() {
+                return Ok(());
+            }
+            self.failed = Some(BucketError::new(
+                crate::ErrorKind::Unavailable,
+                "the upload was interrupted; start it again",
+            ));
+            let outcome = match &mut self.target {
+                Target::Cloud(multipart) => multipart.write(part).await,
+                Target::Folder(file) => {
+                    let file = Arc::clone(file);
+                    blocking(move || file.append(&part)).await
+                }
+            };
+            self.failed = outcome.clone().err();
+            outcome
+        })
     }
 
     /// Completes the upload, or aborts it if that fails. The object may exist despite an error, if only the response was lost.
-    pub async fn complete(mut self) -> Result<(), BucketError> {
-        let outcome = match (self.failed.take(), &mut self.target) {
-            (Some(error), _) => Err(error),
-            (None, Target::Cloud(multipart)) => multipart.complete().await,
-            (None, Target::Folder(file)) => {
-                let file = Arc::clone(file);
-                blocking(move || file.publish()).await
+    pub fn complete(mut self) -> BoxFuture<'static, Result<(), BucketError>> {
+        Box::pin(async move {
+            let outcome = match (self.failed.take(), &mut self.target) {
+                (Some(error), _) => Err(error),
+                (None, Target::Cloud(multipart)) => multipart.complete().await,
+                (None, Target::Folder(file)) => {
+                    let file = Arc::clone(file);
+                    blocking(move || file.publish()).await
+                }
+            };
+            if outcome.is_err() {
+                self.abort().await;
             }
-        };
-        if outcome.is_err() {
-            self.abort().await;
-        }
-        outcome
+            outcome
+        })
     }
 
     /// If the store is unavailable, the object `KEY.upload` remains for a later `Bucket::delete`.
-    pub async fn abort(self) {
-        let outcome = match self.target {
-            Target::Cloud(multipart) => multipart.abort().await,
-            Target::Folder(file) => blocking(move || file.discard()).await,
-        };
-        if let Err(error) = outcome {
-            dohle_base::info!(%error, "could not abort an upload; leaving it for cleanup");
-        }
+    pub fn abort(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let outcome = match self.target {
+                Target::Cloud(multipart) => multipart.abort().await,
+                Target::Folder(file) => blocking(move || file.discard()).await,
+            };
+            if let Err(error) = outcome {
+                dohle_base::info!(%error, "could not abort an upload; leaving it for cleanup");
+            }
+        })
     }
 }
 
