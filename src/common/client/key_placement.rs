@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use crate::configs::TOPIC;
 use crate::log_position::Moment;
 use crate::{Client, ClientError, Partitioner, Range, Read, Reader, To, each_record};
+use dohle_base::cold::CollectMap;
 use dohle_protocol::messages::metadata_request::MetadataRequestTopic;
 use dohle_protocol::messages::{MetadataRequest, StrBytes, TopicName};
 use dohle_security::Operation;
@@ -159,7 +160,7 @@ impl KeyPlacement {
             let mut positions = client.positions(&[topic], &range).await?;
             positions.retain(|_, position| position.next < position.until);
             // The first partitions have the keys from before any partitions were added.
-            let positions = positions.into_iter().take(MAX_PARTITIONS).collect();
+            let positions = positions.into_iter().take(MAX_PARTITIONS).collect_map();
             self.read(
                 Reader::new(client, positions, false).with_max_bytes(FETCH_BYTES),
                 count,

@@ -12,7 +12,7 @@ pub use dohle_explain::lag::{Lag, partition_lag};
 
 use crate::facts::soon;
 use crate::{Client, ClientError, Group, ListedGroup, Reads, Refusal, To, When};
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
@@ -96,7 +96,7 @@ pub fn summaries<'a, T>(
         found
             .into_iter()
             .map(|(name, reads, partitions)| (name, summarize(bounds.complete(reads, partitions))))
-            .collect()
+            .collect_map()
     })
 }
 
@@ -229,7 +229,7 @@ pub(crate) async fn leaders(
         let partitions = topic.partitions.iter();
         let partitions =
             partitions.map(|partition| (partition.partition_index, partition.leader_id.0));
-        leaders.by_topic.insert(name, partitions.collect());
+        leaders.by_topic.insert(name, partitions.collect_map());
     }
     Ok(leaders)
 }
@@ -305,7 +305,7 @@ fn topics_of(partitions: &PartitionLags) -> BTreeSet<Arc<str>> {
     let topics = partitions
         .keys()
         .map(|partition| Arc::clone(&partition.topic));
-    topics.collect()
+    topics.collect_set()
 }
 
 /// Omits the partitions whose leader does not respond in time.

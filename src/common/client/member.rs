@@ -197,7 +197,7 @@ impl<'a> Member<'a> {
         let counts = found.iter().filter_map(|topic| {
             Some((topic.name.as_ref()?.as_str().into(), topic.partitions.len()))
         });
-        let assignments = ranges(&members, &counts.collect())
+        let assignments = ranges(&members, &counts.collect_map())
             .into_iter()
             .map(|(id, own)| {
                 let assignment = SyncGroupRequestAssignment::default().with_member_id(id);

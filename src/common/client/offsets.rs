@@ -1,12 +1,12 @@
 //! Looks up a partition's start offset, its end offset, or the first offset at a given time (ListOffsets).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, To};
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -97,7 +97,7 @@ impl Client {
             let mut topics: Vec<&str> = partitions.iter().map(|key| &*key.topic).collect();
             topics.sort_unstable();
             topics.dedup();
-            let wanted: BTreeSet<&TopicPartition> = partitions.iter().copied().collect();
+            let wanted = partitions.iter().copied().cloned().collect_set();
             let mut leaders = BTreeMap::new();
             if topics.is_empty() {
                 return Ok(leaders);

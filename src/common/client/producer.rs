@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::{Client, ClientError, Refusal, To};
 use crate::own_transaction::{PRODUCE_VERSION, Transactions};
 use crate::partitioner::Partitioner;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::batch_builder::BatchBuilder;
@@ -215,7 +216,7 @@ impl<'a> Producer<'a> {
         let partitions = topic.partitions.iter();
         self.leaders = partitions
             .map(|partition| (partition.partition_index, partition.leader_id.0))
-            .collect();
+            .collect_map();
     }
 
     /// Requests a producer id. Returns `None` if the user may write, but not idempotently: brokers before 2.8 require a separate permission for

@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Fetched, Refusal, To, When};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -258,7 +259,7 @@ impl<'a> Reader<'a> {
         let Some(position) = self.positions.get(&partition).copied() else {
             return Err(refusal.about(partition));
         };
-        let leaders = BTreeMap::from([(partition.clone(), position.leader)]);
+        let leaders = std::iter::once((partition.clone(), position.leader)).collect_map();
         let mut begins = self.client.offsets(&leaders, When::Start, false).await?;
         match begins.remove(&partition) {
             Some(Ok(found)) if found.offset > position.next => {

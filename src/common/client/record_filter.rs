@@ -202,8 +202,8 @@ fn select<'a>(text: Option<&'a str>, path: &[Step]) -> Vec<Datum<'a>> {
 fn child<'a>(json: &'a str, step: &Step) -> Option<&'a str> {
     let raw: &'a RawValue = match step {
         Step::Field(name) => {
-            let mut fields: BTreeMap<String, &'a RawValue> = serde_json::from_str(json).ok()?;
-            fields.remove(name)?
+            let fields: BTreeMap<String, &'a RawValue> = serde_json::from_str(json).ok()?;
+            *fields.get(name)?
         }
         Step::Index(index) => {
             let items: Vec<&'a RawValue> = serde_json::from_str(json).ok()?;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Group, GroupMember, Refusal, To, When};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::alter_share_group_offsets_request::{
@@ -95,7 +96,7 @@ impl Client {
             assignor: group.assignor_name.to_string(),
             coordinator,
             members: group.members.into_iter().map(member).collect(),
-            committed: committed.collect(),
+            committed: committed.collect_map(),
             epochs: Some([group.group_epoch, group.assignment_epoch]),
             ..Group::default()
         }))

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use super::{Client, ClientError, Refusal, RetryDeadline, To};
 use crate::coordinator_retry::BriefRetry;
 use crate::own_transaction::{Transactions, settled};
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::describe_producers_request::TopicRequest;
@@ -54,7 +55,9 @@ impl Client {
                 let states = response.transaction_states.into_iter();
                 found.extend(states.map(|state| (id, state)));
             }
-            found.sort_by_cached_key(|(_, state)| state.transactional_id.to_string());
+            found.cold_sort_by(|(_, a), (_, b)| {
+                a.transactional_id.as_str().cmp(b.transactional_id.as_str())
+            });
             Ok(found)
         })
     }

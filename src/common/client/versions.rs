@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::CollectMap;
 use dohle_protocol::messages::ApiVersionsResponse;
 use dohle_protocol::schema::{self, Versions};
 
@@ -34,7 +35,7 @@ impl BrokerVersions {
     pub fn of(response: &ApiVersionsResponse) -> Self {
         let apis = response.api_keys.iter();
         let apis = apis.map(|api| (api.api_key, Versions::new(api.min_version, api.max_version)));
-        Self(apis.collect())
+        Self(apis.collect_map())
     }
 
     pub fn newest(&self, key: i16) -> Result<i16, Unsupported> {

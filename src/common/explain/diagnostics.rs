@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use dohle_base::cold::ColdSort;
+
 /// The number of the tagged field, in both requests and responses.
 pub const TAG: i32 = 9404;
 
@@ -98,7 +100,7 @@ impl Stages {
 pub fn merged(all: impl IntoIterator<Item = ClientActivity>) -> Vec<ClientActivity> {
     let mut merged: Vec<ClientActivity> = Vec::new();
     let mut all: Vec<ClientActivity> = all.into_iter().collect();
-    all.sort();
+    all.cold_sort();
     for activity in all {
         let is_same = |last: &&mut ClientActivity| {
             let names = |of: &ClientActivity| {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Finding;
 use crate::partition::brokers;
+use dohle_base::cold::ColdSort;
 
 /// The tagged field: a topic name or nothing in a request, a `Report` in the response.
 pub const TAG: i32 = 9478;
@@ -62,10 +63,12 @@ impl Lag {
 pub fn explain(reports: &BTreeMap<i32, Report>, is_subject: impl Fn(i32) -> bool) -> Vec<Finding> {
     let (mut findings, mut obstacles, mut lags) =
         (Vec::new(), BTreeSet::new(), BTreeMap::<i32, Lag>::new());
-    let mut sets: BTreeSet<_> = reports
+    let mut sets: Vec<_> = reports
         .values()
         .flat_map(|report| &report.leaderless)
         .collect();
+    sets.cold_sort();
+    sets.dedup();
     sets.retain(|set| {
         set.missing
             .iter()
@@ -90,8 +93,10 @@ pub fn explain(reports: &BTreeMap<i32, Report>, is_subject: impl Fn(i32) -> bool
             obstacles.extend(&report.obstacles);
         }
     }
-    lags.retain(|id, lag| is_subject(*id) && lag.ms >= LAGGING_MS);
-    findings.extend(lags.iter().map(|(id, lag)| Finding {
+    let lagging = lags
+        .iter()
+        .filter(|(id, lag)| is_subject(**id) && lag.ms >= LAGGING_MS);
+    findings.extend(lagging.map(|(id, lag)| Finding {
         cause: format!(
             "the in-sync replicas on broker {id} lag by up to {} ms",
             lag.ms

@@ -12,6 +12,7 @@ use minicbor::{Decode, Encode};
 
 use crate::authorizer::{Operation, ResourceType};
 use crate::user_groups::UserGroups;
+use dohle_base::cold::CollectMap;
 
 /// Any name, host or user.
 pub const WILDCARD: &str = "*";
@@ -374,7 +375,7 @@ impl AclSet {
                         names.prefixes(name).collect()
                     }
                     (Some(name), ..) => {
-                        let both = BTreeSet::from([name, WILDCARD]).into_iter();
+                        let both = [name, WILDCARD].into_iter().collect_set().into_iter();
                         both.filter_map(|name| names.acls.get(name)).collect()
                     }
                 };

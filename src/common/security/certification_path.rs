@@ -89,7 +89,7 @@ pub struct Trusted {
 
 struct Search<'a> {
     trusted: &'a Trusted,
-    shown: Vec<X509Certificate<'a>>,
+    shown: &'a [X509Certificate<'a>],
     now: i64,
     signatures_left: usize,
     /// The reason why the best path found so far was rejected.
@@ -147,9 +147,10 @@ impl Trusted {
         if namesakes.is_some_and(|certificates| certificates.contains(own)) {
             return check_time(&client, now);
         }
+        let shown: Vec<_> = above.iter().take(LONGEST).filter_map(parse).collect();
         let mut search = Search {
             trusted: self,
-            shown: above.iter().take(LONGEST).filter_map(parse).collect(),
+            shown: &shown,
             now,
             signatures_left: MAX_SIGNATURES,
             rejection: CertificateRejection::Unknown,
@@ -181,14 +182,12 @@ impl Search<'_> {
         if path.len() >= LONGEST {
             return false;
         }
-        for at in 0..self.shown.len() {
-            let Some(next) = self.shown.get(at).cloned() else {
-                break;
-            };
+        let shown = self.shown;
+        for (at, next) in shown.iter().enumerate() {
             let is_next = !used.contains(&at) && Folded::of(next.subject()) == issuer;
-            if is_next && self.has_signed(&next, last) {
+            if is_next && self.has_signed(next, last) {
                 let longer: Vec<&X509Certificate<'_>> =
-                    path.iter().copied().chain([&next]).collect();
+                    path.iter().copied().chain([next]).collect();
                 if self.leads_to_root(&longer, &[used, &[at]].concat()) {
                     return true;
                 }

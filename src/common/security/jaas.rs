@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::CollectMap;
+
 pub use dohle_base::config::LoginModule;
 
 const PLAIN_MODULE: &str = "org.apache.kafka.common.security.plain.PlainLoginModule";
@@ -28,7 +30,7 @@ impl PlainUsers {
             let user = name.strip_prefix("user_")?;
             Some((user.to_owned(), password))
         });
-        Ok(Self(users.collect()))
+        Ok(Self(users.collect_map()))
     }
 
     pub fn is_empty(&self) -> bool {

@@ -6,6 +6,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 use x509_parser::x509::X509Name;
 
+use dohle_base::cold::ColdSort;
+
 const COMMON_NAME: &str = "2.5.4.3";
 const EMAIL: &str = "1.2.840.113549.1.9.1";
 
@@ -24,7 +26,7 @@ impl Folded {
                 format!("{}={}", pair.attr_type(), value.to_lowercase())
             });
             let mut pairs: Vec<String> = pairs.collect();
-            pairs.sort_unstable();
+            pairs.cold_sort();
             pairs.join("+")
         });
         Self(parts.collect())

@@ -1,6 +1,6 @@
 //! A broker's effective options, layered from the defaults, the file, the command line and dynamic changes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -284,7 +284,7 @@ impl BrokerConfig {
 pub fn validate_dynamic(name: &str, value: &str) -> Result<(), InvalidConfig> {
     let is_list = spec(name).is_some_and(|spec| spec.config_type == ConfigType::List);
     let items = super::value::items(value);
-    if is_list && items.iter().collect::<BTreeSet<_>>().len() != items.len() {
+    if is_list && items.iter().collect_set().len() != items.len() {
         return Err(InvalidConfig::Other(format!(
             "Configuration '{name}' values must not be duplicated."
         )));

@@ -12,6 +12,7 @@ use super::listener::Listener;
 use super::settings::{Setting, Settings};
 use super::value::OptionValue as _;
 use super::{broker, image_users, jaas_file, kafka_only, security};
+use crate::cold::ColdSort;
 
 /// The directory in which the Kafka images expect keys and their password files.
 const SECRETS: &str = "/etc/kafka/secrets";
@@ -140,7 +141,7 @@ pub(super) fn options(
             Some((bitnami.is_some(), name, variable.as_str(), value.as_str()))
         })
         .collect();
-    named.sort_unstable();
+    named.cold_sort();
     for (is_bitnamis, name, variable, value) in named {
         let for_scripts = name.strip_suffix(IN_FILE).unwrap_or(name);
         if FOR_SCRIPTS.contains(&for_scripts) || is_kubernetes_variable(name, value) {

@@ -1,12 +1,11 @@
 //! Group options. A group's overrides replace the broker's defaults, within the bounds that the broker's options set.
 
-use std::collections::BTreeSet;
-
 use super::broker::BrokerConfig;
 use super::describe::{self, ConfigEntry, ConfigSource, ConfigSynonym};
 use super::group_options::{GROUP_OPTIONS, GroupConfig};
 use super::options::{InvalidConfig, OptionSpec};
 use super::overrides::ConfigOverrides;
+use crate::cold::CollectMap;
 
 /// The minimum and maximum of each group option, unless the broker's options set other bounds.
 const BOUNDS: [(&str, i64, i64); 15] = [
@@ -105,7 +104,7 @@ pub fn validate(broker: &BrokerConfig, overrides: &ConfigOverrides) -> Result<()
     }
     let tags = overrides.get("streams.rack.aware.assignment.tags");
     let tags = tags.map_or_else(Vec::new, |text| super::value::items(text));
-    if tags.iter().collect::<BTreeSet<_>>().len() != tags.len() {
+    if tags.iter().collect_set().len() != tags.len() {
         return other(
             "streams.rack.aware.assignment.tags must not contain duplicate tag keys.".to_owned(),
         );

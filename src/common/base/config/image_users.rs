@@ -49,7 +49,7 @@ pub(super) fn settings(
     let options = options.map(|(name, password)| (format!("user_{name}"), password.clone()));
     let module = LoginModule {
         class: PLAIN.to_owned(),
-        options: options.collect(),
+        options: options.collect_map(),
     };
     let scram = items(mechanisms).into_iter();
     let scram = scram.filter(|mechanism| mechanism.starts_with("SCRAM-"));

@@ -12,6 +12,7 @@ use super::listener::{Listener, ProtocolMap, SecurityProtocol};
 use super::login_module::LoginModule;
 use super::settings::{Setting, Settings};
 use super::value::{OptionValue, items};
+use crate::cold::CollectMap;
 
 const ROLES: &str = "process.roles";
 const NAMES: &str = "controller.listener.names";
@@ -386,7 +387,7 @@ pub(super) fn log_in_controllers(settings: &mut Settings, password: &str) {
     if has_sasl && !is_secured(settings) && own_login(settings, &prefix).is_none() {
         let module = LoginModule {
             class: super::image_users::PLAIN.to_owned(),
-            options: [("password".to_owned(), password.to_owned())].into(),
+            options: std::iter::once(("password".to_owned(), password.to_owned())).collect_map(),
         };
         let option = format!("{prefix}plain.{JAAS}");
         settings.set(&option, &module.written(), super::Origin::Environment);

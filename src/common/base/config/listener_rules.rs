@@ -13,6 +13,7 @@ use super::options::{InvalidConfig, UpdateMode};
 use super::security::{MAX_CONNECTIONS, MAX_CREATION_RATE, PAGES, own_option};
 use super::value::Refusal;
 use super::{BrokerConfig, ClientAuth, Listener};
+use crate::cold::CollectMap;
 
 /// The offending option, and the reason.
 type Fault = (&'static str, String);
@@ -102,7 +103,7 @@ pub(super) fn has_capitals(option: &str) -> bool {
 /// Options for listeners that do not exist under that name. The ensemble serves the listeners in `controllers`.
 pub(super) fn ignored_options(config: &BrokerConfig, controllers: &[&str]) -> Vec<WithoutEffect> {
     let clients = config.listeners.iter();
-    let mut known: BTreeSet<String> = clients.map(|l| l.name.to_ascii_lowercase()).collect();
+    let mut known: BTreeSet<String> = clients.map(|l| l.name.to_ascii_lowercase()).collect_set();
     known.extend(controllers.iter().map(|name| (*name).to_owned()));
     known.insert(PAGES.to_owned());
     let options = config.of_listeners().filter_map(|(name, ..)| {

@@ -12,6 +12,7 @@ use super::options::{self, InvalidConfig, OptionSpec, UpdateMode, Valid};
 pub use super::requirements::{Violation, require};
 pub use super::value::{OptionValue, Refusal, trim};
 use super::{BrokerConfig, ConfigType, Unit};
+use crate::cold::ColdSort;
 
 /// Declares a service's broker options. Generates a struct with a typed field for each option, whose `of` reads the values from a
 /// `BrokerConfig`, and a [`ServiceOptions`] constant.
@@ -106,7 +107,7 @@ fn show<T: OptionValue>(spec: &OptionSpec, text: Option<&str>) -> Shown {
 /// Sorted, so that no output depends on the order in which the crates were linked.
 static SERVICES: LazyLock<Vec<&ServiceOptions>> = LazyLock::new(|| {
     let mut services = Vec::from_iter(inventory::iter::<ServiceOptions>);
-    services.sort_by_key(|service| service.rows.first().map(|row| row.spec.name));
+    services.cold_sort_by_key(|service| service.rows.first().map(|row| row.spec.name));
     services
 });
 

@@ -8,6 +8,7 @@ use std::sync::LazyLock;
 use super::options::{self, InvalidConfig, OptionSpec, Valid};
 use super::overrides::ConfigOverrides;
 use super::service_options::{OptionValue, Row};
+use crate::cold::ColdSort;
 
 /// Declares a service's topic options. Generates a struct with a typed field for each option, whose `of` reads the values from a topic's overrides.
 ///
@@ -92,7 +93,7 @@ impl TopicOptions {
 
 pub(super) static SERVICES: LazyLock<Vec<&TopicOptions>> = LazyLock::new(|| {
     let mut services = Vec::from_iter(inventory::iter::<TopicOptions>);
-    services.sort_by_key(|service| (service.handling.position, service.handling.title));
+    services.cold_sort_by_key(|service| (service.handling.position, service.handling.title));
     services
 });
 

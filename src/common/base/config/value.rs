@@ -1,10 +1,11 @@
 //! The value types of options, with parsing (including units) and formatting.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use regex::Regex;
 
+use crate::cold::ColdSort;
 use crate::types::{NodeId, PartitionId};
 
 /// The types that Kafka's DescribeConfigs reports.
@@ -348,12 +349,13 @@ impl OptionValue for BTreeMap<String, i32> {
     const TYPE: ConfigType = ConfigType::String;
     fn parse(text: &str) -> Result<Self, Refusal> {
         let refused = || Refusal::text("Expected hostName:number pairs");
-        let pairs = distinct(text)?.into_iter().map(|pair| {
+        let mut pairs = Self::new();
+        for pair in distinct(text)? {
             let (name, number) = pair.rsplit_once(':').ok_or_else(refused)?;
             let number = trim(number).parse().map_err(|_| refused())?;
-            Ok((trim(name).to_owned(), number))
-        });
-        pairs.collect()
+            pairs.insert(trim(name).to_owned(), number);
+        }
+        Ok(pairs)
     }
     fn show(&self) -> Option<String> {
         let pairs: Vec<String> = self.iter().map(|(k, v)| format!("{k}:{v}")).collect();
@@ -366,13 +368,18 @@ impl OptionValue for BTreeMap<String, i32> {
 pub struct ThrottledReplicas {
     text: Vec<String>,
     all: bool,
-    replicas: BTreeSet<(i32, i32)>,
+    /// Sorted.
+    replicas: Vec<(i32, i32)>,
 }
 
 impl ThrottledReplicas {
     /// Whether the list includes this partition's replica on this broker.
     pub fn has(&self, partition: PartitionId, broker: NodeId) -> bool {
-        self.all || !self.replicas.is_empty() && self.replicas.contains(&(partition.0, broker.0))
+        self.all
+            || self
+                .replicas
+                .binary_search(&(partition.0, broker.0))
+                .is_ok()
     }
 }
 
@@ -395,9 +402,12 @@ impl OptionValue for ThrottledReplicas {
         let pairs = items.iter().filter_map(|item| item.split_once(':'));
         // A number that overflows matches no partition or broker.
         let replicas = pairs.filter_map(|(a, b)| Some((a.parse().ok()?, b.parse().ok()?)));
+        let mut replicas: Vec<(i32, i32)> = replicas.collect();
+        replicas.cold_sort();
+        replicas.dedup();
         Ok(Self {
             all,
-            replicas: replicas.collect(),
+            replicas,
             text: items.into_iter().map(str::to_owned).collect(),
         })
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
+use crate::cold::{ColdSort, CollectMap};
 
 #[derive(Debug, Default)]
 struct Tree {
@@ -71,7 +72,7 @@ impl Storage for MemStorage {
                 })
             }))
             .collect();
-        entries.sort();
+        entries.cold_sort();
         Ok(entries)
     }
 
@@ -97,12 +98,12 @@ impl Storage for MemStorage {
         tree.dirs = dirs
             .into_iter()
             .map(|path| moved(&path).unwrap_or(path))
-            .collect();
+            .collect_set();
         let files = std::mem::take(&mut tree.files);
         tree.files = files
             .into_iter()
             .map(|(path, file)| (moved(&path).unwrap_or(path), file))
-            .collect();
+            .collect_map();
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 
 use super::open_files::OpenFiles;
 use super::{failed_writes, private};
+use crate::cold::ColdSort;
 use crate::types::TimestampMs;
 
 /// How `Storage::open` treats existing and missing files.
@@ -299,7 +300,7 @@ impl Storage for RealStorage {
                 len: if metadata.is_dir() { 0 } else { metadata.len() },
             });
         }
-        entries.sort();
+        entries.cold_sort();
         Ok((entries, changed))
     }
 

@@ -9,6 +9,8 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use crate::cold::ColdSort;
+
 const MAX_FIELD_BYTES: usize = 96;
 const ANY: &str = "*";
 
@@ -192,10 +194,10 @@ pub struct LargeHolder {
 pub(super) fn largest(mut holders: Vec<(Holder, usize)>) -> Vec<LargeHolder> {
     let threshold = holders.iter().map(|(_, amount)| amount).sum::<usize>() / 8;
     let mut indexes: Vec<usize> = (0..8).collect();
-    indexes.sort_by_key(|index| index.count_zeros());
+    indexes.cold_sort_by_key(|index| index.count_zeros());
     let mut found = BTreeMap::new();
     for index in indexes {
-        let account = |holder: &Holder| holder.accounts().get(index).copied();
+        let account = |holder: &Holder| holder.accounts().get(index).copied().unwrap_or_default();
         let mut sums = BTreeMap::new();
         for (holder, amount) in &holders {
             sums.entry(account(holder)).or_insert((holder.clone(), 0)).1 += amount;
@@ -220,7 +222,7 @@ pub(super) fn largest(mut holders: Vec<(Holder, usize)>) -> Vec<LargeHolder> {
         }
     };
     let mut found: Vec<_> = found.into_values().map(describe).collect();
-    found.sort_by_key(|holder| Reverse(holder.amount));
+    found.cold_sort_by_key(|holder| Reverse(holder.amount));
     found
 }
 

@@ -4,6 +4,7 @@
 
 use super::MetricSpec;
 use super::table::{BUILD_INFO, CORE_METRICS};
+use crate::cold::ColdSort;
 
 /// Declares a service's counters and gauges. Generates a constant for each row of a [`metric_table!`](crate::metric_table), and `METRICS`.
 ///
@@ -35,7 +36,7 @@ inventory::collect!(ServiceMetrics);
 /// Every metric of the core and of the linked services, in the order of the reference.
 pub fn all() -> Vec<MetricSpec> {
     let mut services = Vec::from_iter(inventory::iter::<ServiceMetrics>);
-    services.sort_by_key(|service| {
+    services.cold_sort_by_key(|service| {
         (
             service.position,
             service.specs.first().map(|spec| spec.name),

@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use super::query_report;
 use crate::{Client, To};
 use dohle_base::cold::join_all;
+use dohle_base::types::TopicPartition;
 use dohle_explain::broker::{BrokerFacts, State};
 use dohle_explain::damage::{DamagedReplica, TAG};
 use dohle_explain::partition::PartitionFacts;
@@ -30,13 +31,15 @@ pub async fn damage_in_partitions(
                 .filter(|id| facts.alive.contains(id))
                 .copied(),
         );
-        names.insert((
-            facts.partition.topic.to_string(),
-            facts.partition.partition.0,
-        ));
+        names.insert(facts.partition.clone());
     }
     let mut replicas = query_brokers(client, ids).await;
-    replicas.retain(|replica| names.contains(&(replica.topic.clone(), replica.partition)));
+    replicas.retain(|replica| {
+        names.contains(&TopicPartition::new(
+            replica.topic.as_str(),
+            replica.partition,
+        ))
+    });
     replicas
 }
 

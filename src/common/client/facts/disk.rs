@@ -8,7 +8,7 @@ use super::tiers::is_enabled;
 use super::{number, soon, topic_configs};
 use crate::log_position::before_now;
 use crate::{Client, ClientError, When};
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::types::TopicPartition;
 use dohle_explain::disk::{DirFacts, TopicFacts};
 
@@ -58,7 +58,7 @@ async fn dirs_of(
             is_online: dir.error_code == 0,
             total: size(dir.total_bytes),
             free: size(dir.usable_bytes),
-            topics: topics.collect(),
+            topics: topics.collect_map(),
         }
     });
     Ok(dirs.collect())
@@ -133,7 +133,7 @@ async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
         let partition = TopicPartition::new(name, metadata.partition_index);
         (partition, metadata.leader_id.0)
     });
-    let leaders = leaders.collect();
+    let leaders = leaders.collect_map();
     let [mut old, mut all] = [0_i64; 2];
     let starts = client.offsets(&leaders, When::Start, false).await?;
     let ends = client.offsets(&leaders, When::End, false).await?;

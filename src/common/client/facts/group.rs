@@ -36,7 +36,7 @@ async fn offsets(
         let found = found.ok()?;
         (found.offset >= 0 && found.timestamp <= latest).then_some((partition, found.offset))
     });
-    Ok(found.collect())
+    Ok(found.collect_map())
 }
 
 /// Returns immediately, unless a consumer lags for a reason that one sample does not show. In that case, calls `waits` and takes a second sample.

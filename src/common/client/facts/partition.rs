@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 
 use super::{number, soon, topic_configs};
 use crate::{Client, ClientError, Refusal, When};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_explain::partition::PartitionFacts;
@@ -48,7 +49,7 @@ async fn query_leaders(client: &Client, mut found: Vec<PartitionFacts>) -> Vec<P
     let leaders = found
         .iter()
         .filter_map(|facts| Some((facts.partition.clone(), facts.leader?)));
-    let leaders = leaders.collect();
+    let leaders = leaders.collect_map();
     let ends = soon(client.offsets(&leaders, When::End, false)).await;
     let mut ends = ends.unwrap_or_default();
     for facts in &mut found {

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use super::tiers::is_enabled;
 use super::{number, topic_configs};
 use crate::{Client, ClientError, FoundOffset, Refusal, When};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_explain::retention::{PartitionFacts, RetentionFacts};
 
@@ -25,7 +26,7 @@ pub fn retention<'a>(
             let partition = TopicPartition::new(topic, metadata.partition_index);
             (partition, metadata.leader_id.0)
         });
-        let leaders = leaders.collect();
+        let leaders = leaders.collect_map();
         let starts = client.offsets(&leaders, When::Start, false).await?;
         let ends = client.offsets(&leaders, When::End, false).await?;
         let oldest = When::Time(now_ms.saturating_sub(retention_ms.max(0)).max(0));

@@ -10,7 +10,7 @@ use jiff::Timestamp;
 use super::tier_usages;
 use crate::configs::{BROKER, TOPIC, is_topic_default};
 use crate::{Client, ClientError, Refusal, To, When};
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::config::retention_hold::{OPTION, is_on};
 use dohle_base::internal_topics::CONSUMER_OFFSETS;
 use dohle_base::types::{NodeId, TopicPartition};
@@ -122,7 +122,7 @@ pub fn expiries(client: &Client) -> BoxFuture<'_, Result<Expiries, ClientError>>
                     partition.leader_id.0,
                 )
             });
-            topics.insert(name.to_owned(), leaders.collect());
+            topics.insert(name.to_owned(), leaders.collect_map());
         }
         let brokers: Vec<i32> = metadata.brokers.iter().map(|node| node.node_id.0).collect();
         let names: Vec<&String> = topics.keys().collect();

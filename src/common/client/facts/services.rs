@@ -8,6 +8,7 @@ use std::future::ready;
 use futures_util::future::BoxFuture;
 
 use crate::Client;
+use dohle_base::cold::ColdSort;
 use dohle_explain::Finding;
 use dohle_explain::broker::BrokerFacts;
 use dohle_explain::disk::DirFacts;
@@ -85,7 +86,7 @@ inventory::collect!(Registration);
 
 fn registered() -> Vec<&'static Registration> {
     let mut all = Vec::from_iter(inventory::iter::<Registration>);
-    all.sort_unstable_by_key(|service| service.position);
+    all.cold_sort_by_key(|service| service.position);
     assert!(
         all.is_sorted_by(|a, b| a.position < b.position),
         "two explainers have the same position"

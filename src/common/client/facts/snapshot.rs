@@ -84,7 +84,10 @@ async fn groups(client: &Client) -> Result<BTreeMap<String, GroupSnapshot>, Clie
     for group in listed {
         let snapshot = GroupSnapshot {
             state: group.state,
-            partitions: lags.remove(&group.group).unwrap_or_default(),
+            partitions: lags
+                .get_mut(&group.group)
+                .map(std::mem::take)
+                .unwrap_or_default(),
         };
         groups.insert(group.group, snapshot);
     }

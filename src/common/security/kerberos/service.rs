@@ -1,7 +1,6 @@
 //! A listener's Kerberos identity: the keys that it accepts tickets for, and the rules that map clients to users.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 
 use super::crypto::{Usage, encryption_type_name};
 use super::keytab::{self, Entry};
@@ -196,7 +195,9 @@ pub(super) fn encryption_types<'a>(entries: impl Iterator<Item = &'a Entry>) -> 
 
 /// The last few distinct items, in ascending order.
 fn list<T: Ord + ToString>(items: impl Iterator<Item = T>) -> String {
-    let items: BTreeSet<T> = items.collect();
+    let mut items: Vec<T> = items.collect();
+    items.cold_sort();
+    items.dedup();
     let skipped = items.len().saturating_sub(MAX_LISTED);
     let shown: Vec<String> = items.iter().skip(skipped).map(T::to_string).collect();
     match (shown.is_empty(), skipped) {

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::{Attempt, LoginError, Session};
+use dohle_base::cold::CollectMap;
 
 const HOME: &str = "/console";
 const MAX_RETURN_PATH_BYTES: usize = 1024;
@@ -86,7 +87,7 @@ impl Cookies {
             Some((name.to_owned(), value.to_owned()))
         });
         Self {
-            values: pairs.collect(),
+            values: pairs.collect_map(),
             is_secure,
         }
     }

@@ -187,7 +187,7 @@ impl Revisions {
         let differing = self
             .options
             .iter()
-            .filter(|(_, history)| BTreeSet::from_iter(history.voters.values()).len() > 1);
+            .filter(|(_, history)| history.voters.values().min() != history.voters.values().max());
         let describe = |(option, history): (&String, &History)| {
             let mut found = Disagreement {
                 option: option.clone(),
