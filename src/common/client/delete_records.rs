@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Client, ClientError, Position, Refusal, To};
+use crate::by_broker::{self, ByBroker};
 use crate::log_position::Moment;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -35,7 +36,7 @@ pub async fn delete_before(
     offsets: &BTreeMap<TopicPartition, i64>,
 ) -> Result<StartOffsets, ClientError> {
     let mut results = StartOffsets::new();
-    let mut by_leader: BTreeMap<i32, Vec<DeleteRecordsTopic>> = BTreeMap::new();
+    let mut by_leader: ByBroker<Vec<DeleteRecordsTopic>> = Vec::new();
     let leaders = client.leaders_of(offsets.keys()).await?;
     for (partition, offset) in offsets {
         let Some(leader) = leaders.get(partition).filter(|leader| **leader >= 0) else {
@@ -49,7 +50,7 @@ pub async fn delete_before(
         let deletion = DeleteRecordsPartition::default()
             .with_partition_index(partition.partition.0)
             .with_offset(*offset);
-        let topics = by_leader.entry(*leader).or_default();
+        let topics = by_broker::entry(&mut by_leader, *leader);
         match topics.last_mut() {
             Some(last) if last.name.as_str() == &*partition.topic => last.partitions.push(deletion),
             _ => {

@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 
 pub use dohle_explain::lag::{Lag, partition_lag};
 
+use crate::by_broker::{self, ByBroker};
 use crate::facts::soon;
 use crate::{Client, ClientError, Group, ListedGroup, Reads, Refusal, To, When};
 use dohle_base::cold::{CollectMap, join_all};
@@ -81,13 +82,13 @@ pub fn summaries<'a, T>(
     summarize: impl Fn(PartitionLags) -> T + Send + 'a,
 ) -> BoxFuture<'a, BTreeMap<String, T>> {
     Box::pin(async move {
-        let mut by_coordinator: BTreeMap<i32, Vec<ListedGroup>> = BTreeMap::new();
+        let mut by_coordinator: ByBroker<Vec<ListedGroup>> = Vec::new();
         for group in groups {
-            let same = by_coordinator.entry(group.coordinator).or_default();
+            let same = by_broker::entry(&mut by_coordinator, group.coordinator);
             same.push(group.clone());
         }
         let mut requests = Vec::new();
-        for groups in by_coordinator.into_values() {
+        for (_, groups) in by_coordinator {
             requests.push(read_coordinator(client, groups));
         }
         let found: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
@@ -235,7 +236,7 @@ pub(crate) async fn leaders(
 }
 
 /// Each leader's partitions, keyed by broker id. The inner values repeat that id.
-type ByLeader = BTreeMap<i32, BTreeMap<TopicPartition, i32>>;
+type ByLeader = ByBroker<BTreeMap<TopicPartition, i32>>;
 
 /// The start and end offsets that the lag of some groups depends on.
 struct LogBounds {
@@ -260,10 +261,10 @@ impl LogBounds {
                         .get(&partition)
                         .is_none_or(|state| state.offset.is_none())
                     {
-                        let led = uncommitted.entry(*leader).or_default();
+                        let led = by_broker::entry(&mut uncommitted, *leader);
                         led.insert(partition.clone(), *leader);
                     }
-                    all.entry(*leader).or_default().insert(partition, *leader);
+                    by_broker::entry(&mut all, *leader).insert(partition, *leader);
                 }
             }
         }
@@ -315,7 +316,7 @@ async fn offsets(
     when: When,
 ) -> BTreeMap<TopicPartition, i64> {
     let mut requests = Vec::new();
-    for partitions in by_leader.values() {
+    for (_, partitions) in by_leader {
         requests.push(soon(client.offsets(partitions, when, false)));
     }
     let mut offsets = BTreeMap::new();

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, To};
+use crate::by_broker::{self, ByBroker};
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -142,10 +143,10 @@ impl Client {
     ) -> BoxFuture<'a, Result<FoundOffsets, ClientError>> {
         Box::pin(async move {
             let mut found = FoundOffsets::new();
-            let mut by_leader: BTreeMap<i32, Vec<&TopicPartition>> = BTreeMap::new();
+            let mut by_leader: ByBroker<Vec<&TopicPartition>> = Vec::new();
             for (partition, leader) in leaders {
                 match *leader >= 0 {
-                    true => by_leader.entry(*leader).or_default().push(partition),
+                    true => by_broker::entry(&mut by_leader, *leader).push(partition),
                     false => {
                         let refusal = Refusal {
                             code: ErrorCode::LeaderNotAvailable,

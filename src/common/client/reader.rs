@@ -13,6 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Fetched, Refusal, To, When};
+use crate::by_broker::{self, ByBroker};
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -159,14 +160,14 @@ impl<'a> Reader<'a> {
     }
 
     fn send_fetches(&mut self) {
-        let mut by_leader: BTreeMap<i32, Vec<(&TopicPartition, i64)>> = BTreeMap::new();
+        let mut by_leader: ByBroker<Vec<(&TopicPartition, i64)>> = Vec::new();
         for partition in &self.turns {
             let Some(position) = self.positions.get(partition) else {
                 continue;
             };
             let is_wanted = position.next < position.until && position.leader >= 0;
             if is_wanted && !self.busy.contains(&position.leader) {
-                let offsets = by_leader.entry(position.leader).or_default();
+                let offsets = by_broker::entry(&mut by_leader, position.leader);
                 offsets.push((partition, position.next));
             }
         }
