@@ -72,11 +72,22 @@ pub async fn send_query<T: DeserializeOwned>(
     tag: i32,
     body: Vec<u8>,
 ) -> Result<Option<T>, ClientError> {
-    let request =
-        DescribeClusterRequest::default().with_unknown_tagged_field(tag, Bytes::from(body));
-    let response = soon(client.call(to, &request)).await?;
-    let json = response.unknown_tagged_fields.get(&tag);
-    Ok(json.and_then(|json| serde_json::from_slice(json).ok()))
+    let json = query_json(client, to, tag, body).await?;
+    Ok(json.and_then(|json| serde_json::from_slice(&json).ok()))
+}
+
+fn query_json(
+    client: &Client,
+    to: To,
+    tag: i32,
+    body: Vec<u8>,
+) -> BoxFuture<'_, Result<Option<Bytes>, ClientError>> {
+    Box::pin(async move {
+        let request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(tag, Bytes::from(body));
+        let response = soon(client.call(to, &request)).await?;
+        Ok(response.unknown_tagged_fields.get(&tag).cloned())
+    })
 }
 
 /// Like `send_query`, for a query without parameters. Also `None` if the broker does not respond.

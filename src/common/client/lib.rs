@@ -8,6 +8,7 @@
 //! compiled once, here.
 
 mod by_broker;
+mod call;
 pub mod config_units;
 pub mod configs;
 pub mod connection;
@@ -53,7 +54,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kafka_protocol::protocol::Request;
 use parking_lot::Mutex;
@@ -80,7 +80,7 @@ pub use share_groups::{Reads, SharePosition};
 pub use topics::DescribedTopic;
 pub use transactions::{ABORT_TAG, Producers};
 
-use connection::{Connection, ConnectionError, EncodedRequest, Target};
+use connection::{Connection, ConnectionError, Target};
 use dohle_base::cold::CollectMap;
 use dohle_protocol::messages::metadata_request::MetadataRequestTopic;
 use dohle_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
@@ -196,76 +196,6 @@ impl Client {
             apart_from: self.apart_from.clone(),
             ..Self::new(self.options.clone(), self.tls.clone())
         }
-    }
-
-    /// Sends one request and returns its response. The connection is kept for reuse.
-    pub async fn call<R: Request>(&self, to: To, request: &R) -> Result<R::Response, ClientError> {
-        let link = self.link(to).await?;
-        let version = link.version::<R>()?;
-        self.call_over(link, request, version).await
-    }
-
-    /// Like `call`, but uses the newest common version. The request must identify topics by both name and id. Also returns the version, which
-    /// determines the fields in the response.
-    pub async fn call_with_topic_ids<R: Request>(
-        &self,
-        to: To,
-        request: &R,
-    ) -> Result<(i16, R::Response), ClientError> {
-        let link = self.link(to).await?;
-        let version = link.supported(link.versions.newest_of_all(R::KEY))?;
-        let response = self.call_over(link, request, version).await?;
-        Ok((version, response))
-    }
-
-    /// Uses at most version `max`, for APIs whose newer versions have different semantics.
-    async fn call_up_to<R: Request>(
-        &self,
-        to: To,
-        request: &R,
-        max: i16,
-    ) -> Result<R::Response, ClientError> {
-        let link = self.link(to).await?;
-        let version = link.supported(link.versions.newest_up_to(R::KEY, max))?;
-        self.call_over(link, request, version).await
-    }
-
-    /// Extends the timeout by `longer`, for a request that waits for other clients.
-    async fn call_with_extra_time<R: Request>(
-        &self,
-        to: To,
-        request: &R,
-        longer: Duration,
-    ) -> Result<R::Response, ClientError> {
-        let link = self.link(to).await?;
-        let version = link.version::<R>()?;
-        let within = self.options.answer_within + longer;
-        self.call_with_timeout(link, request, version, within).await
-    }
-
-    fn call_over<R: Request>(
-        &self,
-        link: Link,
-        request: &R,
-        version: i16,
-    ) -> impl Future<Output = Result<R::Response, ClientError>> {
-        self.call_with_timeout(link, request, version, self.options.answer_within)
-    }
-
-    async fn call_with_timeout<R: Request>(
-        &self,
-        mut link: Link,
-        request: &R,
-        version: i16,
-        within: Duration,
-    ) -> Result<R::Response, ClientError> {
-        let request = link.connection.encode(request, version);
-        let request = request.map_err(|error| link.failed(error))?;
-        let body = link.exchange(request, within).await?;
-        let response =
-            connection::decode::<R>(body, version).map_err(|error| link.failed(error))?;
-        self.keep(link);
-        Ok(response)
     }
 
     /// Sends a request that has no response: Produce with `acks=0`.
@@ -584,21 +514,6 @@ impl Client {
 }
 
 impl Link {
-    fn exchange(
-        &mut self,
-        request: EncodedRequest,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<Bytes, ClientError>> {
-        Box::pin(async move {
-            let response = tokio::time::timeout(within, self.connection.exchange(request)).await;
-            let response = response.map_err(|_| ClientError::Silent {
-                address: shown(&self.address),
-                within,
-            })?;
-            response.map_err(|error| self.failed(error))
-        })
-    }
-
     fn failed(&self, error: ConnectionError) -> ClientError {
         let address = shown(&self.address);
         ClientError::Connection { address, error }

@@ -45,7 +45,7 @@ pub fn each_record(
     fetched: &Fetched,
     mut see: impl FnMut(&BatchHeader, &Record<'_>) -> ControlFlow<()>,
 ) -> Result<i64, BatchError> {
-    visit(fetched, false, |header, record, _| see(header, record))
+    visit(fetched, false, &mut |header, record, _| see(header, record))
 }
 
 /// Like `each_record`, but also visits aborted records. See `MarkingReader`.
@@ -53,13 +53,15 @@ pub fn each_marked_record(
     fetched: &Fetched,
     mut see: impl FnMut(&Record<'_>, Outcome) -> ControlFlow<()>,
 ) -> Result<i64, BatchError> {
-    visit(fetched, true, |_, record, outcome| see(record, outcome))
+    visit(fetched, true, &mut |_, record, outcome| {
+        see(record, outcome)
+    })
 }
 
 fn visit(
     fetched: &Fetched,
     includes_aborted: bool,
-    mut see: impl FnMut(&BatchHeader, &Record<'_>, Outcome) -> ControlFlow<()>,
+    see: &mut dyn FnMut(&BatchHeader, &Record<'_>, Outcome) -> ControlFlow<()>,
 ) -> Result<i64, BatchError> {
     let mut rest: &[u8] = &fetched.records;
     let mut next = fetched.from;
