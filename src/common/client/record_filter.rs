@@ -203,7 +203,7 @@ fn child<'a>(json: &'a str, step: &Step) -> Option<&'a str> {
     let raw: &'a RawValue = match step {
         Step::Field(name) => {
             let fields: BTreeMap<String, &'a RawValue> = serde_json::from_str(json).ok()?;
-            *fields.get(name)?
+            fields.get(name).copied()?
         }
         Step::Index(index) => {
             let items: Vec<&'a RawValue> = serde_json::from_str(json).ok()?;
