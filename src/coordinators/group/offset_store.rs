@@ -15,6 +15,7 @@ use std::sync::Arc;
 use crate::heap_size::HeapSize;
 use crate::records::OffsetCommitValue;
 use crate::state::OffsetAndMetadata;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 use name_table::NameTable;
 use sorted_list::SortedList;
@@ -178,7 +179,7 @@ impl OffsetStore {
             let pairs = self.groups_by_topic.range(|pair| pair.0.cmp(&topic));
             found.extend(pairs.filter_map(|(_, group)| self.topic_offsets(*group, topic)));
         }
-        found.sort_unstable_by_key(|offsets| (offsets.group, offsets.topic));
+        found.cold_sort_by_key(|offsets| (offsets.group, offsets.topic));
         found
     }
 

@@ -16,6 +16,7 @@ use crate::command::{
 use crate::consumer::{Cluster, validate_fetch};
 use crate::records::{OffsetCommitValue, Record};
 use crate::state::{GroupCoordinatorState, OffsetAndMetadata};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
 
@@ -418,9 +419,9 @@ pub(crate) fn delete_topics(
     topics: &[(Arc<str>, TopicId)],
     turn: &mut DecisionContext<'_>,
 ) {
-    let names: BTreeSet<Arc<str>> = topics.iter().map(|(name, _)| name.clone()).collect();
+    let names: BTreeSet<Arc<str>> = topics.iter().map(|(name, _)| name.clone()).collect_set();
     let deleted: BTreeSet<(&str, TopicId)> =
-        topics.iter().map(|(name, id)| (&**name, *id)).collect();
+        topics.iter().map(|(name, id)| (&**name, *id)).collect_set();
     let is_gone = |name: &str, id: TopicId| id.is_zero() || deleted.contains(&(name, id));
     delete_for_deleted_topics(hard, Some(&names), is_gone, turn);
 }

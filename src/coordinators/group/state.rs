@@ -13,6 +13,7 @@ use crate::records::{GroupMetadataValue, OffsetCommitValue, Record};
 use crate::server_assigned;
 use crate::share::ShareGroup;
 use crate::streams::StreamsGroup;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{Offset, ProducerId, TopicId};
 
 /// A committed offset and the position of its record. Of two commits, the later one in the log wins.
@@ -95,7 +96,7 @@ impl<T> Offsets<T> {
             };
             found.extend(groups.iter().filter_map(of));
         }
-        found.sort_unstable_by_key(|(group, topic, _)| (*group, *topic));
+        found.cold_sort_by_key(|(group, topic, _)| (*group, *topic));
         found
     }
 

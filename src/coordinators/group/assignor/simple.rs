@@ -3,7 +3,7 @@
 //! Each partition gets enough members that every member has a partition, and members get about the same number of partitions. Within those
 //! limits, members keep their current partitions. If subscriptions differ, each topic is assigned separately.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Assignment, MemberSpec};
 use crate::consumer::TopicPartitions;
@@ -54,6 +54,7 @@ struct Share {
     has: BTreeSet<TopicIdPartition>,
 }
 
+/// `places` must be sorted.
 fn distribute(
     places: &[TopicIdPartition],
     members: &[(usize, &MemberSpec)],
@@ -64,8 +65,7 @@ fn distribute(
     let sharing = members.len().div_ceil(places.len());
     let total = sharing * places.len();
     let up_to = |member: usize| (total * member).div_ceil(members.len());
-    let mut holders: BTreeMap<TopicIdPartition, usize> =
-        places.iter().map(|place| (*place, 0)).collect();
+    let mut holders = vec![0_usize; places.len()];
     let mut shares: Vec<Share> = Vec::with_capacity(members.len());
     for (at, (member, spec)) in members.iter().enumerate() {
         let count = up_to(at + 1) - up_to(at);
@@ -74,7 +74,8 @@ fn distribute(
         let before =
             before.flat_map(|(topic, all)| all.iter().map(|partition| (*topic, *partition)));
         for place in before {
-            if let Some(held) = holders.get_mut(&place)
+            if let Ok(index) = places.binary_search(&place)
+                && let Some(held) = holders.get_mut(index)
                 && *held < sharing
                 && has.len() < count
             {
@@ -88,7 +89,7 @@ fn distribute(
             has,
         });
     }
-    for (place, held) in holders {
+    for (place, held) in places.iter().copied().zip(holders) {
         for _ in held..sharing {
             let lacks = |share: &&mut Share| !share.has.contains(&place);
             let free = |share: &Share| (share.has.len() >= share.count, share.has.len());

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::uniform::size;
 use super::{Assignment, GroupSpec};
+use dohle_base::cold::ColdSort;
 use dohle_base::types::TopicId;
 
 /// The members, ordered by partition count and then by id.
@@ -40,7 +41,7 @@ pub(super) fn assign(group: &GroupSpec) -> Assignment {
         .into_iter()
         .map(|(topic, partition)| (subscribers(&topic), topic, partition))
         .collect();
-    free.sort_unstable();
+    free.cold_sort();
     for (_, topic, partition) in free {
         balancer.assign_partition(topic, partition);
     }

@@ -16,6 +16,7 @@ use crate::command::{JoinGroupReply, JoinedMember, Protocol, SyncGroupReply};
 use crate::coordinator::ReplyToken;
 use crate::heap_size::{HeapSize, allocation, tree_bytes};
 use crate::records::{GroupMetadataValue, Record};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TimestampMs;
 use dohle_protocol::consumer_protocol;
@@ -339,7 +340,7 @@ impl ClassicGroup {
 
     fn count_protocols(&mut self, protocols: &[Protocol], in_use: bool) {
         // A member that lists a protocol twice counts once.
-        let names: BTreeSet<&Arc<str>> = protocols.iter().map(|(name, _)| name).collect();
+        let names: BTreeSet<&Arc<str>> = protocols.iter().map(|(name, _)| name).collect_set();
         for name in names {
             let count = self.supported_protocols.entry(name.clone()).or_default();
             if in_use {
@@ -404,7 +405,7 @@ impl ClassicGroup {
             .iter()
             .filter(|(_, count)| **count == self.members.len())
             .map(|(name, _)| name.clone())
-            .collect();
+            .collect_set();
         let mut votes: BTreeMap<&Arc<str>, usize> = BTreeMap::new();
         for vote in self
             .members

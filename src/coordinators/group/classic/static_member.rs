@@ -17,6 +17,7 @@ use crate::command::{
 };
 use crate::coordinator::{Outcome, ReplyToken};
 use crate::{DecisionContext, Pending, TimerKey};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 
 /// A static member has rejoined, and the record with its new id is not yet committed.
@@ -75,7 +76,7 @@ pub(super) fn static_member_rejoins(
             let assignments: BTreeMap<_, _> = group
                 .members()
                 .map(|member| (member.member_id.clone(), member.assignment.clone()))
-                .collect();
+                .collect_map();
             turn.out.records.push(group.record(&assignments));
             turn.out.pending = Some(Pending::StaticRejoin(Box::new(rejoin)));
         }

@@ -15,6 +15,7 @@ use super::rebalance::{
 use crate::command::{Reply, SyncGroup, SyncGroupReply, append_error_for_clients};
 use crate::coordinator::{Outcome, Release, ReplyToken};
 use crate::{DecisionContext, Pending, TimerKey};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 
 /// A generation's assignment that is not yet committed.
@@ -47,7 +48,7 @@ pub fn sync(
             reply_sync(turn, superseded, retry);
             remove_pending_sync(group, turn, member_id);
             if group.is_leader(member_id) {
-                let assignments = request.assignments.into_iter().collect();
+                let assignments = request.assignments.into_iter().collect_map();
                 turn.out.records.push(group.record(&assignments));
                 turn.out.pending = Some(Pending::Assignment(AwaitedAssignment {
                     group_id: group.group_id.clone(),

@@ -14,6 +14,7 @@ use super::target::keep_assigned;
 use crate::command::{ConsumerGroupHeartbeat, ConsumerGroupHeartbeatReply};
 use crate::heartbeats;
 use crate::server_assigned::LEAVE_STATIC_EPOCH;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 
@@ -61,7 +62,7 @@ pub(super) fn without_epochs(current: &CurrentAssignment) -> TopicPartitions {
     let topics = current.assigned.iter();
     topics
         .map(|(topic, partitions)| (*topic, partitions.keys().copied().collect()))
-        .collect()
+        .collect_map()
 }
 
 fn dynamic_member(

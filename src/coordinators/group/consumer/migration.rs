@@ -17,6 +17,7 @@ use super::{Cluster, Seen};
 use crate::classic::{ClassicGroup, ClassicGroupMember};
 use crate::command::JoinGroup;
 use crate::records::{GroupMetadataValue, MemberMetadata as ClassicMember};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TimestampMs;
 use dohle_protocol::consumer_protocol::{
@@ -88,14 +89,14 @@ pub(super) fn upgrade(draft: &mut Draft, classic: &ClassicGroup) -> Result<(), R
                 partitions
                     .into_iter()
                     .map(|partition| (partition, generation))
-                    .collect(),
+                    .collect_map(),
             )
         };
         let current = CurrentAssignment {
             epoch: generation,
             previous_epoch: generation,
             state: MemberState::Stable,
-            assigned: assigned.into_iter().map(since).collect(),
+            assigned: assigned.into_iter().map(since).collect_map(),
             pending_revocation: BTreeMap::new(),
         };
         let current = Some(Arc::new(current));

@@ -17,6 +17,7 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use super::draft::Refusal;
 use super::re2;
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 use dohle_controller::image::MetadataImage;
@@ -254,7 +255,7 @@ impl PatternCache {
             .iter()
             .map(|(pattern, entry)| (is_used(pattern), entry.used_at, pattern.clone()))
             .collect();
-        ranked.sort_unstable();
+        ranked.cold_sort();
         let (mut count, mut bytes) = (0, 0);
         for (_, _, pattern) in ranked.into_iter().rev() {
             if count < MAX_PATTERNS && bytes + pattern.len() <= MAX_PATTERN_BYTES {

@@ -10,6 +10,7 @@ use super::{ConsumerGroup, regex};
 use crate::GroupCoordinatorState;
 use crate::command::ConsumerGroupHeartbeat;
 use crate::shard::GroupCoordinatorShard;
+use dohle_base::cold::CollectMap;
 use dohle_base::state_machine::Tick;
 use dohle_controller::image::MetadataImage;
 
@@ -81,7 +82,7 @@ impl GroupCoordinatorShard {
         let groups = hard.consumer_groups().values();
         let mut used: BTreeSet<_> = groups
             .flat_map(|group| group.subscribed_regexes())
-            .collect();
+            .collect_set();
         used.extend(pending.cloned());
         self.patterns.trim(|pattern| used.contains(pattern));
     }

@@ -12,6 +12,7 @@ use super::group::Member;
 use super::records::{
     AssignedPartitions, ConsumerRecord, CurrentAssignment, MemberState, TopicPartitions,
 };
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicId;
 
@@ -87,7 +88,7 @@ pub(super) fn subscribed_topic_ids(draft: &Draft, member: &Member) -> BTreeSet<T
     let names = member.metadata.subscribed_topic_names.iter().chain(matched);
     names
         .filter_map(|name| draft.cluster.image.topic_id(name))
-        .collect()
+        .collect_set()
 }
 
 impl Step<'_> {

@@ -20,7 +20,7 @@ use self::records::{COMPLETE_UNKNOWN, COMPLETE_UNUSED};
 use super::partition::{DeliveryState, StateBatch};
 use crate::coordinator::{Coordinator, Decision, Outcome, Release, ReplyToken};
 use dohle_base::error::ErrorCode;
-use dohle_base::state_machine::{Now, Tick, Timers};
+use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{Offset, ProducerId, TopicId};
 use dohle_controller::image::MetadataImage;
 
@@ -181,7 +181,7 @@ type ShareDecision = Decision<Record, Reply, ()>;
 pub struct ShareCoordinatorShard {
     config: ShareCoordinatorConfig,
     image: Option<Arc<MetadataImage>>,
-    timers: Timers<()>,
+    next_check: Option<Tick>,
 }
 
 /// The coordinator of one partition, as a state machine.
@@ -215,7 +215,7 @@ impl Coordinator for ShareCoordinator {
                 out.reply(token, reply, Release::WhenCommitted);
             }
             Command::Load => soft.schedule(now),
-            Command::Unload => soft.timers = Timers::default(),
+            Command::Unload => soft.next_check = None,
             Command::Metadata(image) => {
                 let is_first = soft.image.is_none();
                 if is_first {
@@ -243,7 +243,7 @@ impl Coordinator for ShareCoordinator {
     }
 
     fn next_deadline(soft: &ShareCoordinatorShard) -> Option<Tick> {
-        soft.timers.next()
+        soft.next_check
     }
 
     fn on_deadline(
@@ -253,7 +253,7 @@ impl Coordinator for ShareCoordinator {
         _: Tick,
     ) -> ShareDecision {
         let mut out = ShareDecision::default();
-        if soft.timers.pop_due(now.tick).is_some() {
+        if soft.next_check.take_if(|due| *due <= now.tick).is_some() {
             out = soft.snapshot_cold(hard, now);
             // Retry the tombstones that could not be stored when their topics were deleted.
             let is_gone = |topic| {
@@ -285,13 +285,13 @@ impl ShareCoordinatorShard {
         Self {
             config,
             image: None,
-            timers: Timers::default(),
+            next_check: None,
         }
     }
 
     fn schedule(&mut self, now: Now) {
         let interval_ms = self.config.cold_snapshot_interval_ms.max(1);
-        self.timers.schedule((), now.tick.plus_ms(interval_ms));
+        self.next_check = Some(now.tick.plus_ms(interval_ms));
     }
 
     /// Without a new snapshot, an idle share partition would prevent the log from being pruned.

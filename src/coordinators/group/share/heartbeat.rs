@@ -15,6 +15,7 @@ use crate::assignor::{MemberSpec, simple};
 use crate::consumer::records::GroupValue;
 use crate::consumer::{Refusal, TopicPartitions};
 use crate::server_assigned;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TopicId;
@@ -142,13 +143,13 @@ impl Draft {
         let ready = ready.filter(|(topic, _)| image.topic_by_id(**topic).is_some());
         let ready: TopicPartitions = ready
             .map(|(topic, named)| (*topic, named.partitions.clone()))
-            .collect();
+            .collect_map();
         let members = self.group.members().map(|member| {
             let names = member.metadata.subscribed_topic_names.iter();
             MemberSpec {
                 member_id: member.member_id.clone(),
                 instance_id: None,
-                subscribed: Arc::new(names.filter_map(|name| image.topic_id(name)).collect()),
+                subscribed: Arc::new(names.filter_map(|name| image.topic_id(name)).collect_set()),
                 assigned: self.group.target(&member.member_id),
             }
         });
@@ -170,7 +171,7 @@ impl Draft {
         }
         let image = &self.cluster.image;
         let names = member.metadata.subscribed_topic_names.iter();
-        let wanted: BTreeSet<TopicId> = names.filter_map(|name| image.topic_id(name)).collect();
+        let wanted: BTreeSet<TopicId> = names.filter_map(|name| image.topic_id(name)).collect_set();
         let mut assigned = (*self.group.target(member_id)).clone();
         assigned.retain(|topic, _| wanted.contains(topic));
         let current = CurrentAssignment {
@@ -231,9 +232,9 @@ impl Draft {
                 .partitions
                 .iter()
                 .map(|partition| (*partition, start_offset));
-            (*topic, offsets.collect())
+            (*topic, offsets.collect_map())
         });
-        let partitions = partitions.collect();
+        let partitions = partitions.collect_map();
         self.begin_initializing(missing);
         Some(InitializeState {
             state_epoch: self.group.epoch,

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dohle_base::backoff::Backoff;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::{Holder, LargeHolder, Slots};
 use dohle_base::state_machine::Tick;
@@ -74,7 +75,7 @@ impl ShareSessions {
         }
         let session = Session {
             epoch: 1,
-            places: places.map(|place| (place, true)).collect(),
+            places: places.map(|place| (place, true)).collect_map(),
             reads: 0,
             rechecks: BTreeMap::new(),
             connection,
@@ -86,8 +87,18 @@ impl ShareSessions {
     /// Like `open`. At the limit, closes and returns one session of an application that has far more sessions than `holder`.
     pub fn open_for(
         &mut self,
+        owner: (&SessionKey, Holder),
+        mut places: impl Iterator<Item = Place>,
+        connection: u64,
+        limit: usize,
+    ) -> Result<Option<SessionKey>, ErrorCode> {
+        self.evict_and_open(owner, &mut places, connection, limit)
+    }
+
+    fn evict_and_open(
+        &mut self,
         (key, holder): (&SessionKey, Holder),
-        places: impl Iterator<Item = Place>,
+        places: &mut dyn Iterator<Item = Place>,
         connection: u64,
         limit: usize,
     ) -> Result<Option<SessionKey>, ErrorCode> {

@@ -19,6 +19,7 @@ use crate::records::Record;
 use crate::server_assigned::{Group, log_records};
 use crate::shard::GroupCoordinatorShard;
 use crate::{GroupCoordinatorState, GroupDecision};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Now;
 use dohle_base::types::TopicId;
@@ -81,7 +82,7 @@ impl GroupCoordinatorShard {
                 let topics = group.map(|group| &group.state_topics.initialized);
                 let topics = topics.into_iter().flatten();
                 let topics = topics.map(|(topic, named)| (*topic, named.partitions.clone()));
-                ShareReply::StateTopics(topics.collect())
+                ShareReply::StateTopics(topics.collect_map())
             }
             ShareRequest::AlterOffsets(request) => {
                 let id = request.group_id.clone();

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::task::{Duties, Role, Task};
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 
 /// A standby task goes to the best candidate among this many least loaded members.
 const MAX_CANDIDATES: usize = 256;
@@ -79,17 +79,17 @@ impl Slot<'_> {
 /// The number of tasks of each member.
 struct Loads<'a> {
     by_turn: Vec<usize>,
-    by_load: BTreeMap<(usize, usize), RankedMember<'a>>,
+    /// The load and turn of each member.
+    by_load: BTreeSet<(usize, usize)>,
+    ranked: Vec<RankedMember<'a>>,
 }
 
 impl<'a> Loads<'a> {
     fn new(ranked: &[RankedMember<'a>]) -> Self {
         Self {
             by_turn: vec![0; ranked.len()],
-            by_load: ranked
-                .iter()
-                .map(|member| ((0, member.turn), *member))
-                .collect(),
+            by_load: ranked.iter().map(|member| (0, member.turn)).collect_set(),
+            ranked: ranked.to_vec(),
         }
     }
 
@@ -101,13 +101,14 @@ impl<'a> Loads<'a> {
         if let Some(load) = self.by_turn.get_mut(member.turn) {
             self.by_load.remove(&(*load, member.turn));
             *load += 1;
-            self.by_load.insert((*load, member.turn), member);
+            self.by_load.insert((*load, member.turn));
         }
         slot.given.push((role, member));
     }
 
     fn by_ascending_load(&self) -> impl Iterator<Item = RankedMember<'a>> {
-        self.by_load.values().copied()
+        let turns = self.by_load.iter();
+        turns.filter_map(|(_, turn)| self.ranked.get(*turn).copied())
     }
 }
 
@@ -126,7 +127,10 @@ pub fn assign(
     let mut loads = Loads::new(&ranked);
     assign_active(&mut slots, &mut loads);
     hold_back(&mut slots, options.warmup_replicas);
-    let processes: BTreeSet<_> = members.iter().map(|member| &member.process_id).collect();
+    let processes: BTreeSet<_> = members
+        .iter()
+        .map(|member| &member.process_id)
+        .collect_set();
     let replicas = options.standby_replicas.min(processes.len() - 1);
     assign_standby(&mut slots, &mut loads, replicas);
     for slot in slots {
@@ -141,34 +145,32 @@ pub fn assign(
 
 fn ranked_members(members: &[MemberSpec]) -> Vec<RankedMember<'_>> {
     let mut threads: BTreeMap<&str, usize> = BTreeMap::new();
-    let mut order = BTreeMap::new();
+    let mut order = Vec::with_capacity(members.len());
     for (at, spec) in members.iter().enumerate() {
         let thread = threads.entry(&spec.process_id).or_default();
-        order.insert((*thread, at), spec);
+        order.push((*thread, at, spec));
         *thread += 1;
     }
+    order.cold_sort_by_key(|(thread, ..)| *thread);
     let ranked = order.into_iter().enumerate();
-    let ranked = ranked.map(|(turn, ((_, at), spec))| RankedMember { turn, at, spec });
+    let ranked = ranked.map(|(turn, (_, at, spec))| RankedMember { turn, at, spec });
     ranked.collect()
 }
 
 /// Sorted by subtopology and partition.
 fn slots<'a>(ranked: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Vec<Slot<'a>> {
-    let slots = tasks.iter().map(|(task, has_state)| {
-        let slot = Slot {
-            task,
-            has_state: *has_state,
-            owner: None,
-            warming: None,
-            copies: Vec::new(),
-            given: Vec::new(),
-        };
-        (task, slot)
+    let slots = tasks.iter().map(|(task, has_state)| Slot {
+        task,
+        has_state: *has_state,
+        owner: None,
+        warming: None,
+        copies: Vec::new(),
+        given: Vec::new(),
     });
-    let mut slots: BTreeMap<&Task, Slot<'a>> = slots.collect();
+    let mut slots: Vec<Slot<'a>> = slots.collect();
     for member in ranked {
         for (role, task) in member.spec.before.iter() {
-            match (role, slots.get_mut(task)) {
+            match (role, slot_of(&mut slots, task)) {
                 (Role::Active, Some(slot)) => slot.owner = Some(*member),
                 (Role::Standby, Some(slot)) => slot.copies.push(*member),
                 (Role::Warmup, Some(slot)) => slot.warming = Some(*member),
@@ -178,12 +180,17 @@ fn slots<'a>(ranked: &[RankedMember<'a>], tasks: &'a BTreeMap<Task, bool>) -> Ve
     }
     for member in ranked {
         for task in &member.spec.stored {
-            if let Some(slot) = slots.get_mut(task) {
+            if let Some(slot) = slot_of(&mut slots, task) {
                 slot.copies.push(*member);
             }
         }
     }
-    slots.into_values().collect()
+    slots
+}
+
+fn slot_of<'s, 'a>(slots: &'s mut [Slot<'a>], task: &Task) -> Option<&'s mut Slot<'a>> {
+    let index = slots.binary_search_by_key(&task, |slot| slot.task).ok()?;
+    slots.get_mut(index)
 }
 
 fn assign_active<'a>(slots: &mut [Slot<'a>], loads: &mut Loads<'a>) {

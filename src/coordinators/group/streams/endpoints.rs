@@ -9,6 +9,7 @@ use super::draft::Draft;
 use super::records::Endpoint;
 use super::task::Role;
 use super::topology::Topology;
+use dohle_base::cold::ColdSort;
 
 pub(super) fn served(draft: &Draft, topology: &Topology) -> BTreeMap<Endpoint, Served> {
     let mut all: BTreeMap<Endpoint, Served> = BTreeMap::new();
@@ -38,7 +39,7 @@ pub(super) fn served(draft: &Draft, topology: &Topology) -> BTreeMap<Endpoint, S
             .values_mut()
             .chain(served.standby.values_mut())
         {
-            partitions.sort_unstable();
+            partitions.cold_sort();
         }
     }
     all

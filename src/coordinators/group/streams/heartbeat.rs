@@ -19,6 +19,7 @@ use crate::consumer::Refusal;
 use crate::consumer::metadata_hash::metadata_hash;
 use crate::heartbeats;
 use crate::server_assigned::LEAVE_STATIC_EPOCH;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 
 /// The maximum size of a member's metadata.
@@ -103,7 +104,7 @@ pub(super) fn leave(
         let assigned = member.current.assigned.keys();
         let current = CurrentAssignment {
             epoch: LEAVE_STATIC_EPOCH,
-            assigned: assigned.map(|duty| (duty.clone(), 0)).collect(),
+            assigned: assigned.map(|duty| (duty.clone(), 0)).collect_map(),
             pending_revocation: HeldDuties::new(),
             ..*member.current
         };

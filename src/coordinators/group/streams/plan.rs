@@ -12,6 +12,7 @@ use super::repartition::{self, PartitionCounts};
 use super::task::{MAX_TASKS, Task};
 use super::topology::{InternalTopic, Subtopology, Topology, invalid};
 use crate::consumer::Refusal;
+use dohle_base::cold::CollectMap;
 use dohle_controller::image::MetadataImage;
 
 /// The maximum number of topic names in a status.
@@ -114,7 +115,8 @@ impl Planner<'_> {
         let sources = all
             .iter()
             .flat_map(|subtopology| &subtopology.source_topics);
-        let absent: BTreeSet<&Arc<str>> = sources.filter(|t| self.existing(t).is_none()).collect();
+        let absent: BTreeSet<&Arc<str>> =
+            sources.filter(|t| self.existing(t).is_none()).collect_set();
         if !absent.is_empty() {
             let detail = format!("Source topics {} are missing.", summary(absent.into_iter()));
             let status = Status::new(StatusCode::MissingSourceTopics, detail);
@@ -126,7 +128,7 @@ impl Planner<'_> {
             .iter()
             .flat_map(|subtopology| &subtopology.repartition_source_topics);
         let is_fixed = repartitioned.map(|topic| (&topic.name, topic.partitions != 0));
-        let is_fixed: BTreeMap<&Arc<str>, bool> = is_fixed.collect();
+        let is_fixed: BTreeMap<&Arc<str>, bool> = is_fixed.collect_map();
         for subtopology in all {
             let groups = subtopology.copartition_groups.iter();
             for topics in groups.filter_map(|group| subtopology.topics_of(group)) {

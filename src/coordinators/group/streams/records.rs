@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::task::{Duties, HeldDuties, Role, Task, by_subtopology};
 use super::topology::{CopartitionGroup, InternalTopic, Pairs, Subtopology, Topology};
 use crate::consumer::records::{self as parts, TargetMetadata};
+use dohle_base::cold::CollectMap;
 use dohle_protocol::record_bytes::{Malformed, Reader, Writer};
 
 const GROUP_KEY: i16 = 17;
@@ -289,13 +290,14 @@ fn decode_member(value: &mut Reader<'_>) -> Result<MemberMetadata, Malformed> {
                 Some(ended(value, Endpoint { host, port })?)
             }
         },
-        tags: read_pairs(value)?.into_iter().collect(),
+        tags: read_pairs(value)?.into_iter().collect_map(),
     };
     ended(value, member)
 }
 
 fn encode_target(target: &Duties, out: &mut Writer) {
-    encode_duties(&target.iter().map(|d| (d.clone(), 0)).collect(), false, out);
+    let duties = target.iter().map(|d| (d.clone(), 0)).collect_map();
+    encode_duties(&duties, false, out);
     out.no_tagged_fields();
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::topology::{Subtopology, Topology, invalid};
 use crate::consumer::Refusal;
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 
 pub(super) type PartitionCounts = BTreeMap<Arc<str>, i32>;
 
@@ -40,7 +40,7 @@ pub(super) fn partition_counts(
     let read = all.flat_map(|subtopology| &subtopology.repartition_source_topics);
     let fixed = read.filter(|topic| topic.partitions != 0);
     let fixed = fixed.map(|topic| (topic.name.clone(), topic.partitions));
-    let fixed: PartitionCounts = fixed.collect();
+    let fixed: PartitionCounts = fixed.collect_map();
     let graph = Graph::new(topology, &fixed, &existing);
     let mut counts = graph.evaluate(&fixed)?;
     for (name, count) in &mut counts {

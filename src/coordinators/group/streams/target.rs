@@ -11,6 +11,7 @@ use super::plan::Plan;
 use super::task::{Duties, Role, Task};
 use super::topology::Topology;
 use super::warmup::{self, Warmup};
+use dohle_base::cold::CollectMap;
 
 fn gathers_for_ms(draft: &Draft) -> i64 {
     let left_ms = draft.seen.gathers_until.0.saturating_sub(draft.now.tick.0);
@@ -98,7 +99,7 @@ fn spec(draft: &Draft, member: &Member, idle: &IdleSubtopologies) -> MemberSpec 
     let before = draft.group.target(member_id);
     let progress = draft.seen.progress.get(member_id);
     let stored = progress.into_iter().flat_map(|known| known.offsets.keys());
-    let stored: BTreeSet<Task> = stored.cloned().collect();
+    let stored: BTreeSet<Task> = stored.cloned().collect_set();
     let caught_up = stored.iter();
     let caught_up = caught_up.filter(|task| is_caught_up(draft, member_id, task));
     let warmed_up = warmups(&before).filter(|task| is_warmed_up(draft, member_id, task));
@@ -110,7 +111,7 @@ fn spec(draft: &Draft, member: &Member, idle: &IdleSubtopologies) -> MemberSpec 
             .collect(),
         // A member that has a warm-up task must have reported its progress before, possibly to a previous coordinator.
         reports_progress: progress.is_some() || warmups(&before).next().is_some(),
-        warm: caught_up.chain(warmed_up).cloned().collect(),
+        warm: caught_up.chain(warmed_up).cloned().collect_set(),
         skips_warmup: idle.get(process_id).cloned().unwrap_or_default(),
         stored,
         before,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::consumer::Refusal;
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::error::ErrorCode;
 
 const MAX_SUBTOPOLOGIES: usize = 2_000;
@@ -75,7 +75,8 @@ impl Subtopology {
         let repartitioned = group.repartition_source_topics.iter();
         let repartitioned =
             repartitioned.map(|at| Some(&self.repartition_source_topics.get(place(at)?)?.name));
-        sources.chain(repartitioned).collect()
+        let topics: Option<Vec<_>> = sources.chain(repartitioned).collect();
+        Some(topics?.into_iter().collect_set())
     }
 
     fn check(&self) -> Result<(), Refusal> {
@@ -129,7 +130,7 @@ impl Topology {
             let changelogs = subtopology.changelog_topics.iter().map(|topic| &topic.name);
             subtopology.inputs().chain(changelogs)
         });
-        names.cloned().collect()
+        names.cloned().collect_set()
     }
 
     /// Every topic that the topology names.
