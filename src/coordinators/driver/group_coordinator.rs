@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use futures_util::future::BoxFuture;
 
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
 use dohle_base::config::{BrokerConfig, LegacyVersions};
@@ -286,26 +287,38 @@ impl GroupCoordinators {
             && let Some(prepare) =
                 shard.look(|hard, soft| soft.prepare_heartbeat(hard, heartbeat, shard.now().tick))
         {
-            let shards = Arc::clone(&self.shards);
-            let client = client.map(|client| {
-                (
-                    client.user.to_owned(),
-                    client.client_id.to_owned(),
-                    client.host,
-                )
-            });
-            return long_work::run(async move {
-                prepare();
-                let client = client.as_ref().map(|(user, client_id, host)| Client {
-                    user,
-                    client_id,
-                    host: *host,
-                });
-                shards.request_from(client, index, request).await
-            })
-            .await;
+            return self
+                .request_after(Box::new(prepare), client, index, request)
+                .await;
         }
         self.shards.request_from(client, index, request).await
+    }
+
+    /// Runs `prepare` and then the request, off the threads that serve connections.
+    fn request_after(
+        &self,
+        prepare: Box<dyn FnOnce() + Send>,
+        client: Option<Client<'_>>,
+        index: PartitionId,
+        request: Request,
+    ) -> BoxFuture<'static, Reply> {
+        let shards = Arc::clone(&self.shards);
+        let client = client.map(|client| {
+            (
+                client.user.to_owned(),
+                client.client_id.to_owned(),
+                client.host,
+            )
+        });
+        Box::pin(long_work::run(async move {
+            prepare();
+            let client = client.as_ref().map(|(user, client_id, host)| Client {
+                user,
+                client_id,
+                host: *host,
+            });
+            shards.request_from(client, index, request).await
+        }))
     }
 
     /// Like `request`, for a streams group.

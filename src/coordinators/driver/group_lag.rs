@@ -6,7 +6,7 @@
 mod history;
 mod progress;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -55,7 +55,7 @@ pub struct GroupLag {
     history: Mutex<History>,
     memory: Mutex<Option<Lease>>,
     latest: Mutex<Arc<Progresses>>,
-    noted: Mutex<BTreeMap<String, VecDeque<(i64, u64)>>>,
+    noted: Mutex<HashMap<String, VecDeque<(i64, u64)>>>,
 }
 
 impl GroupLag {
@@ -381,7 +381,7 @@ fn progresses(
     starts: &Offsets,
 ) -> Progresses {
     let image = context.cluster.metadata();
-    let mut ends: BTreeMap<Arc<str>, TopicEnds> = BTreeMap::new();
+    let mut ends: HashMap<Arc<str>, TopicEnds> = HashMap::new();
     let mut progresses = Progresses::new();
     for_each_topic(context, shared, |first, rows| {
         // Committed offsets can remain after their topic is deleted.

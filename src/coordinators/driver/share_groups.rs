@@ -3,7 +3,7 @@
 //! The group coordinator records which state is to be created or deleted before requesting it, then records the outcome. If this node stops
 //! in between, the next heartbeat or retry completes the operation.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -63,7 +63,7 @@ impl ShareContext {
                 let done = self.share_state(&key, operations).await;
                 ((topic, index), done.map(|_| ()))
             });
-        join_all(operations).await.into_iter().collect()
+        join_all(operations).await.into_iter().collect_map()
     }
 
     /// Initializes a group's share state, and notifies the group coordinator.
@@ -92,7 +92,7 @@ impl ShareContext {
                 let refused = result.as_ref().err()?;
                 Some((*topic, refused.clone()))
             });
-            let failed: BTreeMap<TopicId, Refused> = failed.collect_map();
+            let failed: HashMap<TopicId, Refused> = failed.collect();
             for ((topic, _), result) in &mut created {
                 if let Some(refused) = failed.get(topic) {
                     *result = Err(refused.clone());
@@ -138,7 +138,7 @@ impl ShareContext {
                 .map(|place| (place, StateOperation::Delete))
                 .collect();
             let deleted = self.for_each_partition(group, operations).await;
-            let failed: BTreeSet<TopicId> = deleted
+            let failed: HashSet<TopicId> = deleted
                 .iter()
                 .filter(|(_, result)| result.is_err())
                 .map(|((topic, _), _)| *topic)
@@ -210,28 +210,34 @@ impl ShareContext {
     }
 
     /// The assignment of one member, or of all.
-    async fn assigned(&self, group: &Arc<str>, member: Option<&str>) -> Option<BTreeSet<Place>> {
-        let index = self.groups.partition_of(group);
-        let image = self.cluster.metadata();
-        let coordinator = image.partition(CONSUMER_OFFSETS, index)?.leader;
-        if coordinator == self.cluster.id {
-            let request = ShareRequest::Describe(vec![Arc::clone(group)]);
-            let ShareReply::Describe(groups) = self.share_group(group, request).await else {
-                return None;
-            };
-            let group = groups
-                .first()
-                .filter(|group| group.error == ErrorCode::None)?;
-            let members = group.members.iter();
-            let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
-            let assigned = found.flat_map(|known| &known.assigned);
-            let places = assigned.flat_map(|assignment| {
-                let partitions = assignment.partitions.iter();
-                partitions.map(|index| (assignment.topic_id, *index))
-            });
-            return Some(places.collect());
-        }
-        self.fetch_assignment(coordinator, group, member).await
+    fn assigned<'a>(
+        &'a self,
+        group: &'a Arc<str>,
+        member: Option<&'a str>,
+    ) -> BoxFuture<'a, Option<BTreeSet<Place>>> {
+        Box::pin(async move {
+            let index = self.groups.partition_of(group);
+            let image = self.cluster.metadata();
+            let coordinator = image.partition(CONSUMER_OFFSETS, index)?.leader;
+            if coordinator == self.cluster.id {
+                let request = ShareRequest::Describe(vec![Arc::clone(group)]);
+                let ShareReply::Describe(groups) = self.share_group(group, request).await else {
+                    return None;
+                };
+                let group = groups
+                    .first()
+                    .filter(|group| group.error == ErrorCode::None)?;
+                let members = group.members.iter();
+                let found = members.filter(|known| member.is_none_or(|id| *known.member_id == *id));
+                let assigned = found.flat_map(|known| &known.assigned);
+                let places = assigned.flat_map(|assignment| {
+                    let partitions = assignment.partitions.iter();
+                    partitions.map(|index| (assignment.topic_id, *index))
+                });
+                return Some(places.collect_set());
+            }
+            self.fetch_assignment(coordinator, group, member).await
+        })
     }
 
     async fn fetch_assignment(
@@ -254,6 +260,6 @@ impl ShareContext {
             let partitions = assignment.partitions.iter();
             partitions.map(|index| (TopicId(assignment.topic_id), *index))
         });
-        Some(places.collect())
+        Some(places.collect_set())
     }
 }

@@ -25,6 +25,7 @@ pub use share_partition::LedShare;
 
 use self::dead_letters::DeadLetterOutcome;
 use crate::{HasShareContext, ShareContext};
+use dohle_base::cold::CollectMap;
 use dohle_base::config::{GroupConfig, group};
 use dohle_base::error::ErrorCode;
 use dohle_base::metrics::{Samples, table};
@@ -41,6 +42,7 @@ use dohle_group::share::partition::{Limits, Tally};
 use dohle_group::share::session::{SessionKey, ShareSessions};
 use dohle_host::clock;
 use dohle_host::log_limit::LogLimit;
+use dohle_host::task::boxed;
 use dohle_partition_driver::partition::Partition;
 
 /// The `share.version` level that enables dead letter queues.
@@ -69,7 +71,12 @@ impl SharePartitions {
             sessions: Mutex::default(),
             led: Mutex::default(),
             tally: Mutex::default(),
-            letters: Mutex::new(DeadLetterOutcome::ALL.map(|outcome| (outcome, 0)).into()),
+            letters: Mutex::new(
+                DeadLetterOutcome::ALL
+                    .into_iter()
+                    .map(|outcome| (outcome, 0))
+                    .collect_map(),
+            ),
             unloaded: LogLimit::default(),
             carrier: Mutex::default(),
             dead_letter_log_limit: LogLimit::default(),
@@ -102,7 +109,7 @@ impl SharePartitions {
             before.fence(ErrorCode::NotLeaderOrFollower);
         }
         let (shares, context) = (Arc::clone(self), Arc::clone(owner.share_context()));
-        tokio::spawn(Arc::clone(&begun).run(shares, context));
+        tokio::spawn(boxed(Arc::clone(&begun).run(shares, context)));
         Ok(begun)
     }
 

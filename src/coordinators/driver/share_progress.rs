@@ -95,7 +95,7 @@ impl ShareContext {
                 };
                 (place, Ok(progress))
             });
-            progress.collect()
+            progress.collect_map()
         })
     }
 
@@ -119,9 +119,9 @@ impl ShareContext {
         Some((summary, is_unused))
     }
 
-    async fn log_ends(&self, places: impl Iterator<Item = Place>) -> BTreeMap<Place, End> {
+    async fn log_ends(&self, places: impl Iterator<Item = Place>) -> HashMap<Place, End> {
         let image = self.cluster.metadata();
-        let mut ends = BTreeMap::new();
+        let mut ends = HashMap::new();
         let mut elsewhere: BTreeMap<NodeId, Vec<(Place, Arc<str>)>> = BTreeMap::new();
         for (topic, index) in places {
             let known = image.topic_by_id(topic);
@@ -155,7 +155,7 @@ impl ShareContext {
         partition.with_leader_log(LeaderEpoch::UNKNOWN, |view| view.high_watermark.0)
     }
 
-    async fn ends_at(&self, leader: NodeId, places: &[(Place, Arc<str>)]) -> BTreeMap<Place, End> {
+    async fn ends_at(&self, leader: NodeId, places: &[(Place, Arc<str>)]) -> Vec<(Place, End)> {
         let mut topics: HashMap<&str, Vec<ListOffsetsPartition>> = HashMap::new();
         for ((_, index), name) in places {
             let partitions = topics.entry(name).or_default();
@@ -185,7 +185,7 @@ impl ShareContext {
             partitions
                 .map(|partition| ((topic.name.as_str(), partition.partition_index), partition))
         });
-        let found: BTreeMap<_, _> = found.collect_map();
+        let found: HashMap<_, _> = found.collect();
         let ends = places.iter().map(|(place, name)| {
             let end = match found.get(&(&**name, place.1)) {
                 Some(one) if one.error_code == ErrorCode::None.code() => Ok(one.offset),
@@ -197,6 +197,6 @@ impl ShareContext {
             };
             (*place, end)
         });
-        ends.collect_map()
+        ends.collect()
     }
 }

@@ -8,6 +8,7 @@ use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::ShareContext;
@@ -46,19 +47,25 @@ fn is_retriable(error: ErrorCode) -> bool {
 }
 
 impl ShareContext {
-    pub async fn share_state(&self, key: &ShareKey, operation: StateOperation) -> Reply {
-        let within_ms = self.cluster.config().share_coordinator_write_timeout_ms;
-        let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
-        let deadline = Instant::now() + within;
-        loop {
-            let reply = self.call_share_coordinator(key, operation.clone()).await;
-            match &reply {
-                Err(refused) if is_retriable(refused.error) && Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY_AFTER).await;
+    pub fn share_state<'a>(
+        &'a self,
+        key: &'a ShareKey,
+        operation: StateOperation,
+    ) -> BoxFuture<'a, Reply> {
+        Box::pin(async move {
+            let within_ms = self.cluster.config().share_coordinator_write_timeout_ms;
+            let within = Duration::from_millis(u64::try_from(within_ms).unwrap_or(0));
+            let deadline = Instant::now() + within;
+            loop {
+                let reply = self.call_share_coordinator(key, operation.clone()).await;
+                match &reply {
+                    Err(refused) if is_retriable(refused.error) && Instant::now() < deadline => {
+                        tokio::time::sleep(RETRY_AFTER).await;
+                    }
+                    _ => return reply,
                 }
-                _ => return reply,
             }
-        }
+        })
     }
 
     async fn call_share_coordinator(&self, key: &ShareKey, operation: StateOperation) -> Reply {

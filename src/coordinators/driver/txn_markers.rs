@@ -5,7 +5,7 @@
 //!
 //! A leader appends all markers of a batch in one step. If there are many, that step runs off the threads that serve connections (`long_work.rs`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_group::coordinator::TransactionEnd;
 use dohle_host::long_work;
+use dohle_host::task::boxed;
 use dohle_host::wall_clock;
 use dohle_partition_driver::partition::CommitOutcome;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
@@ -43,7 +44,7 @@ pub fn run(
         loop {
             tokio::select! {
                 shard = begun.recv() => match shard {
-                    Some(shard) => drop(tokio::spawn(serve(Arc::clone(&context), shard))),
+                    Some(shard) => drop(tokio::spawn(boxed(serve(Arc::clone(&context), shard)))),
                     None => return,
                 },
                 _ = shutdown.wait_for(|stops| *stops) => return,
@@ -140,7 +141,7 @@ async fn send_to(context: &TxnContext, leader: NodeId, markers: &[Marker]) -> Ve
                 .collect();
         }
     };
-    let mut errors = BTreeMap::new();
+    let mut errors = HashMap::new();
     for result in &answer.markers {
         for topic in &result.topics {
             for found in &topic.partitions {
@@ -212,44 +213,46 @@ fn end_of(marker: &Marker) -> TransactionEnd {
 }
 
 /// Ends transactions in partitions that this broker leads, and returns when the markers are committed. The results are in the order of `ends`.
-pub async fn write(
-    context: &TxnContext,
-    ends: &[(TransactionEnd, &BTreeSet<TopicPartition>)],
-) -> Vec<Vec<(TopicPartition, ErrorCode)>> {
-    let timeout_ms = u64::try_from(context.cluster.config().request_timeout_ms).unwrap_or(0);
-    let deadline = Instant::now() + Duration::from_millis(timeout_ms);
-    let (mut appended, mut offsets) = (Vec::new(), Vec::new());
-    let count = ends.iter().map(|(_, partitions)| partitions.len()).sum();
-    // Each append may have to create or open the log's files.
-    long_work::for_partitions(count, || {
-        for (end, partitions) in ends {
-            for partition in *partitions {
-                let marker = append(context, *end, partition);
-                if matches!(marker, PendingMarker::GroupCoordinator) {
-                    offsets.push(end_offsets(context, *end, partition.partition, deadline));
+pub fn write<'a>(
+    context: &'a TxnContext,
+    ends: &'a [(TransactionEnd, &BTreeSet<TopicPartition>)],
+) -> BoxFuture<'a, Vec<Vec<(TopicPartition, ErrorCode)>>> {
+    Box::pin(async move {
+        let timeout_ms = u64::try_from(context.cluster.config().request_timeout_ms).unwrap_or(0);
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+        let (mut appended, mut offsets) = (Vec::new(), Vec::new());
+        let count = ends.iter().map(|(_, partitions)| partitions.len()).sum();
+        // Each append may have to create or open the log's files.
+        long_work::for_partitions(count, || {
+            for (end, partitions) in ends {
+                for partition in *partitions {
+                    let marker = append(context, *end, partition);
+                    if matches!(marker, PendingMarker::GroupCoordinator) {
+                        offsets.push(end_offsets(context, *end, partition.partition, deadline));
+                    }
+                    appended.push(marker);
                 }
-                appended.push(marker);
             }
+        });
+        let mut offsets = join_all(offsets).await.into_iter();
+        let mut appended = appended.into_iter();
+        let mut results = Vec::with_capacity(ends.len());
+        for (_, partitions) in ends {
+            let mut errors = Vec::with_capacity(partitions.len());
+            for (partition, marker) in partitions.iter().zip(&mut appended) {
+                let error = match marker {
+                    PendingMarker::Finished(error) => error,
+                    PendingMarker::Committing(commit) => committed(commit, deadline).await,
+                    PendingMarker::GroupCoordinator => {
+                        offsets.next().unwrap_or(ErrorCode::UnknownServerError)
+                    }
+                };
+                errors.push((partition.clone(), error));
+            }
+            results.push(errors);
         }
-    });
-    let mut offsets = join_all(offsets).await.into_iter();
-    let mut appended = appended.into_iter();
-    let mut results = Vec::with_capacity(ends.len());
-    for (_, partitions) in ends {
-        let mut errors = Vec::with_capacity(partitions.len());
-        for (partition, marker) in partitions.iter().zip(&mut appended) {
-            let error = match marker {
-                PendingMarker::Finished(error) => error,
-                PendingMarker::Committing(commit) => committed(commit, deadline).await,
-                PendingMarker::GroupCoordinator => {
-                    offsets.next().unwrap_or(ErrorCode::UnknownServerError)
-                }
-            };
-            errors.push((partition.clone(), error));
-        }
-        results.push(errors);
-    }
-    results
+        results
+    })
 }
 
 enum PendingMarker {

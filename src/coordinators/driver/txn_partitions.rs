@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::TxnContext;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Client;
 use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
@@ -45,7 +46,7 @@ pub fn by_partition(answers: &[(TopicPartition, ErrorCode)]) -> BTreeMap<(&str, 
     let answers = answers.iter();
     answers
         .map(|(name, error)| ((&*name.topic, name.partition.0), *error))
-        .collect()
+        .collect_map()
 }
 
 impl TxnContext {

@@ -182,6 +182,8 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         self.submit_from(None, request)
     }
 
+    // At opt-level 2, other crates reuse the instances of a generic function only if it has this attribute.
+    #[inline(never)]
     fn submit_from(
         &self,
         client: Option<Client<'_>>,
@@ -281,6 +283,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     }
 
     /// Executes a decision, and any decisions that follow from it.
+    #[inline(never)]
     fn execute_decision(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
         let mut work = VecDeque::from([decision]);
         while let Some(decision) = work.pop_front() {
@@ -576,7 +579,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             return self.fire();
         }
         let shard = Arc::clone(self);
-        long_work::run(async move { shard.fire() }).await;
+        long_work::run(boxed(async move { shard.fire() })).await;
     }
 
     fn fire(&self) {

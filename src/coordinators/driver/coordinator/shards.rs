@@ -223,15 +223,7 @@ impl<M: ShardMachine> LedShards<M> {
 
     /// Runs `work` on a blocking thread, once it has a permit from `turns`.
     fn run_blocking(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
-        let turns = Arc::clone(turns);
-        self.runtime.spawn(boxed(async move {
-            // The semaphore is never closed.
-            let turn = turns.acquire_owned().await;
-            spawn_blocking(move || {
-                work();
-                drop(turn);
-            });
-        }));
+        spawn_with_permit(&self.runtime, Arc::clone(turns), Box::new(work));
     }
 
     /// Rebuilds a partition's state, and activates it unless the leadership term has ended meanwhile.
@@ -250,7 +242,7 @@ impl<M: ShardMachine> LedShards<M> {
         };
         // The log may lack committed records.
         if partition.has_unconfirmed_leader() {
-            let is_confirmed = move || !partition.has_unconfirmed_leader();
+            let is_confirmed = Box::new(move || !partition.has_unconfirmed_leader());
             return self.load_when(index, term_epoch, CONFIRMATION_POLL_INTERVAL, is_confirmed);
         }
         let had_damage = partition.damage_report().is_some();
@@ -261,11 +253,11 @@ impl<M: ShardMachine> LedShards<M> {
             Ok(state) => state,
             Err(LoadError::Io(error)) if error.kind() == ErrorKind::OutOfMemory => {
                 dohle_base::error!(%partition, "postponed loading a coordinator partition for lack of memory; its groups or transactions are unavailable. Add brokers, or give this broker more memory");
-                let fits = move || loadable_bytes() > bytes + bytes / 4;
+                let fits = Box::new(move || loadable_bytes() > bytes + bytes / 4);
                 return self.load_when(index, term_epoch, MEMORY_POLL_INTERVAL, fits);
             }
             Err(_) if had_damage || partition.collect_damage() => {
-                let is_repaired = move || partition.damage_report().is_none();
+                let is_repaired = Box::new(move || partition.damage_report().is_none());
                 return self.load_when(index, term_epoch, REPAIR_POLL_INTERVAL, is_repaired);
             }
             Err(error) => return self.fail(index, term_epoch, &error),
@@ -298,7 +290,7 @@ impl<M: ShardMachine> LedShards<M> {
         index: PartitionId,
         term_epoch: LeaderEpoch,
         interval: Duration,
-        is_ready: impl Fn() -> bool + Send + 'static,
+        is_ready: Box<dyn Fn() -> bool + Send>,
     ) {
         self.runtime.clone().spawn(boxed(async move {
             while self
@@ -460,6 +452,21 @@ impl<M: ShardMachine> Slot<M> {
             shard.unload();
         }
     }
+}
+
+fn spawn_with_permit(
+    runtime: &tokio::runtime::Handle,
+    turns: Arc<Semaphore>,
+    work: Box<dyn FnOnce() + Send>,
+) {
+    runtime.spawn(boxed(async move {
+        // The semaphore is never closed.
+        let turn = turns.acquire_owned().await;
+        spawn_blocking(move || {
+            work();
+            drop(turn);
+        });
+    }));
 }
 
 /// More concurrent loads would starve the rest of startup or failover of CPU time.

@@ -1,6 +1,6 @@
 //! Reads the original records for a dead letter queue from their log, decompressing only a few at a time.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ const OURS: &[u8] = b"__dlq.errors.";
 /// Records by offset. Missing and oversized records are omitted.
 #[derive(Default)]
 pub(super) struct Copies {
-    pub(super) copies: BTreeMap<i64, Copy>,
+    pub(super) copies: HashMap<i64, Copy>,
     /// The first offset that was not examined, or `None` if the rest is unreadable.
     pub(super) until: Option<i64>,
 }
@@ -59,7 +59,7 @@ pub(super) async fn read(
         Err(ErrorCode::OffsetOutOfRange) => {
             let start = partition.offsets().log_start.0;
             return Ok(Copies {
-                copies: BTreeMap::new(),
+                copies: HashMap::new(),
                 until: (start > first).then_some(start.min(last + 1)),
             });
         }
@@ -83,7 +83,7 @@ fn unpack(records: Bytes, first: i64, last: i64, topic: Arc<str>, max_bytes: usi
         aborted: Vec::new(),
         records,
     };
-    let (mut copies, mut bytes) = (BTreeMap::new(), 0);
+    let (mut copies, mut bytes) = (HashMap::new(), 0);
     let next = each_record(&fetched, |_, record| {
         let headers = record
             .headers
@@ -125,7 +125,8 @@ mod tests {
             batch.append(TimestampMs(1), None, Some(&vec![0; megabytes << 20]), &[]);
         }
         let found = unpack(batch.build().into(), 0, 4, "t".into(), 4 << 20);
-        let kept: Vec<i64> = found.copies.into_keys().collect();
+        let mut kept: Vec<i64> = found.copies.into_keys().collect();
+        kept.sort_unstable();
         assert_eq!((kept, found.until), (vec![0, 2, 3], Some(4)));
     }
 }

@@ -21,6 +21,7 @@ use dohle_group::share::coordinator::{
     Answer, Refused, ShareKey, StateOperation, Write as StateWrite, merged,
 };
 use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Write};
+use dohle_host::task::{boxed, spawn_blocking};
 use dohle_host::wall_clock;
 use dohle_partition_driver::fetch_waiter::FetchWaiter;
 use dohle_partition_driver::partition::Partition;
@@ -249,11 +250,11 @@ impl LedShare {
                 }
                 Step::WriteDeadLetters(dead) => {
                     let (share, context) = (Arc::clone(&self), Arc::clone(&context));
-                    tokio::spawn(async move {
+                    tokio::spawn(boxed(async move {
                         share.write_dead_letters(&context, dead).await;
                         share.state.lock().is_writing_dead_letters = false;
                         share.look_again();
-                    });
+                    }));
                 }
                 Step::Wait(_) if shares.retire(&self) => return,
                 Step::Wait(deadline) => {
@@ -435,7 +436,7 @@ impl LedShare {
         let back_ms = dohle_base::config::group::duration_ms(duration).unwrap_or(0);
         let since = TimestampMs(wall_clock().0.saturating_sub(back_ms));
         let partition = Arc::clone(&self.partition);
-        let found = tokio::task::spawn_blocking(move || first_since(&partition, since, start));
+        let found = spawn_blocking(move || first_since(&partition, since, start));
         let found = found.await.unwrap_or(Err(ErrorCode::UnknownServerError))?;
         let tiered = self.partition.search_tier(since).await?;
         let found = tiered.map(|record| record.offset).or(found);
