@@ -41,7 +41,7 @@ impl Replicas {
             return Ok(refused);
         }
         if handover::is_planned(&command) {
-            return Box::pin(self.submit_with_handover(command)).await;
+            return self.submit_with_handover(command).await;
         }
         self.cluster.metadata.submit(command).await
     }

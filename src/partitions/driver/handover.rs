@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::Replicas;
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::types::NodeId;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
@@ -34,20 +35,22 @@ const MAX_DRAINS: usize = 8;
 const MAX_SERVED: usize = 256;
 
 impl Replicas {
-    pub(crate) async fn submit_with_handover(
+    pub(crate) fn submit_with_handover(
         &self,
         command: Command,
-    ) -> Result<Reply, SubmitError> {
-        let (id, mut paused) = (HandoverId(rand::random()), TermsByLeader::new());
-        let reply = self.drain_and_submit(command, id, &mut paused).await;
-        let image = self.cluster.metadata();
-        paused.retain(|_, terms| {
-            terms.retain(|term| term.continues_in(&image));
-            !terms.is_empty()
-        });
-        // A leader that misses this cancellation resumes appending when its pause expires.
-        let _ = timeout_at(after(DRAIN_MS), self.send_to_leaders(&paused, id, None)).await;
-        reply
+    ) -> BoxFuture<'_, Result<Reply, SubmitError>> {
+        Box::pin(async move {
+            let (id, mut paused) = (HandoverId(rand::random()), TermsByLeader::new());
+            let reply = self.drain_and_submit(command, id, &mut paused).await;
+            let image = self.cluster.metadata();
+            paused.retain(|_, terms| {
+                terms.retain(|term| term.continues_in(&image));
+                !terms.is_empty()
+            });
+            // A leader that misses this cancellation resumes appending when its pause expires.
+            let _ = timeout_at(after(DRAIN_MS), self.send_to_leaders(&paused, id, None)).await;
+            reply
+        })
     }
 
     async fn drain_and_submit(
@@ -66,7 +69,8 @@ impl Replicas {
         };
         let mut remaining = Duration::from_millis(drain_ms.into());
         for _ in 0..MAX_DRAINS {
-            let drained: BTreeSet<LeadershipTerm> = paused.values().flatten().copied().collect();
+            let drained: BTreeSet<LeadershipTerm> =
+                paused.values().flatten().copied().collect_set();
             let submitted = self
                 .cluster
                 .metadata

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 
 use super::partition::Partition;
 use crate::silent_followers::SilentFollowers;
+use dohle_base::cold::CollectMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::cluster_events::Partitions;
@@ -237,7 +238,7 @@ impl IsrChanges {
             };
             (broker.id, known.unwrap_or(until))
         });
-        *died = Some(ends.collect());
+        *died = Some(ends.collect_map());
     }
 
     /// Whether the broker died only recently. Such a broker is still shown to clients, because some clients hang if a broker that they need is

@@ -5,13 +5,15 @@
 //! quorum and no replica can take over, in which case consumers must still be able to look up end offsets. Each response reflects the
 //! replica's state after the check began, so a lookup made after the check is at least that recent.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+
 use super::partition::Partition;
 use crate::Replicas;
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicPartition};
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -47,42 +49,48 @@ impl Replicas {
         if unsure.is_empty() {
             return Certain::default();
         }
-        self.partitions.isr_changes().lease().wait().await;
-        let mut led = BTreeMap::new();
-        let mut by_successor: BTreeMap<NodeId, BTreeMap<TopicPartition, LeaderEpoch>> =
-            BTreeMap::new();
-        for partition in unsure {
-            let Some((epoch, heirs)) = partition.heirs() else {
-                continue;
-            };
-            let name = TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
-            for successor in heirs {
-                by_successor
-                    .entry(successor)
-                    .or_default()
-                    .insert(name.clone(), epoch);
+        self.confirm_with_successors(unsure).await
+    }
+
+    fn confirm_with_successors(&self, unsure: Vec<Arc<Partition>>) -> BoxFuture<'_, Certain> {
+        Box::pin(async move {
+            self.partitions.isr_changes().lease().wait().await;
+            let mut led = HashMap::new();
+            let mut by_successor: BTreeMap<NodeId, BTreeMap<TopicPartition, LeaderEpoch>> =
+                BTreeMap::new();
+            for partition in unsure {
+                let Some((epoch, heirs)) = partition.heirs() else {
+                    continue;
+                };
+                let name = TopicPartition::new(Arc::clone(&partition.topic), partition.index.0);
+                for successor in heirs {
+                    by_successor
+                        .entry(successor)
+                        .or_default()
+                        .insert(name.clone(), epoch);
+                }
+                led.insert(name, (epoch, partition, Vec::new()));
             }
-            led.insert(name, (epoch, partition, Vec::new()));
-        }
-        let queries = by_successor.into_iter().map(async |(successor, queries)| {
-            let confirmed = self.query_successor(successor, &queries).await;
-            let names = queries.into_keys();
-            let names: Vec<_> = names.filter(|name| !confirmed.contains(name)).collect();
-            (successor, names)
-        });
-        for (successor, names) in join_all(queries).await {
-            for name in names {
-                if let Some((_, _, silent)) = led.get_mut(&name) {
-                    silent.push(successor);
+            let queries = by_successor.into_iter().map(async |(successor, queries)| {
+                let confirmed = self.query_successor(successor, &queries).await;
+                let names = queries.into_keys();
+                let names: Vec<_> = names.filter(|name| !confirmed.contains(name)).collect();
+                (successor, names)
+            });
+            for (successor, names) in join_all(queries).await {
+                for name in names {
+                    if let Some((_, _, silent)) = led.get_mut(&name) {
+                        silent.push(successor);
+                    }
                 }
             }
-        }
-        led.retain(|_, (_, partition, silent)| !partition.could_be_replaced_by(silent));
-        Certain(
-            led.into_iter()
-                .map(|(name, (epoch, ..))| (name, epoch))
-                .collect(),
-        )
+            led.retain(|_, (_, partition, silent)| !partition.could_be_replaced_by(silent));
+            Certain(
+                led.into_iter()
+                    .map(|(name, (epoch, ..))| (name, epoch))
+                    .collect_map(),
+            )
+        })
     }
 
     /// Returns the partitions for which the possible successor knows no later epoch.
@@ -90,7 +98,7 @@ impl Replicas {
         &self,
         successor: NodeId,
         requested: &BTreeMap<TopicPartition, LeaderEpoch>,
-    ) -> BTreeSet<TopicPartition> {
+    ) -> HashSet<TopicPartition> {
         let request = question(self.cluster.id, requested);
         let answer = tokio::time::timeout(
             RESPONSE_TIMEOUT,
@@ -98,7 +106,7 @@ impl Replicas {
         )
         .await;
         let Ok(Ok(answer)) = answer else {
-            return BTreeSet::new();
+            return HashSet::new();
         };
         let topics = answer.topics.iter();
         let found = topics.flat_map(|topic| {

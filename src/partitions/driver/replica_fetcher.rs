@@ -28,6 +28,7 @@ use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
+use dohle_host::task::boxed;
 use dohle_metadata_driver::peers::broker_connection::OwnKeys;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_partition_logic::fetcher::FollowedPartition;
@@ -195,7 +196,7 @@ impl ReplicaFetchers {
                 let task = Task::new(self.parts.clone(), task, changes);
                 table
                     .running
-                    .spawn_on(task.run(sender.downgrade()), &self.runtime);
+                    .spawn_on(boxed(task.run(sender.downgrade())), &self.runtime);
                 sender
             });
             let has_stale_alert = partition.take_stale_alert();

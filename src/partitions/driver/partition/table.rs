@@ -80,7 +80,8 @@ impl Partition {
         if state.mirrors {
             return Ok((BTreeMap::new(), false));
         }
-        let mut epochs = BTreeMap::from([(current.0, end..end)]);
+        let mut epochs = BTreeMap::new();
+        epochs.insert(current.0, end..end);
         for (epoch, start) in state.log.leader_epochs().entries().iter().rev() {
             epochs.insert(epoch.0, start.0..std::mem::replace(&mut end, start.0));
         }

@@ -4,7 +4,7 @@
 //!
 //! A log can also lose records without a disk replacement. Evidence of that found at startup is passed to `dohle_partition_logic::trust`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use dohle_partition_logic::trust::LogConfidence;
 #[derive(Debug, Default)]
 pub(super) struct RecreatedReplicas {
     /// Partitions for which it is not yet known whether another replica has all records.
-    waiting: Mutex<BTreeMap<TopicId, BTreeSet<PartitionId>>>,
+    waiting: Mutex<HashMap<TopicId, BTreeSet<PartitionId>>>,
     /// None of the current log directories was used by this node's previous process.
     has_new_disks: AtomicBool,
     /// The disks are an old copy: they were last written by a process that ran before the previous one.

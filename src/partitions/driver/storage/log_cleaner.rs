@@ -5,7 +5,7 @@
 //! and work continues on the others. Option changes apply from the next log, except for the throttle, which applies immediately.
 //! `log::cleaner` implements the compaction itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -40,9 +40,9 @@ struct State {
     stopping: bool,
     /// Counts config changes, which wake waiting workers.
     changes: u64,
-    running: BTreeSet<usize>,
+    running: HashSet<usize>,
     /// Workers that panicked. They are not restarted until the config changes.
-    dead: BTreeSet<usize>,
+    dead: HashSet<usize>,
 }
 
 /// A worker's most recent cleaning.

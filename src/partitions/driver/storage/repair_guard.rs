@@ -3,14 +3,14 @@
 //! The metadata does not record damage, so the node that receives the request asks the remaining replicas. A reassignment that adds a replica needs
 //! no check: it completes only after the new replica has fetched every record, and damaged records are never served.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::repairs::status::damaged_replicas;
 use crate::Replicas;
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::command::{ApiError, Reassignment};
@@ -31,7 +31,7 @@ impl Replicas {
             .filter_map(remaining)
             .flatten()
             .copied()
-            .collect();
+            .collect_set();
         let reports = brokers.into_iter().map(|broker| self.damage_on(broker));
         let reports = join_all(reports).await;
         let damaged: Vec<DamagedReplica> = reports.into_iter().flatten().flatten().collect();
@@ -46,8 +46,8 @@ impl Replicas {
         if broker == self.cluster.id {
             return Some(damaged_replicas(self));
         }
-        let request = DescribeClusterRequest::default()
-            .with_unknown_tagged_fields(BTreeMap::from([(TAG, Bytes::new())]));
+        let request =
+            DescribeClusterRequest::default().with_unknown_tagged_field(TAG, Bytes::new());
         let response =
             tokio::time::timeout(RESPONSE_TIMEOUT, self.cluster.call_broker(broker, &request));
         let response = response.await.ok()?.ok()?;

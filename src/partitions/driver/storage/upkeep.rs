@@ -1,6 +1,6 @@
 //! The state that lets periodic work visit only the partitions that need it. Owned by `Partitions`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
@@ -14,7 +14,7 @@ use dohle_log::{CheckpointKind, LogSchedule};
 pub(crate) struct Upkeep {
     pub schedule: Arc<LogSchedule>,
     /// The partitions that have changed since each kind of checkpoint was last updated.
-    pub uncheckpointed: Mutex<BTreeMap<CheckpointKind, BTreeSet<(TopicId, PartitionId)>>>,
+    pub uncheckpointed: Mutex<HashMap<CheckpointKind, BTreeSet<(TopicId, PartitionId)>>>,
     /// See `Partitions::sweep_removed`.
     pub remaining_sweeps: AtomicU32,
 }
