@@ -4,9 +4,10 @@
 //! transaction precedes it, which happens once an earlier compaction has removed them all. It is deleted after the delete horizon. An aborted
 //! transaction keeps its index entry while any of its batches remain. Pure: the caller passes batches in log order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 
 use crate::AbortedTxn;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{Offset, ProducerId};
 use dohle_protocol::record_batch::{BatchError, BatchHeader, Records};
 
@@ -23,8 +24,8 @@ struct Ongoing {
 pub(super) struct CleanedTransactions {
     /// The aborted transactions that have not been reached yet, ordered by first offset.
     aborted: VecDeque<AbortedTxn>,
-    ongoing_aborted: BTreeMap<ProducerId, Ongoing>,
-    ongoing_committed: BTreeSet<ProducerId>,
+    ongoing_aborted: HashMap<ProducerId, Ongoing>,
+    ongoing_committed: HashSet<ProducerId>,
     /// Entries for the transaction index of the segment being written.
     pub(super) retained: Vec<AbortedTxn>,
 }
@@ -37,7 +38,7 @@ impl CleanedTransactions {
             .filter(|transaction| transaction.last_offset >= from)
             .copied()
             .collect();
-        aborted.sort_by_key(|transaction| transaction.first_offset);
+        aborted.cold_sort_by_key(|transaction| transaction.first_offset);
         Self {
             aborted: aborted.into(),
             ..Self::default()

@@ -136,16 +136,19 @@ pub(crate) fn read_offsets(storage: &dyn Storage, path: &Path) -> io::Result<Off
                 words.next().is_none().then_some(())?;
                 Some((TopicPartition::new(topic, partition), Offset(offset)))
             })
-            .collect::<Option<BTreeMap<_, _>>>()
+            .collect::<Option<Vec<_>>>()
     });
     if parsed.is_none() {
         dohle_base::warn!(file = %path.display(), "ignoring damaged checkpoint; it will be rebuilt");
     }
-    let mut by_name = parsed.unwrap_or_default();
-    let number = by_name.remove(&TopicPartition::new(NUMBER, 0));
+    let mut entries = parsed.unwrap_or_default();
+    let number_key = TopicPartition::new(NUMBER, 0);
+    let number = entries
+        .extract_if(.., |(name, _)| *name == number_key)
+        .last();
     Ok(Offsets {
-        number: number.and_then(|number| u64::try_from(number.0).ok()),
-        by_name,
+        number: number.and_then(|(_, number)| u64::try_from(number.0).ok()),
+        by_name: BTreeMap::from_iter(entries),
     })
 }
 

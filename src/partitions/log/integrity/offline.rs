@@ -3,7 +3,7 @@
 //! Segments and indexes are compared with the manifest. Where there is none, the evidence is the batch CRCs, the order of offsets,
 //! index files without a segment, and the recovery point. An unfinished write after a crash is not damage.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -19,6 +19,7 @@ use crate::directory::checkpoint::{
 use crate::directory::replica_store::checkpoint_changes::apply_changes;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::segment::log_segment::file_name;
+use dohle_base::cold::CollectMap;
 use dohle_base::disk::storage::{DirEntry, File, OpenMode, Storage};
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_explain::damage::{DamagedFile, JobReport, Scope};
@@ -142,7 +143,7 @@ impl<'a> LogDirectory<'a> {
             path,
             folders: folders
                 .filter(|(name, _)| scope.contains(&name.topic, name.partition.0))
-                .collect(),
+                .collect_map(),
             is_clean: storage.exists(&path.join(CLEAN_SHUTDOWN)),
             recovery_points: read(checkpoint::RECOVERY_POINTS)?,
             log_starts: read(checkpoint::LOG_START_OFFSETS)?,
@@ -156,7 +157,7 @@ struct Folder<'a> {
     storage: &'a dyn Storage,
     path: &'a Path,
     entries: Vec<DirEntry>,
-    listed: BTreeMap<Offset, SegmentEntry>,
+    listed: HashMap<Offset, SegmentEntry>,
     epochs: LeaderEpochCache,
     is_clean: bool,
     recovery_point: Offset,
@@ -217,7 +218,7 @@ impl<'a> Folder<'a> {
             storage,
             path,
             entries,
-            listed: BTreeMap::new(),
+            listed: HashMap::new(),
             epochs: LeaderEpochCache::new(checkpoint::read_epochs(
                 storage,
                 &path.join(LEADER_EPOCHS),
@@ -293,13 +294,16 @@ impl<'a> Folder<'a> {
             .filter_map(|entry| entry.name.strip_suffix(suffix));
         stems
             .filter_map(|stem| stem.parse().ok().map(Offset))
-            .collect()
+            .collect_set()
     }
 
     fn verify(mut self, on_read: &mut dyn FnMut(u64)) -> io::Result<Vec<DamagedRange>> {
         let present = self.bases(".log");
-        let mut bases: BTreeSet<Offset> =
-            present.iter().chain(self.listed.keys()).copied().collect();
+        let mut bases: BTreeSet<Offset> = present
+            .iter()
+            .chain(self.listed.keys())
+            .copied()
+            .collect_set();
         if self.is_clean && self.listed.is_empty() {
             bases.extend(self.bases(".index"));
         }

@@ -3,7 +3,7 @@
 //! The new segment is swapped in like a compacted one, and a repair reserves the log as the cleaner does: retention waits for the repair, and a
 //! truncation or a move cancels it. The copy runs without the partition's lock. A range that cannot be refilled keeps its bytes and stays damaged.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -220,7 +220,7 @@ impl RepairPlan {
                 aborted: self.all_aborted.as_deref(),
                 high_watermark: self.high_watermark,
                 shortfall: Shortfall::default(),
-                unused: BTreeMap::new(),
+                unused: HashMap::new(),
             },
         };
         let (mut repaired, mut is_sound) = (Repaired::default(), false);

@@ -3,7 +3,7 @@
 //! A batch from another replica is accepted only if its leader epoch is the one that this log has recorded for its offset. Two batches with the same
 //! epoch and offset are the same batch, whether or not the other replica is in sync.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 
 use bytes::Bytes;
@@ -97,7 +97,7 @@ pub(super) struct Replicas<'a> {
     pub high_watermark: Offset,
     pub shortfall: Shortfall,
     /// The rest of each replica's last response, and the offset from which it is complete.
-    pub unused: BTreeMap<NodeId, (Offset, Bytes)>,
+    pub unused: HashMap<NodeId, (Offset, Bytes)>,
 }
 
 impl Replicas<'_> {

@@ -3,7 +3,7 @@
 //! The first scan of such a segment decides what the manifest will list. These checks keep the manifest from recording a shortened segment or an
 //! incomplete transaction index as correct.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 
 use super::blocks::{Block, BlockState, Point};
@@ -56,7 +56,7 @@ impl SegmentFiles<'_> {
         // entry together with its records.
         let mut ongoing = match start.position == 0 && self.is_dense {
             true => self.ongoing_at_start()?,
-            false => BTreeMap::new(),
+            false => HashMap::new(),
         };
         for batch in batches
             .iter()
@@ -80,9 +80,9 @@ impl SegmentFiles<'_> {
     }
 
     /// The entries of the transaction index, keyed by the offset of their marker.
-    fn indexed_aborts(&self) -> io::Result<BTreeMap<Offset, AbortedTxn>> {
+    fn indexed_aborts(&self) -> io::Result<HashMap<Offset, AbortedTxn>> {
         let Some(file) = self.open(".txnindex")? else {
-            return Ok(BTreeMap::new());
+            return Ok(HashMap::new());
         };
         let path = self.dir.join(file_name(self.base_offset, ".txnindex"));
         let all = TransactionIndex::of_len(file.len()?).all(self.storage, &path)?;
@@ -90,10 +90,10 @@ impl SegmentFiles<'_> {
     }
 
     /// The first offset of each transaction that is open where the segment begins, if a producer snapshot records that.
-    fn ongoing_at_start(&self) -> io::Result<BTreeMap<ProducerId, Offset>> {
+    fn ongoing_at_start(&self) -> io::Result<HashMap<ProducerId, Offset>> {
         let path = snapshot_path(self.dir, self.base_offset);
         let SmallFile::Bytes(bytes) = read_small_file(self.storage, &path)? else {
-            return Ok(BTreeMap::new());
+            return Ok(HashMap::new());
         };
         let producers = producer_snapshot::decode(&bytes).unwrap_or_default();
         let entries = producers.entries().into_iter();

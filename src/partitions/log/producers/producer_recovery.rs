@@ -46,7 +46,7 @@ impl<'a> ProducerSnapshots<'a> {
         let offset = |name: &str| name.strip_suffix(".snapshot")?.parse().ok().map(Offset);
         let offsets = entries.iter().filter_map(|entry| offset(&entry.name));
         let mut offsets: Vec<Offset> = offsets.collect();
-        offsets.sort();
+        offsets.sort_unstable();
         Self {
             storage,
             dir,

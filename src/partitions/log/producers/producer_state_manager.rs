@@ -229,7 +229,7 @@ impl ProducerStateManager {
     /// Sorted by producer id.
     pub fn entries(&self) -> Vec<(ProducerId, &ProducerEntry)> {
         let mut entries: Vec<_> = self.producers.iter().map(|(id, e)| (*id, e)).collect();
-        entries.sort_by_key(|(id, _)| *id);
+        entries.sort_unstable_by_key(|(id, _)| *id);
         entries
     }
 

@@ -4,7 +4,7 @@
 
 mod unexpected;
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -257,7 +257,7 @@ impl<'a> FolderContents<'a> {
     /// Gives each segment its transaction index, and notes which other indexes are missing or have the wrong size. Returns the index
     /// files that belong to no segment.
     fn adopt_indexes(&mut self, dir: &Path, entries: &[DirEntry]) -> Vec<PathBuf> {
-        let (mut orphans, mut sizes) = (Vec::new(), BTreeMap::new());
+        let (mut orphans, mut sizes) = (Vec::new(), HashMap::new());
         for entry in entries {
             let (stem, suffix) = entry.name.split_at(entry.name.find('.').unwrap_or(0));
             if !INDEXES.contains(&suffix) && suffix != ".txnindex" {

@@ -213,12 +213,13 @@ impl CheckpointDraft {
         self.offsets.len()
     }
 
-    pub(super) fn into_entries(self) -> impl Iterator<Item = (TopicPartition, Offset)> {
+    pub(super) fn into_entries(mut self) -> Vec<(TopicPartition, Offset)> {
         let topics = self
             .topics
             .into_iter()
             .map(|(id, name)| (fingerprint_key(&name), fingerprint(id)));
-        self.offsets.into_iter().chain(topics)
+        self.offsets.extend(topics);
+        self.offsets
     }
 
     /// Adds a log's offset. For a future replica, only the log start is stored, because it is fully recovered after a crash.
@@ -271,12 +272,12 @@ pub(super) struct WrittenFile {
 
 impl ReplicaStore {
     pub(super) fn read_checkpoints(&self) -> io::Result<LoadedCheckpoints> {
-        let read = |kind: CheckpointKind| {
+        let mut found = LoadedCheckpoints(BTreeMap::new());
+        for kind in CheckpointKind::ALL {
             let path = self.path().join(kind.file_name());
-            Ok((kind, checkpoint::read_offsets(&*self.storage, &path)?))
-        };
-        let found: io::Result<_> = CheckpointKind::ALL.into_iter().map(read).collect();
-        let mut found = LoadedCheckpoints(found?);
+            let offsets = checkpoint::read_offsets(&*self.storage, &path)?;
+            found.0.insert(kind, offsets);
+        }
         let copy = checkpoint::read_offsets(
             &*self.storage,
             &self.path().join(checkpoint::LOG_START_OFFSETS_COPY),
@@ -318,7 +319,7 @@ impl ReplicaStore {
         let (number, is_trusted) = (draft.number, draft.is_trusted);
         let offsets = Offsets {
             number: Some(number),
-            by_name: draft.into_entries().collect(),
+            by_name: BTreeMap::from_iter(draft.into_entries()),
         };
         let path = self.path().join(kind.file_name());
         written.files.remove(&kind);

@@ -11,7 +11,7 @@ use crate::integrity::manifest::{Manifest, SegmentEntry};
 use crate::partition::partition_log::remove_files;
 use crate::segment::log_segment::{LogSegment, file_name};
 use crate::startup::recovery::OpenLog;
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{DirEntry, Storage};
 use dohle_base::types::Offset;
@@ -23,7 +23,7 @@ fn offsets_in_names(entries: &[DirEntry], suffix: &str) -> BTreeSet<Offset> {
         .filter_map(|entry| entry.name.strip_suffix(suffix));
     stems
         .filter_map(|stem| stem.parse().ok().map(Offset))
-        .collect()
+        .collect_set()
 }
 
 fn offsets_of(entry: &SegmentEntry) -> std::ops::Range<Offset> {
