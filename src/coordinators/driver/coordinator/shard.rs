@@ -579,7 +579,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             return self.fire();
         }
         let shard = Arc::clone(self);
-        long_work::run(boxed(async move { shard.fire() })).await;
+        long_work::run(async move { shard.fire() }).await;
     }
 
     fn fire(&self) {
