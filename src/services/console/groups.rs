@@ -145,7 +145,7 @@ async fn list(
         partitions.retain(|partition, _| viewer.may_describe(&partition.topic));
         lag::total(&partitions)
     };
-    let mut lags = std::collections::BTreeMap::new();
+    let mut lags = std::collections::HashMap::new();
     // The offsets of all groups might not fit in memory.
     for chunk in groups.chunks(PAGE_SIZE) {
         lags.extend(lag::summaries(&client, chunk, visible_total).await);

@@ -13,6 +13,7 @@ use super::apply::{Change, Effect};
 use super::forms::Form;
 use super::topic_removal::offset_ranges;
 use crate::topics::log_offsets::{Leaders, leaders_of};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::Reads;
 use dohle_client::facts::soon;
@@ -281,7 +282,7 @@ pub(super) fn reset_confirmation(
     let offsets: Offsets = rows
         .iter()
         .map(|row| (row.partition.clone(), row.new))
-        .collect();
+        .collect_map();
     let (version, encoded) = (group.version(image, &offsets), encode(&offsets));
     let content = html! {
         (notes)

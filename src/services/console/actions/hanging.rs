@@ -8,6 +8,7 @@ use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
 use crate::topics::log_offsets::leaders_of;
 use crate::transactions::seconds;
+use dohle_base::cold::ColdSort;
 use dohle_base::internal_topics::TRANSACTION_STATE;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
@@ -51,7 +52,7 @@ async fn find(form: Form<'_>) -> Result<Vec<OpenTransaction>, PageError> {
     ))
     .await;
     let mut found = found.map_err(|error| form.viewer.filter_error(error))?;
-    found.sort_unstable_by_key(|(at, state)| (at.partition, state.current_txn_start_offset));
+    found.cold_sort_by_key(|(at, state)| (at.partition, state.current_txn_start_offset));
     found.truncate(MAX_ABORTED);
     Ok(found)
 }

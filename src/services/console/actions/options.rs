@@ -62,7 +62,7 @@ fn plan(form: Form<'_>) -> Result<(Edits, String), PageError> {
         .iter();
     let current: Options = set
         .map(|(option, value)| (option.to_string(), value.to_string()))
-        .collect();
+        .collect_map();
     let edits = topic_options::edits(form.fields, &current)?;
     let replaced: BTreeMap<_, _> = edits
         .iter()
@@ -94,7 +94,7 @@ async fn preview(form: Form<'_>, options: &[configs::Opt]) -> Result<Markup, Pag
     let values: Options = options
         .iter()
         .filter_map(|option| Some((option.name.clone(), option.value.clone()?)))
-        .collect();
+        .collect_map();
     Ok(form.confirmation(
         &[(VERSION, &version)],
         topic_options::comparison(&edits, &values),

@@ -9,7 +9,7 @@ use super::forms::Form;
 use super::{topic_options, topics};
 use crate::admission::viewer::Viewer;
 use crate::topics::topic_pages::ids;
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::types::TopicPartition;
 use dohle_client::Client;
 use dohle_client::reassignments::{self, Assignments};
@@ -20,6 +20,7 @@ use dohle_pages::response::PageError;
 /// The brokers that may have replicas of the topic.
 type Candidates = BTreeMap<i32, Candidate>;
 
+#[derive(Clone)]
 struct Candidate {
     rack: Option<String>,
     /// Why the broker accepts no new replicas.
@@ -97,7 +98,10 @@ fn candidates(form: Form<'_>) -> Result<Candidates, PageError> {
                 "broker {word} is listed twice"
             )));
         }
-        let found = word.parse().ok().and_then(|id: i32| all.remove_entry(&id));
+        let found = word
+            .parse()
+            .ok()
+            .and_then(|id: i32| Some((id, all.get(&id)?.clone())));
         named
             .extend([found
                 .ok_or_else(|| PageError::BadRequest(format!("broker {word} does not exist")))?]);
@@ -249,7 +253,7 @@ pub(super) fn prepare(form: Form<'_>) -> Result<Change, PageError> {
         )
     });
     Ok(Change {
-        effect: Effect::Reassignments(assignments.collect()),
+        effect: Effect::Reassignments(assignments.collect_map()),
         details,
     })
 }
@@ -307,7 +311,7 @@ pub(super) fn prepare_cancellation(form: Form<'_>) -> Result<Change, PageError> 
         .iter()
         .map(|change| (TopicPartition::new(form.name(), change.partition), None));
     Ok(Change {
-        effect: Effect::Reassignments(cancelled.collect()),
+        effect: Effect::Reassignments(cancelled.collect_map()),
         details: format!("partitions={}", moves.len()),
     })
 }

@@ -7,6 +7,7 @@ use maud::{Markup, html};
 use super::apply::{Change, Effect, rejected};
 use super::forms::Form;
 use super::topics::{self, text};
+use dohle_base::cold::CollectMap;
 use dohle_client::config_units::{readable, to_kafka_value};
 use dohle_client::configs::{TOPIC, discarding_default};
 use dohle_client::facts::soon;
@@ -86,14 +87,14 @@ fn overrides(form: Form<'_>) -> Result<(Options, String), PageError> {
     let pairs = set.keys().zip(set.values());
     let options: Options = pairs
         .map(|(option, value)| (option.to_string(), value.to_string()))
-        .collect();
+        .collect_map();
     let version = version_of(&(topic.id.to_string(), &options));
     Ok((options, version))
 }
 
 pub(super) fn edits(fields: &Fields, current: &Options) -> Result<Edits, PageError> {
-    let mut options = entered(fields)?;
-    options.retain(|option, value| {
+    let mut options: Edits = entered(fields)?.into_iter().collect();
+    options.retain(|(option, value)| {
         let old = current.get(option).map_or("", |old| old.trim());
         value.as_deref().unwrap_or_default() != old
     });
@@ -101,7 +102,7 @@ pub(super) fn edits(fields: &Fields, current: &Options) -> Result<Edits, PageErr
         true => Err(PageError::BadRequest(
             "no option differs from its current value".to_owned(),
         )),
-        false => Ok(options.into_iter().collect()),
+        false => Ok(options),
     }
 }
 

@@ -7,6 +7,7 @@ use maud::{Markup, html};
 use super::apply::{Change, Effect};
 use super::forms::Form;
 use super::{groups, topic_removal, topics};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::Range;
 use dohle_client::delete_records::past_end;
@@ -106,7 +107,7 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
     let offsets: Offsets = rows
         .into_iter()
         .map(|row| (row.partition, row.new_start))
-        .collect();
+        .collect_map();
     Ok(form.confirmation(
         &[(VERSION, &version), (OFFSETS, &groups::encode(&offsets))],
         content,

@@ -15,6 +15,7 @@ use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::state::ConsoleState;
+use dohle_base::cold::CollectMap;
 use dohle_client::config_units::readable;
 use dohle_controller::security_image::SecurityImage;
 use dohle_pages::components::{Tone, badge, empty, finder, is_found, segment};
@@ -139,21 +140,21 @@ fn rights(security: &SecurityImage, find: &NameSearch, is_topic: bool) -> Rights
         .iter()
         .map(rule)
         .filter(|rule| fits(&rule.principal) || fits(&rule.name))
-        .collect();
+        .collect_set();
     let mut applying = BTreeSet::new();
     let mut is_user = false;
     for filter in filters(&find.text, is_topic) {
         is_user |= filter.principal.is_some() && !find.text.starts_with("Group:");
-        applying.extend(security.acls().matching(&filter).into_iter().map(rule));
+        let matching = security.acls().matching(&filter).into_iter().map(rule);
+        applying.extend(matching.filter(|rule| !rules.contains(rule)));
     }
-    applying.retain(|rule| !rules.contains(rule));
     let of_groups: BTreeSet<Rule> = security
         .acls()
         .iter()
         .filter(|acl| is_user && acl.principal.starts_with("Group:"))
         .map(rule)
         .filter(|rule| !rules.contains(rule) && !applying.contains(rule))
-        .collect();
+        .collect_set();
     let mut users: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (user, mechanism, _) in security.scram_users().filter(|(user, ..)| fits(user)) {
         users
@@ -167,7 +168,7 @@ fn rights(security: &SecurityImage, find: &NameSearch, is_topic: bool) -> Rights
         limits: limits
             .iter()
             .map(|(key, limit)| (key.name(), limit.value()))
-            .collect(),
+            .collect_map(),
     });
     Rights {
         is_cut: rules.len().max(applying.len()).max(of_groups.len()) > MOST,

@@ -18,6 +18,7 @@ use crate::cluster::clients;
 use crate::render::layout::{Section, html_response, page};
 use crate::state::ConsoleState;
 use crate::topics::topic_routes::require_topic;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::facts;
 use dohle_client::facts::services::{Inquiry, Target};
@@ -295,10 +296,12 @@ fn hide_topics((mut dirs, mut topics): Disks, viewer: &Viewer) -> Disks {
         let sizes = std::mem::take(&mut dir.topics).into_iter();
         dir.topics = sizes
             .map(|(topic, size)| (shown_name(topic), size))
-            .collect();
+            .collect_map();
     }
-    topics.retain(|topic, _| viewer.may_describe_configs(topic));
-    (dirs, topics)
+    let visible = topics
+        .into_iter()
+        .filter(|(topic, _)| viewer.may_describe_configs(topic));
+    (dirs, visible.collect_map())
 }
 
 fn with_damage(

@@ -1,6 +1,6 @@
 //! The page of one consumer, share or streams group: its lag with one hour of history, its partitions and its members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -163,7 +163,7 @@ fn member(member: &GroupMember, viewer: &Viewer) -> Member {
 }
 
 fn partitions(group: &Group, reads: Reads, lags: &PartitionLags) -> Vec<Partition> {
-    let mut owners: BTreeMap<&TopicPartition, (&GroupMember, usize)> = BTreeMap::new();
+    let mut owners: HashMap<&TopicPartition, (&GroupMember, usize)> = HashMap::new();
     for member in &group.members {
         for partition in &member.owns {
             owners.entry(partition).or_insert((member, 0)).1 += 1;

@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
 use crate::topics::topic_pages;
+use dohle_base::cold::ColdSort;
 use dohle_client::facts::soon;
 use dohle_client::{Client, Group, To};
 use dohle_pages::components::grouped;
@@ -100,13 +101,16 @@ fn convert(group: &DescribedGroup, may_describe: &dyn Fn(&str) -> bool) -> Strea
         );
     }
     // Sort subtopology ids as numbers, so that 10 follows 9.
-    tasks.sort_by_cached_key(|task| {
-        (
-            task.subtopology.len(),
-            task.subtopology.clone(),
-            task.partition,
-            task.role,
-        )
+    tasks.cold_sort_by(|a, b| {
+        let [a, b] = [a, b].map(|task| {
+            (
+                task.subtopology.len(),
+                &task.subtopology,
+                task.partition,
+                task.role,
+            )
+        });
+        a.cmp(&b)
     });
     Streams {
         topology_epoch: group.topology.as_ref().map(|topology| topology.epoch),

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::str::FromStr;
 
+use dohle_base::cold::CollectMap;
+
 /// A cursor with more partitions is packed.
 const MAX_PLAIN_PARTITIONS: usize = 64;
 const PACKED_PREFIX: char = 'z';
@@ -87,8 +89,8 @@ impl FromStr for Cursor {
         let cursor = match text.strip_prefix(PACKED_PREFIX) {
             Some(packed) => Self::unpack(packed),
             None => {
-                let offsets: Option<BTreeMap<i32, i64>> = text.split('-').map(entry).collect();
-                offsets.map(Self)
+                let offsets: Option<Vec<(i32, i64)>> = text.split('-').map(entry).collect();
+                offsets.map(|offsets| Self(offsets.into_iter().collect_map()))
             }
         };
         cursor.ok_or("expected a cursor such as 0.17-2.40")

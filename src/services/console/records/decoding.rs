@@ -2,7 +2,7 @@
 //!
 //! Except for `Registry::open`, all calls may block.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -288,7 +288,7 @@ fn show_within_limits(
     let deadline = now() + PAGE_TIMEOUT;
     let max_text_bytes = TEXT_FACTOR * max_page_bytes();
     let mut text_bytes = 0_usize;
-    let (mut failure_time, mut failed_schemas) = (Duration::ZERO, BTreeSet::new());
+    let (mut failure_time, mut failed_schemas) = (Duration::ZERO, HashSet::new());
     let listed = records.into_iter().map(|stored| {
         let started = now();
         let schemas =

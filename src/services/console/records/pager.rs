@@ -147,7 +147,7 @@ impl Pager {
             count,
             max_bytes,
             max_windows: MAX_WINDOWS,
-            lanes: lanes.collect(),
+            lanes: lanes.collect_map(),
             order: Vec::new(),
             cutoff: None,
         }
@@ -291,7 +291,7 @@ impl Pager {
             .collect();
         let lanes = lanes.into_iter();
         let covered = lanes.map(|(partition, lane)| (partition, lane.covered));
-        (records, covered.collect())
+        (records, covered.collect_map())
     }
 }
 

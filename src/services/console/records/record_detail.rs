@@ -10,6 +10,7 @@ use crate::admission::viewer::Viewer;
 use crate::records::record::{Encoding, ListedRecord, ShownField};
 use crate::records::record_list::{FORMAT_PARAMS, link, permanent_link};
 use crate::topics::topic_pages::{Tab, of_topic, path};
+use dohle_base::cold::CollectMap;
 use dohle_client::json_text::laid_out;
 use dohle_client::record_format::Format;
 use dohle_client::{Outcome, log_position};
@@ -37,8 +38,10 @@ pub(crate) fn page(
         ("from", offset),
         ("to", offset + 1),
     ];
-    let only_this =
-        BTreeMap::from(only_this.map(|(name, number)| (name.to_owned(), number.to_string())));
+    let only_this = only_this
+        .into_iter()
+        .map(|(name, number)| (name.to_owned(), number.to_string()))
+        .collect_map();
     let body = html! {
         article.record-detail {
             h2 { "Partition " (partition) ", offset " (offset) }

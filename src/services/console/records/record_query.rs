@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use crate::records::cursor::Cursor;
 use crate::records::record::{Formats, ShownField, ShownFields, StoredRecord};
+use dohle_base::cold::CollectMap;
 use dohle_client::json_text::{contains_escaped, laid_out};
 use dohle_client::log_position::{Moment, Zone};
 use dohle_client::record_filter::{Column, Filter};
@@ -119,7 +120,7 @@ impl RecordQuery {
 
     /// Selects the record at one position.
     pub(crate) fn single(partition: i32, offset: i64, formats: Formats) -> Self {
-        let at = |offset: i64| Some(Cursor(BTreeMap::from([(partition, offset)])));
+        let at = |offset: i64| Some(Cursor(std::iter::once((partition, offset)).collect_map()));
         Self {
             partition: Some(partition),
             after: at(offset),

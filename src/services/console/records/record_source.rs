@@ -382,7 +382,7 @@ impl RecordSource {
             true => SEARCH_FETCH_BYTES,
             false => LISTING_FETCH_BYTES,
         };
-        MarkingReader::new(client, positions.collect(), max_bytes)
+        MarkingReader::new(client, positions.collect_map(), max_bytes)
     }
 
     /// Reads windows until the page is complete or the budget is used up. Returns the number of bytes fetched.

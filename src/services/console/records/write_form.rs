@@ -12,6 +12,7 @@ use crate::admission::viewer::Viewer;
 use crate::records::record::{Encoding, ListedRecord, ShownField};
 use crate::records::record_query::{number, param};
 use crate::topics::topic_pages::{Tab, of_topic, path};
+use dohle_base::cold::CollectMap;
 use dohle_client::json_text::laid_out;
 use dohle_client::record_format::Format;
 use dohle_client::record_json::{self, OwnedRecord};
@@ -169,7 +170,9 @@ pub(crate) fn copy_of(record: &ListedRecord) -> Form {
         fields.push(("tombstone", "on".to_owned()));
     }
     let fields = fields.into_iter();
-    fields.map(|(name, text)| (name.to_owned(), text)).collect()
+    fields
+        .map(|(name, text)| (name.to_owned(), text))
+        .collect_map()
 }
 
 pub(crate) fn uses_schema(form: &Form) -> bool {

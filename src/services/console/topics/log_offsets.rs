@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dohle_base::cold::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
 use dohle_client::{Client, ClientError, FoundOffsets, When};
@@ -30,7 +30,7 @@ pub(crate) fn leaders_of(topic: &TopicImage) -> Leaders {
     let partitions = topic.partitions();
     partitions
         .map(|(index, state)| (TopicPartition::new(&*topic.name, index.0), state.leader.0))
-        .collect()
+        .collect_map()
 }
 
 fn offset_in(offsets: &FoundOffsets, partition: &TopicPartition) -> Option<i64> {

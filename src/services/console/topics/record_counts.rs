@@ -2,12 +2,13 @@
 //!
 //! Every open page refreshes itself, so the counts of pages with many partitions are cached for all users. Callers check ACLs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Mutex;
 
 use super::log_offsets::{Leaders, Lookup, leaders_of, look_up};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicId;
 use dohle_client::Client;
 use dohle_controller::image::MetadataImage;
@@ -20,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A failed lookup is cached too, so that it is not repeated against an overloaded leader.
 #[derive(Default)]
-struct Counts(BTreeMap<TopicId, (Instant, Option<i64>)>);
+struct Counts(HashMap<TopicId, (Instant, Option<i64>)>);
 
 impl Counts {
     /// Evicts expired counts, and returns the partitions of `topics` that need a lookup.
@@ -28,7 +29,9 @@ impl Counts {
         self.0
             .retain(|_, (at, _)| now.duration_since(*at) < MAX_AGE);
         let missing = topics.iter().filter(|(id, _)| !self.0.contains_key(*id));
-        missing.flat_map(|(_, leaders)| leaders.clone()).collect()
+        missing
+            .flat_map(|(_, leaders)| leaders.clone())
+            .collect_map()
     }
 
     fn add(&mut self, topics: &BTreeMap<TopicId, Leaders>, lookup: &Lookup, now: Instant) {

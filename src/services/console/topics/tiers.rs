@@ -47,10 +47,10 @@ pub(crate) async fn add_to_topic(
     viewer: &Viewer,
     topic: &mut Topic,
 ) -> Result<(), PageError> {
-    let mut found = usages(state, viewer, BTreeSet::from([topic.topic.clone()])).await?;
-    let partitions = found.remove(&topic.topic).unwrap_or_default();
+    let found = usages(state, viewer, BTreeSet::from([topic.topic.clone()])).await?;
+    let partitions = found.get(&topic.topic);
     for row in &mut topic.partitions {
-        row.tiers = partitions.get(&row.partition).copied();
+        row.tiers = partitions.and_then(|all| all.get(&row.partition)).copied();
     }
     Ok(())
 }

@@ -42,10 +42,10 @@ pub(super) async fn query_broker(node: &Node, id: NodeId, query: &Query) -> Resu
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_fields(BTreeMap::from([(TAG, query)]));
     let response = tokio::time::timeout(REQUEST_TIMEOUT, node.call_broker(id, &request)).await;
-    let Ok(Ok(mut response)) = response else {
+    let Ok(Ok(response)) = response else {
         return Err(Reason::NoResponse);
     };
-    let json = response.unknown_tagged_fields.remove(&TAG);
+    let json = response.unknown_tagged_fields.get(&TAG).cloned();
     json.ok_or(Reason::Unsupported)
 }
 
