@@ -35,13 +35,13 @@ mod users;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use axum::routing::{get, post};
 use axum::{Extension, Router};
 use bytes::Bytes;
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{self, Section, html_response};
+use crate::routing::{get, post};
 use crate::state::ConsoleState;
 use action::Action;
 pub(crate) use buttons::{
@@ -57,7 +57,7 @@ pub(crate) use picker::Picker;
 
 pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
-        .route("/console/actions/{action}", get(show).post(submit))
+        .route("/console/actions/{action}", get(show).merge(post(submit)))
         .route("/console/actions/{action}/preview", post(show_posted))
 }
 

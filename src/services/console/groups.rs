@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 use serde::Serialize;
@@ -17,6 +16,7 @@ use crate::admission::viewer::Viewer;
 use crate::records::record_query::{number, param};
 use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
 use dohle_base::cold::{ColdSort, join_all};

@@ -4,7 +4,7 @@
 //! without scripts and load nothing from other sites; `live.js` refreshes their figures through the public JSON routes. The cluster's users
 //! and ACLs control access (`admission`): a resource that a user may not describe appears not to exist.
 //!
-//! Each area has a `routes()` function, listed in `router`. Shared by all: `admission`, `render`, `assets` and `state`.
+//! Each area has a `routes()` function, listed in `router`. Shared by all: `admission`, `render`, `routing`, `assets` and `state`.
 
 mod actions;
 mod admission;
@@ -13,6 +13,7 @@ mod cluster;
 mod groups;
 mod records;
 mod render;
+mod routing;
 mod service_pages;
 mod state;
 mod topics;

@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::plots::Point;
+use crate::routing::get;
 use crate::state::ConsoleState;
 use cache::Cache;
 pub(crate) use collect::MissingBroker;

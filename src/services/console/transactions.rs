@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::actions::{hanging_finder, transaction_button};
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::{ids, path};
 use dohle_base::cold::{ColdSort, join_all};

@@ -9,9 +9,9 @@ use axum::extract::{ConnectInfo, Query, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, post};
 use maud::{DOCTYPE, Markup, html};
 
+use crate::routing::{get, post};
 use crate::state::ConsoleState;
 use dohle_net::http::Peer;
 use dohle_net::http_audit;

@@ -6,7 +6,6 @@ use axum::Extension;
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -14,6 +13,7 @@ use crate::actions;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use dohle_base::cold::CollectMap;
 use dohle_client::config_units::readable;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::actions::balance_button;
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use dohle_controller::balance::overview::Progress;
 use dohle_host::task::spawn_blocking;

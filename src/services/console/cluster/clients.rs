@@ -4,11 +4,11 @@ use axum::Extension;
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use dohle_base::cold::ColdSort;
 use dohle_client::facts;

@@ -10,12 +10,12 @@ use axum::Extension;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::routing::get;
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::cluster::clients;
 use crate::render::layout::{Section, html_response, page};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::topics::topic_routes::require_topic;
 use dohle_base::cold::CollectMap;

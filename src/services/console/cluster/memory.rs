@@ -2,12 +2,12 @@
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use dohle_client::facts;
 use dohle_explain::Finding;

@@ -4,13 +4,13 @@ use axum::Extension;
 use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use maud::{Markup, html};
 use serde::Serialize;
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::render::plots::{Unit, plot};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::traffic::{self, History};
 use dohle_base::types::NodeId;

@@ -5,7 +5,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -18,6 +17,7 @@ use crate::records::record_query::{self, param};
 use crate::records::record_routes::read_one;
 use crate::records::write_form::{self, Form, Notice};
 use crate::render::layout::{Section, html_response};
+use crate::routing::{get, post};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::path;
 use crate::topics::topic_routes::require_topic;
@@ -32,7 +32,7 @@ pub(crate) fn routes() -> Router<ConsoleState> {
     Router::new()
         .route(
             "/console/topics/{topic}/produce",
-            get(show_form).post(submit_form),
+            get(show_form).merge(post(submit_form)),
         )
         .route("/topics/{topic}/messages", post(submit_json))
 }

@@ -11,7 +11,6 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
 use axum::{Extension, Json, Router};
 use serde_json::json;
 
@@ -23,6 +22,7 @@ use crate::records::record_query::{self, RecordQuery, param};
 use crate::records::record_source::{Budget, Page, PageRequest, RecordSource, require_read};
 use crate::records::{record_detail, record_list, search, spreadsheet};
 use crate::render::layout::{Section, html_response};
+use crate::routing::get;
 use crate::state::{ConsoleState, MAX_TAILS};
 use crate::topics::topic_routes::require_topic;
 use dohle_pages::response::{PageError, Params, json_response};

@@ -6,7 +6,6 @@ use std::cmp::Reverse;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 use serde::Serialize;
@@ -15,6 +14,7 @@ use crate::admission::viewer::Viewer;
 use crate::groups;
 use crate::render::layout::{Section, html_response};
 use crate::render::plots::Unit;
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::{Tab, of_topic};
 use crate::topics::topic_routes::require_topic;

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 use serde::Serialize;
@@ -15,6 +14,7 @@ use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
 use crate::render::plots::Unit;
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::topics::{tiers, topic_pages};
 use crate::traffic::{self, MissingBroker, Snapshot, TopicFigures, Visible};

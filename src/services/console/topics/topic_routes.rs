@@ -2,12 +2,12 @@
 
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 
 use crate::admission::viewer::Viewer;
 use crate::cluster::configs;
 use crate::render::layout::{Section, html_response};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::topics;
 use crate::topics::{tiers, topic_pages};
