@@ -22,14 +22,15 @@ mod transactions;
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::Request;
+use axum::extract::{Request, State};
 use axum::http::{HeaderValue, header};
-use axum::middleware::{self, Next};
+use axum::middleware::{self, FromFnLayer, Next};
 use axum::response::{Redirect, Response};
 use axum::routing::get;
+use axum::{Extension, Router};
 
 pub use admission::password::LoginOptions;
+use admission::viewer::Viewer;
 use admission::{listings, login, password, quota, read_only, viewer};
 use cluster::{access, balance, brokers, clients, findings, overview};
 use dohle_base::config::BrokerConfig;
@@ -76,7 +77,17 @@ impl Console {
     }
 }
 
+/// A function pointer, so that axum's layer is compiled once per extractor instead of once per function.
+type Middleware<T> = fn(T, Request, Next) -> routing::ResponseFuture;
+type Layer<T> = FromFnLayer<Middleware<T>, ConsoleState, (T, Request)>;
+
 fn router(state: ConsoleState) -> Router<HttpState> {
+    let with_viewer = |run: Middleware<Extension<Viewer>>| -> Layer<Extension<Viewer>> {
+        middleware::from_fn_with_state(state.clone(), run)
+    };
+    let with_state = |run: Middleware<State<ConsoleState>>| -> Layer<State<ConsoleState>> {
+        middleware::from_fn_with_state(state.clone(), run)
+    };
     let of_services = state.services.pages.iter().map(|pages| pages.page_routes());
     of_services
         .fold(Router::<()>::new(), |all, routes| all.merge(routes))
@@ -97,15 +108,24 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(findings::routes())
         .merge(traffic::routes())
         .merge(actions::routes())
-        .route_layer(middleware::from_fn_with_state(
-            state.clone(),
-            listings::lease,
-        ))
-        .route_layer(middleware::from_fn_with_state(state.clone(), quota::meter))
-        .route_layer(middleware::from_fn(read_only::enforce))
-        .route_layer(middleware::from_fn(password::enforce))
-        .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))
-        .route_layer(middleware::from_fn_with_state(state.clone(), login::prompt))
+        .route_layer(with_viewer(|viewer, request, next| {
+            Box::pin(listings::lease(viewer, request, next))
+        }))
+        .route_layer(with_viewer(|viewer, request, next| {
+            Box::pin(quota::meter(viewer, request, next))
+        }))
+        .route_layer(with_viewer(|viewer, request, next| {
+            Box::pin(read_only::enforce(viewer, request, next))
+        }))
+        .route_layer(with_viewer(|viewer, request, next| {
+            Box::pin(password::enforce(viewer, request, next))
+        }))
+        .route_layer(with_state(|state, request, next| {
+            Box::pin(viewer::admit(state, request, next))
+        }))
+        .route_layer(with_state(|state, request, next| {
+            Box::pin(login::prompt(state, request, next))
+        }))
         // The routes below need no login.
         .merge(login::routes())
         .route(
@@ -113,7 +133,9 @@ fn router(state: ConsoleState) -> Router<HttpState> {
             get(|| async { Redirect::permanent("/console") }),
         )
         .merge(assets::routes())
-        .route_layer(middleware::from_fn(add_security_headers))
+        .route_layer(with_state(|_, request, next| {
+            Box::pin(add_security_headers(request, next))
+        }))
         .route_layer(middleware::map_response_with_state(
             state.clone(),
             render::base_path::apply,

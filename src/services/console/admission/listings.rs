@@ -5,13 +5,12 @@
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response};
-use crate::state::ConsoleState;
 use dohle_base::memory::{Purpose, budget};
 use dohle_pages::response::{PageError, json_response};
 
@@ -35,12 +34,12 @@ fn listed_bytes(path: &str, brokers: usize) -> Option<usize> {
 }
 
 pub(crate) async fn lease(
-    State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     request: Request,
     next: Next,
 ) -> Response {
-    let brokers = state
+    let brokers = viewer
+        .state()
         .node
         .get()
         .map_or(0, |node| node.metadata().brokers().count());

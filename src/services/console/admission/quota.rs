@@ -7,14 +7,13 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::middleware::Next;
 use axum::response::Response;
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
 
 use crate::admission::viewer::Viewer;
-use crate::state::ConsoleState;
 use dohle_host::monotonic_clock;
 use dohle_node::Node;
 use dohle_node::clients::client_quotas::Used;
@@ -44,12 +43,11 @@ impl ChargedPreviews {
 }
 
 pub(crate) async fn meter(
-    State(state): State<ConsoleState>,
     Extension(viewer): Extension<Viewer>,
     request: Request,
     next: Next,
 ) -> Response {
-    let (Some(user), Some(node)) = (viewer.user(), state.node.get()) else {
+    let (Some(user), Some(node)) = (viewer.user(), viewer.state().node.get()) else {
         return next.run(request).await;
     };
     if !request.method().is_safe() {
