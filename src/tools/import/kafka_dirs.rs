@@ -4,7 +4,7 @@
 //! The newest copy of the metadata determines which topics exist and which nodes hold a complete replica of each partition.
 //! Among those replicas, the longest log is imported.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
@@ -150,7 +150,8 @@ impl KafkaDirs {
         for (id, topic) in &self.image.topics {
             for (index, state) in &topic.partitions {
                 let mut found = replicas
-                    .remove(&(topic.name.clone(), *index))
+                    .get_mut(&(topic.name.clone(), *index))
+                    .map(std::mem::take)
                     .unwrap_or_default();
                 let complete = state.complete();
                 let logs = complete.iter().filter_map(|node| found.remove(node));
@@ -276,14 +277,14 @@ fn open_logs(dir: &Path, folders: Vec<Folder>) -> Result<Vec<KafkaLog>> {
     Ok(logs)
 }
 
-fn read_checkpoint(path: &Path) -> Result<BTreeMap<(String, i32), i64>> {
+fn read_checkpoint(path: &Path) -> Result<HashMap<(String, i32), i64>> {
     let lines = read_lines(path)?;
     // These two files are needed to verify the start and the end of each log.
     let [flushed, _, start, _] = CHECKPOINTS;
     if lines.is_none() && [flushed, start].contains(&name_of(path)) {
         return Err(format!("{} is missing", path.display()));
     }
-    let mut offsets = BTreeMap::new();
+    let mut offsets = HashMap::new();
     for line in lines.unwrap_or_default() {
         let mut words = line.split(' ');
         let entry = (|| {

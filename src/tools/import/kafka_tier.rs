@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 use super::kafka_dirs::KafkaDirs;
 use super::kafka_log::{KafkaLog, LARGEST_BATCH, each_batch};
 use super::{Result, at, configs};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::Records;
@@ -138,7 +139,7 @@ fn local_aborted(log: &KafkaLog, tiered_end: Offset) -> Result<Vec<Aborted>> {
             let indexed = aborted
                 .iter()
                 .map(|transaction| (transaction.last_offset, transaction.producer_id));
-            let (indexed, mut markers) = (BTreeSet::from_iter(indexed), BTreeSet::new());
+            let (indexed, mut markers) = (indexed.collect_set(), BTreeSet::new());
             each_batch(&path.with_extension("log"), |header, batch| {
                 let marker = header.is_control().then(|| EndTxnMarker::of_batch(batch));
                 if matches!(marker, Some(Ok(Some(marker))) if !marker.committed) {

@@ -1,6 +1,6 @@
 //! Replays KRaft metadata records into an image: topics, the complete replicas of each partition, configs, users, ACLs and quotas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use uuid::Uuid;
 
@@ -16,7 +16,7 @@ pub(super) struct KraftImage {
     /// Sorted by id.
     pub(super) topics: BTreeMap<Uuid, KraftTopic>,
     /// Topics that were deleted since the snapshot.
-    pub(super) removed: BTreeSet<Uuid>,
+    pub(super) removed: HashSet<Uuid>,
     /// By resource type and name, then by key.
     pub(super) configs: BTreeMap<(i8, String), BTreeMap<String, String>>,
     pub(super) scram: BTreeMap<(String, i8), KraftScram>,

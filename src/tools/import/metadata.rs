@@ -23,7 +23,7 @@ pub(super) fn too_old(found: &KafkaDirs, config: &BrokerConfig, now: TimestampMs
         return Vec::new();
     }
     let config = config.with_dynamic(&cluster, &ConfigOverrides::new());
-    let mut remote = std::collections::BTreeMap::new();
+    let mut remote = std::collections::HashMap::new();
     for tier in &found.tiers {
         let first = tier
             .selected

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::CollectMap;
 use dohle_client::{Client, Refusal};
 use dohle_command::admin::acl_bindings::{
     self, ALLOW, ANY, Binding, DENY, Entry, Filter, LITERAL, MATCH, PREFIXED, Pattern,
@@ -158,7 +159,7 @@ fn resources(args: &ToolArgs) -> Result<BTreeSet<Pattern>, ToolExit> {
         let names = args.all(option).iter();
         names.map(|name| pattern(*kind, name, code))
     });
-    let mut found: BTreeSet<Pattern> = named.collect();
+    let mut found: BTreeSet<Pattern> = named.collect_set();
     if code == LITERAL && (args.has("cluster") || args.has("idempotent")) {
         found.insert(pattern(ResourceType::Cluster, CLUSTER, LITERAL));
     }
@@ -310,7 +311,7 @@ async fn add(client: &Client, args: &ToolArgs) -> Result<(), ToolExit> {
     for (resource, entries) in wanted {
         let existing =
             acl_bindings::described(client, &Filter::of_resource(resource.clone())).await?;
-        let existing: BTreeSet<Entry> = existing.into_iter().map(|(_, entry)| entry).collect();
+        let existing: BTreeSet<Entry> = existing.into_iter().map(|(_, entry)| entry).collect_set();
         for entry in entries.intersection(&existing) {
             let (resource, entry) = (shown(&resource), shown_entry(entry));
             println_line(&format!(

@@ -1,9 +1,9 @@
 //! `kafka-broker-api-versions`: lists the API versions that each broker supports, and the version this program would use.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::fmt::Write as _;
 
-use dohle_base::cold::CollectMap;
+use dohle_base::cold::ColdSort;
 use dohle_client::{Refusal, To};
 use dohle_command::terminal::print_text;
 use dohle_protocol::messages::api_versions_response::ApiVersion;
@@ -53,12 +53,11 @@ fn node(broker: &MetadataResponseBroker) -> String {
 }
 
 fn shown(apis: &[ApiVersion]) -> String {
-    let theirs: BTreeMap<i16, &ApiVersion> =
-        apis.iter().map(|api| (api.api_key, api)).collect_map();
+    let theirs: HashMap<i16, &ApiVersion> = apis.iter().map(|api| (api.api_key, api)).collect();
     let ours = schema::apis().iter().map(|api| api.key);
-    let all = theirs.keys().copied().chain(ours);
+    let all = apis.iter().map(|api| api.api_key).chain(ours);
     let mut all: Vec<i16> = all.collect();
-    all.sort_unstable();
+    all.cold_sort();
     all.dedup();
     let lines = all.iter().map(|key| line(*key, theirs.get(key).copied()));
     let lines: Vec<String> = lines.collect();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::delete_records::delete_before;
 use dohle_command::terminal::println_line;
@@ -47,7 +48,7 @@ fn offsets(path: &str) -> Result<BTreeMap<TopicPartition, i64>, ToolExit> {
     let entries: Vec<(TopicPartition, i64)> = entries.collect::<Result<_, ToolExit>>()?;
     let twice = json_file::duplicate_partitions(entries.iter().map(|(partition, _)| partition));
     match twice.is_empty() {
-        true => Ok(entries.into_iter().collect()),
+        true => Ok(entries.into_iter().collect_map()),
         false => Err(ToolExit::failed(format!(
             "Offset json file contains duplicate topic partitions: {}",
             twice.join(",")

@@ -1,6 +1,6 @@
 //! Parses flags the way Kafka's tools do: `--name value` or `--name=value`, in any order, some of them repeatable.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::str::FromStr;
 
 use dohle_base::cold::CollectMap;
@@ -25,7 +25,7 @@ const OF_ALL: [(&str, Arity); 2] = [("help", Arity::Nothing), ("version", Arity:
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ToolArgs {
     /// The values by option name. An option without a value has an empty string.
-    options: BTreeMap<String, Vec<String>>,
+    options: HashMap<String, Vec<String>>,
     /// Positional arguments, which select the subcommand. Tools without subcommands ignore them, as Kafka's do.
     pub words: Vec<String>,
     /// The option names in command-line order.

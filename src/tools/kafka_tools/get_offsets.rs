@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::types::TopicPartition;
 use dohle_client::When;
 use dohle_command::terminal::print_text;
@@ -66,7 +67,7 @@ pub fn run(args: &ToolArgs) -> Result<(), ToolExit> {
             }
         }
         // Sort as text, so that partition 10 comes before 2.
-        lines.sort();
+        lines.cold_sort();
         let lines = lines.into_iter().map(|(_, line)| line);
         print_text(&lines.collect::<String>());
         Ok(())

@@ -1,6 +1,6 @@
 //! Reads the JSON files in which Kafka's tools accept lists of partitions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 
 use dohle_base::types::TopicPartition;
 use serde_json::Value;
@@ -49,7 +49,7 @@ pub fn partition(entry: &Value) -> Result<TopicPartition, ToolExit> {
 
 /// The partitions that appear more than once, each listed once.
 pub fn duplicate_partitions<'a>(all: impl Iterator<Item = &'a TopicPartition>) -> Vec<String> {
-    let mut seen = BTreeSet::new();
+    let mut seen = HashSet::new();
     let twice: BTreeSet<&TopicPartition> = all
         .filter(|topic_partition| !seen.insert(*topic_partition))
         .collect();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::CollectMap;
 use dohle_client::{Client, Refusal, To};
 use dohle_command::admin::quotas::alter_quotas;
 use dohle_command::admin::users::{self, credential, credentials};
@@ -70,7 +71,7 @@ async fn quotas(
     let entries = entries.map(|entry| {
         let values = entry.values.iter();
         let values = values.map(|value| (value.key.to_string(), value.value));
-        (entry.entity, values.collect())
+        (entry.entity, values.collect_map())
     });
     Ok(entries.collect())
 }

@@ -193,7 +193,7 @@ impl<'a> ReadSession<'a> {
             };
             (partition.clone(), at)
         });
-        if !member.commit(&offsets.collect()).await? {
+        if !member.commit(&offsets.collect_map()).await? {
             super::print_plain_error(
                 "WARN: offsets could not be committed: some records may be read again",
             );

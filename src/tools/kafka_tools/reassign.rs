@@ -245,10 +245,10 @@ async fn with_dirs(
             partition: partition.clone(),
         })
     });
-    let found = dirs(client, &replicas.collect()).await?.into_iter();
+    let found = dirs(client, &replicas.collect_set()).await?.into_iter();
     let dirs = found.filter_map(|(replica, [now, _])| Some((replica, now?)));
     Ok(Plan {
-        dirs: dirs.collect(),
+        dirs: dirs.collect_map(),
         places,
     })
 }
@@ -340,8 +340,10 @@ async fn execute(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), To
     if let Some(id) = wanted.find(|id| !alive.contains(id)) {
         return Err(ToolExit::failed(format!("Unknown broker id {id}")));
     }
-    let mut current = places(client, &plan.topics()).await?;
-    current.retain(|partition, _| plan.places.contains_key(partition));
+    let current = places(client, &plan.topics()).await?.into_iter();
+    let current = current
+        .filter(|(partition, _)| plan.places.contains_key(partition))
+        .collect_map();
     let missing = plan
         .places
         .keys()
@@ -368,7 +370,7 @@ async fn execute(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), To
     let wanted = plan.places.iter();
     let wanted: Assignments = wanted
         .map(|(partition, ids)| (partition.clone(), Some(ids.clone())))
-        .collect();
+        .collect_map();
     let may_change = !args.has("disallow-replication-factor-change");
     let refused = alter(client, &wanted, may_change).await?;
     if !refused.is_empty() {
@@ -477,7 +479,7 @@ async fn unthrottle(client: &Client, plan: &Plan) -> Result<(), ToolExit> {
 
 /// Prints whether each replica is in its target directory. Returns true while any is still moving.
 async fn verify_dirs(client: &Client, plan: &Plan) -> Result<bool, ToolExit> {
-    let found = dirs(client, &plan.dirs.keys().cloned().collect()).await?;
+    let found = dirs(client, &plan.dirs.keys().cloned().collect_set()).await?;
     let mut moves = false;
     let mut lines = Vec::new();
     for (replica, wanted) in &plan.dirs {
@@ -550,7 +552,7 @@ async fn cancel(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), Too
     let active =
         moving.map(|reassignment| TopicPartition::new(reassignment.topic, reassignment.partition));
     let active = active.filter(|partition| plan.places.contains_key(partition));
-    let active: Assignments = active.map(|partition| (partition, None)).collect();
+    let active: Assignments = active.map(|partition| (partition, None)).collect_map();
     let plural = if active.len() == 1 { "" } else { "s" };
     if active.is_empty() {
         println_line("None of the specified partition reassignments are active.");
@@ -570,7 +572,7 @@ async fn cancel(client: &Client, args: &ToolArgs, plan: &Plan) -> Result<(), Too
             "Successfully cancelled partition reassignment{plural} for: {partitions}"
         ));
     }
-    let found = dirs(client, &plan.dirs.keys().cloned().collect()).await?;
+    let found = dirs(client, &plan.dirs.keys().cloned().collect_set()).await?;
     let back = found
         .into_iter()
         .filter_map(|(replica, [now, soon])| soon.and(now).map(|now| (replica, now)));
@@ -595,13 +597,14 @@ async fn move_dirs(
     let within = Duration::from_millis(args.number("timeout")?.unwrap_or(TIMEOUT_MS));
     let deadline = Instant::now() + within;
     while !waiting.is_empty() {
-        for (replica, dir) in waiting.clone() {
+        for (replica, dir) in std::mem::take(&mut waiting) {
             let Replica { broker, partition } = &replica;
             if start_dir_move(client, &replica, &dir).await? {
                 println_line(&format!(
                     "Successfully started moving log directory to {dir} for replica {partition} with broker {broker} "
                 ));
-                waiting.remove(&replica);
+            } else {
+                waiting.insert(replica, dir);
             }
         }
         if !waiting.is_empty() && Instant::now() >= deadline {

@@ -230,8 +230,8 @@ impl Throttles {
                     .collect()
             };
             let sources = moves
-                .remove(partition)
-                .map_or_else(of_now, |(sources, _)| sources);
+                .get(partition)
+                .map_or_else(of_now, |(sources, _)| sources.clone());
             let wanted: BTreeSet<i32> = replicas.iter().copied().collect();
             let added = &wanted - &sources;
             moves.insert(partition.clone(), (sources, added));

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, Group, Reads, Refusal, To};
 use dohle_command::terminal::{print_text, println_line};
@@ -241,7 +242,8 @@ async fn reset(client: &Client, id: &str, args: &ToolArgs) -> Result<(), ToolExi
     if args.has("execute") && !offsets.is_empty() {
         client.set_share_offsets(id, &offsets).await?;
     }
-    print_text(&reset_offsets::planned(&BTreeMap::from([(id, offsets)])));
+    let plan = std::iter::once((id, offsets)).collect_map();
+    print_text(&reset_offsets::planned(&plan));
     Ok(())
 }
 
@@ -271,7 +273,7 @@ async fn delete_offsets(client: &Client, id: &str, args: &ToolArgs) -> Result<()
             .map(|topic| vec![topic.clone(), status.clone()])
             .collect();
     }
-    rows.sort();
+    rows.cold_sort();
     let table = table::spaces(&[("TOPIC", 15), ("STATUS", 0)], &rows);
     print_text(&format!("\n{table}"));
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, Group, To, When};
 use dohle_command::admin::groups::{ends, progress};
@@ -159,9 +160,11 @@ impl StreamsGroup {
             let changelogs = part.state_changelog_topics.iter();
             changelogs.chain(&part.repartition_source_topics)
         });
-        let mut topics: BTreeSet<String> = topics.map(|topic| topic.name.to_string()).collect();
+        let topics = topics.map(|topic| topic.name.to_string());
         // An input topic can also serve as a changelog topic, but must not be deleted.
-        topics.retain(|topic| !self.is_input(topic) && has_internal_name(id, topic));
+        let topics = topics
+            .filter(|topic| !self.is_input(topic) && has_internal_name(id, topic))
+            .collect_set();
         if args.has(DELETE_ALL_INTERNAL) {
             return Ok(topics);
         }

@@ -202,7 +202,7 @@ fn assignment(args: &ToolArgs) -> Result<Vec<Vec<BrokerId>>, ToolExit> {
         let ids =
             ids.map_err(|_| ToolExit::failed(format!("For input string: \"{partition}\"")))?;
         let mut seen = BTreeSet::new();
-        let twice: BTreeSet<&i32> = ids.iter().filter(|id| !seen.insert(**id)).collect();
+        let twice: BTreeSet<i32> = ids.iter().copied().filter(|id| !seen.insert(*id)).collect();
         if !twice.is_empty() {
             return Err(ToolExit::failed(format!(
                 "Partition replica lists may not contain duplicate entries: {}",

@@ -1,6 +1,6 @@
 //! Decides which versions an import copies and in which order, or which conflicts prevent it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use dohle_registry_client::{StoredSchema, context_prefix};
 use dohle_registry_formats::Strictness;
@@ -20,7 +20,7 @@ pub fn plan(source: &Snapshot, target: &Snapshot) -> Result<Vec<Step>, Vec<Strin
         return Err(conflicts);
     }
     let all = source.versions.keys();
-    let referenced: BTreeSet<&Key> = all.flat_map(|key| references(source, key)).collect();
+    let referenced: HashSet<&Key> = all.flat_map(|key| references(source, key)).collect();
     let (mut steps, mut last) = (Vec::new(), Vec::new());
     for key in dependency_order(source)? {
         if !target.versions.contains_key(key) {
@@ -80,7 +80,7 @@ fn dependency_order(source: &Snapshot) -> Result<Vec<&Key>, Vec<String>> {
 type Holder<'a> = (&'a Key, &'a StoredSchema, &'a Snapshot);
 
 fn conflicts(source: &Snapshot, target: &Snapshot) -> Vec<String> {
-    let mut ids: BTreeMap<_, Holder<'_>> = BTreeMap::new();
+    let mut ids: HashMap<_, Holder<'_>> = HashMap::new();
     for (key, schema) in &target.versions {
         ids.insert((context_prefix(&key.0), schema.id), (key, schema, target));
     }

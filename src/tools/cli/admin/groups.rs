@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::lag::{self, PartitionLags};
 use dohle_client::log_position::{Moment, Zone, before_now};
@@ -279,7 +280,7 @@ async fn reset(
             let progress = offset_reset::Progress::of(&partition, &offsets, &group.committed);
             (partition, progress)
         })
-        .collect();
+        .collect_map();
     let plan = match legacy::is_enabled() {
         true => offset_reset::plan_unchecked(client, &partitions, what.to).await?,
         false => offset_reset::plan(client, &partitions, what.to).await?,
@@ -287,7 +288,7 @@ async fn reset(
     let wanted: Offsets = plan
         .iter()
         .map(|row| (row.partition.clone(), row.new))
-        .collect();
+        .collect_map();
     match reads {
         _ if !yes => {}
         Reads::Partitions => client.commit(name, &wanted).await?,

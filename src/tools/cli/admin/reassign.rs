@@ -1,6 +1,7 @@
 //! `dohle reassign`: starts, lists and cancels partition reassignments.
 
 use clap::{Args, Subcommand};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::Client;
 use dohle_client::reassignments::{Assignments, alter};
@@ -87,7 +88,7 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
                         Some(brokers),
                     )
                 });
-                alter_topic(client, &topic, &places.collect()).await
+                alter_topic(client, &topic, &places.collect_map()).await
             })
         }
         Action::Cancel { topic, partition } => cluster.run(async |client| {
@@ -99,7 +100,7 @@ pub fn run(reassign: Reassign, cluster: &Cluster) -> Result<(), String> {
                 let partition = TopicPartition::new(topic.as_str(), moving.partition);
                 (partition, None)
             });
-            let places: Assignments = places.collect();
+            let places: Assignments = places.collect_map();
             match places.is_empty() {
                 true => Err(format!("no matching reassignment of {topic} is in progress").into()),
                 false => alter_topic(client, &topic, &places).await,

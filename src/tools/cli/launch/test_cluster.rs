@@ -150,14 +150,11 @@ fn read_line() -> Option<Vec<u8>> {
 }
 
 fn respond(id: Option<Value>, outcome: Result<Value, String>) {
-    let outcome = match outcome {
-        Ok(result) => ("result", result),
-        Err(error) => ("error", json!(error)),
+    let mut response = serde_json::Map::new();
+    response.extend(id.map(|id| ("id".to_owned(), id)));
+    match outcome {
+        Ok(result) => response.insert("result".to_owned(), result),
+        Err(error) => response.insert("error".to_owned(), json!(error)),
     };
-    print(
-        &id.map(|id| ("id", id))
-            .into_iter()
-            .chain([outcome])
-            .collect(),
-    );
+    print(&Value::Object(response));
 }

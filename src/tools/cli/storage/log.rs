@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::stdin;
 
 use clap::{Args, Subcommand};
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
@@ -182,7 +182,7 @@ async fn read(client: &Client) -> Result<Vec<Dir>, Failure> {
                 error: Refusal::of(dir.error_code, None),
                 total: dir.total_bytes,
                 usable: dir.usable_bytes,
-                topics: topics.collect(),
+                topics: topics.collect_map(),
             });
         }
     }
@@ -396,7 +396,7 @@ async fn trim(
     }
     let positions = positions.into_iter();
     let offsets = positions.map(|(partition, position)| (partition, position.next));
-    let begins = delete_before(client, &offsets.collect()).await?;
+    let begins = delete_before(client, &offsets.collect_map()).await?;
     let mut rows = Rows::new(&["topic", "partition", "start"]);
     let mut failed = Vec::new();
     for (partition, begin) in begins {

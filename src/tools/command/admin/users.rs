@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use dohle_base::cold::ColdSort;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use dohle_protocol::messages::{
@@ -57,7 +58,7 @@ pub async fn credentials(
             }
         }
     }
-    found.sort();
+    found.cold_sort();
     Ok(found)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A group with such an offset would skip the new records below it, or get `OFFSET_OUT_OF_RANGE`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use dohle_base::types::{LeaderEpoch, Offset, ProducerId, TimestampMs};
@@ -19,7 +19,7 @@ use crate::Result;
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
 
 /// The log end offsets, by topic and partition.
-pub(super) type LogEnds = BTreeMap<(Arc<str>, i32), Offset>;
+pub(super) type LogEnds = HashMap<(Arc<str>, i32), Offset>;
 /// The group, the topic and the partition.
 type Key = (Arc<str>, Arc<str>, i32);
 /// The offset of the record, and its value.

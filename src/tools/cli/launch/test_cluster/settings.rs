@@ -206,13 +206,13 @@ impl Settings {
         let brokers = (1..)
             .zip(servers.split(','))
             .map(|(id, address)| json!({"id": id, "address": address, "http_url": http_url(id)}));
-        let mut librdkafka = BTreeMap::from([
-            ("bootstrap.servers", servers.clone()),
-            ("security.protocol", self.protocol().to_owned()),
-        ]);
+        let mut librdkafka = BTreeMap::new();
+        librdkafka.insert("bootstrap.servers", servers.clone());
+        librdkafka.insert("security.protocol", self.protocol().to_owned());
         let mut java = librdkafka.clone();
         let urls: Vec<String> = (1..).map_while(http_url).collect();
-        let mut registry = BTreeMap::from([("url", urls.join(","))]);
+        let mut registry = BTreeMap::new();
+        registry.insert("url", urls.join(","));
         if let Some(password) = &self.password {
             let mechanism = ("sasl.mechanism", "PLAIN".to_owned());
             librdkafka.extend([

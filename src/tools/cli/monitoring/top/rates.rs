@@ -1,6 +1,6 @@
 //! Calculates the tables of `dohle top` from recent snapshots of a cluster. Performs no I/O.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::time::Duration;
 
 use dohle_client::facts::{GroupSnapshot, Snapshot};
@@ -112,7 +112,7 @@ impl History {
             records.add_term(self.rate(&|snapshot| *snapshot.ends.get(partition)?));
             *partitions += 1;
         }
-        let mut activities: BTreeMap<&str, Vec<&TopicActivity>> = BTreeMap::new();
+        let mut activities: HashMap<&str, Vec<&TopicActivity>> = HashMap::new();
         for activity in latest.clients.iter().flat_map(|client| &client.topics) {
             let same = activities.entry(activity.topic.as_str()).or_default();
             same.push(activity);

@@ -3,9 +3,10 @@
 //! A position moves only in `advance`, which the caller invokes after printing, so a commit never covers a record that is still to be
 //! printed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::{Duration, Instant};
 
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::facts::soon;
@@ -47,7 +48,7 @@ pub struct Subscription<'a> {
     last_commit: Instant,
     last_discovery: Instant,
     /// For each topic, the number of consecutive metadata responses in which it was unknown.
-    missing: BTreeMap<String, u32>,
+    missing: HashMap<String, u32>,
 }
 
 /// The offset at which a member continues. `printed` is its own position if it had the partition before a rebalance.
@@ -80,7 +81,7 @@ impl<'a> Subscription<'a> {
             reader: None,
             last_commit: Instant::now(),
             last_discovery: Instant::now(),
-            missing: BTreeMap::new(),
+            missing: HashMap::new(),
         })
     }
 
@@ -258,7 +259,10 @@ impl<'a> Subscription<'a> {
             position.next = resume_offset(committed, printed, position.next);
         }
         let stable: Offsets = match plan.range.committed {
-            true => assigned.keys().map(|key| (key.clone(), i64::MAX)).collect(),
+            true => assigned
+                .keys()
+                .map(|key| (key.clone(), i64::MAX))
+                .collect_map(),
             false => end_offsets(self.client, assigned.keys(), true).await,
         };
         let mut positions = BTreeMap::new();
@@ -327,7 +331,7 @@ async fn group_offsets(client: &Client, group: &str) -> Result<Offsets, ClientEr
             Err(error) if deadline.outlasts(&error) => {}
             found => {
                 let found = found?.into_iter();
-                return Ok(found.map(|(key, at)| (key, at.offset)).collect());
+                return Ok(found.map(|(key, at)| (key, at.offset)).collect_map());
             }
         }
         deadline.wait().await;
@@ -344,7 +348,7 @@ async fn end_offsets<'a>(
     let found = client.offsets(&leaders, When::End, is_stable).await;
     let found = found.unwrap_or_default().into_iter();
     let known = found.filter_map(|(partition, end)| Some((partition, end.ok()?.offset)));
-    known.filter(|(_, end)| *end >= 0).collect()
+    known.filter(|(_, end)| *end >= 0).collect_map()
 }
 
 #[cfg(test)]
