@@ -28,6 +28,7 @@ use dohle_base::config::transport_options::BUCKET_URL;
 use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
+use dohle_command::connect::run_on;
 use dohle_command::terminal::{self, print_error, print_text, println_line};
 use dohle_command::{NodeArgs, OptionArgs, admin_http};
 use dohle_host::task::boxed;
@@ -353,9 +354,10 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
     }
     let threads = usize::try_from(config.worker_threads).unwrap_or(0);
     let runtime = dohle_node::build(threads).map_err(|error| error.to_string())?;
-    let outcome = runtime.block_on(async {
+    let outcome = run_on(&runtime, async {
         tokio::spawn(boxed(outlive_hangups()));
-        let (broker, mut signals) = signals::ending(dohle_assembly::start(config, log_levels)).await?;
+        let (broker, mut signals) =
+            signals::ending(dohle_assembly::start(config, log_levels)).await?;
         let broker = broker.map_err(|error: BrokerError| error.to_string())?;
         let banner = banner(&broker);
         match is_json {
@@ -423,7 +425,7 @@ fn on_next_ctrl_c(act: impl FnOnce() + Send + 'static) {
         let Ok(runtime) = runtime.enable_all().build() else {
             return;
         };
-        let pressed = runtime.block_on(async {
+        let pressed = run_on(&runtime, async {
             use tokio::signal::unix::{SignalKind, signal};
             signal(SignalKind::interrupt()).ok()?.recv().await
         });

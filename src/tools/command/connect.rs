@@ -1,11 +1,13 @@
 //! Creates the Kafka client of a command, and runs the command on it.
 
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use dohle_client::{Client, ClientError, servers};
 use dohle_tls::server_certificates;
+use tokio::runtime::Runtime;
 
 pub type Properties = Vec<(String, String)>;
 
@@ -61,7 +63,7 @@ pub fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T
     block_on_boxed(Box::pin(future))
 }
 
-/// Takes a trait object so that tokio's scheduler is compiled once per result type, not once per command.
+/// Takes a trait object, so that it is compiled once per result type, not once per command.
 fn block_on_boxed<T>(
     future: Pin<Box<dyn Future<Output = Result<T, Failure>> + '_>>,
 ) -> Result<T, Failure> {
@@ -69,10 +71,26 @@ fn block_on_boxed<T>(
         .enable_all()
         .build();
     let runtime = runtime.map_err(|error| Failure(error.to_string()))?;
-    let outcome = runtime.block_on(future);
+    let outcome = run_on(&runtime, future);
     // Do not wait for a thread that is blocked on standard input.
     runtime.shutdown_background();
     outcome
+}
+
+/// Like `Runtime::block_on`, which compiles tokio's schedulers again for every future type.
+pub fn run_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
+    let (mut future, mut output) = (Box::pin(future), None);
+    poll_on(runtime, &mut |cx| {
+        future.as_mut().poll(cx).map(|value| output = Some(value))
+    });
+    match output {
+        Some(output) => output,
+        None => unreachable!("the future has completed"),
+    }
+}
+
+fn poll_on(runtime: &Runtime, poll: &mut dyn FnMut(&mut Context<'_>) -> Poll<()>) {
+    runtime.block_on(poll_fn(poll));
 }
 
 /// The error of a command: one line for each failed operation.

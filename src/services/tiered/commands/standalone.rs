@@ -3,6 +3,7 @@
 
 use clap::Args;
 use dohle_base::config::BrokerConfig;
+use dohle_command::connect::run_on;
 use dohle_command::terminal::{print_text, println_line};
 use dohle_controller::Record;
 use dohle_metadata_driver::standalone::RecoveredNode;
@@ -38,7 +39,10 @@ impl BucketPlan {
     ) -> Result<Self, String> {
         let image = node.image().map_err(|error| error.to_string())?;
         let runtime = dohle_node::build(1).map_err(|error| error.to_string())?;
-        let recovery = runtime.block_on(Recovery::plan(config, &image, node.folders(), take_over));
+        let recovery = run_on(
+            &runtime,
+            Recovery::plan(config, &image, node.folders(), take_over),
+        );
         let mut plan = Self {
             recovery: None,
             take_over,
@@ -66,7 +70,7 @@ impl BucketPlan {
         let Some((recovery, runtime)) = self.recovery.as_ref().zip(self.runtime.as_ref()) else {
             return Ok(Vec::new());
         };
-        let superseded = runtime.block_on(recovery.begin_takeover());
+        let superseded = run_on(runtime, recovery.begin_takeover());
         superseded.map_err(|error| {
             format!("--take-over: {error}\nthis node was not changed; run the command again")
         })?;
@@ -83,7 +87,7 @@ impl BucketPlan {
                 "the bucket is read-only; if the original cluster is gone for good, start the node and run `dohle bucket take-over`",
             );
         }
-        let claimed = runtime.block_on(recovery.claim());
+        let claimed = run_on(runtime, recovery.claim());
         claimed.map_err(|error| format!("{error}\nthe node is now the only voter, but the takeover is incomplete; start the node, and see `dohle bucket status`"))
     }
 }

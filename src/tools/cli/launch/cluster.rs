@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use dohle_base::disk::private;
 use dohle_command::admin_http;
+use dohle_command::connect::run_on;
 use dohle_command::terminal::{output, print_text, println_line};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -577,7 +578,7 @@ fn serve(dir: &Path, nodes: &[Node], children: &mut Vec<Child>) -> Result<(), St
     let failed = |error: std::io::Error| error.to_string();
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_all().build();
-    runtime.map_err(failed)?.block_on(async {
+    run_on(&runtime.map_err(failed)?, async {
         let mut term = signal(SignalKind::terminate()).map_err(failed)?;
         let mut int = signal(SignalKind::interrupt()).map_err(failed)?;
         let mut ended = signal(SignalKind::child()).map_err(failed)?;

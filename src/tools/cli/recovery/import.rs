@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_command::NodeArgs;
+use dohle_command::connect::run_on;
 use dohle_command::terminal::{print_text, println_line};
 use dohle_import::{check_target, examine, import};
 
@@ -48,7 +49,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
     print_text(&found.to_string());
     if args.dry_run {
         let runtime = dohle_node::build(1).map_err(|error| error.to_string())?;
-        runtime.block_on(found.check_remote_tier(&config))?;
+        run_on(&runtime, found.check_remote_tier(&config))?;
         advise();
         return Ok(());
     }
@@ -62,7 +63,7 @@ pub(crate) fn run(config: BrokerConfig, args: &ImportArgs) -> Result<(), String>
     let log_levels = log_levels.map_err(|error| format!("log.level: {error}"))?;
     let threads = usize::try_from(config.worker_threads).unwrap_or(0);
     let runtime = dohle_node::build(threads).map_err(|error| error.to_string())?;
-    let taken = runtime.block_on(import(config, found, !args.copy, log_levels))?;
+    let taken = run_on(&runtime, import(config, found, !args.copy, log_levels))?;
     println_line(&taken.to_string());
     println_line(&format!(
         "{}: import complete; start dohle with the same options",

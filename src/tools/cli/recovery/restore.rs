@@ -4,6 +4,7 @@ use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::TimestampMs;
 use dohle_command::NodeArgs;
+use dohle_command::connect::run_on;
 use dohle_command::terminal::output::{OutputArgs, Rows};
 use dohle_command::terminal::{check_output, plain, println_line};
 use dohle_import::check_target;
@@ -158,7 +159,7 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
         take_over: args.take_over,
         is_dry_run: args.dry_run,
     };
-    let planned = || runtime.block_on(Restore::plan(config, &archive, request));
+    let planned = || run_on(&runtime, Restore::plan(config, &archive, request));
     let mut restore = showing(&archive.status, planned)?;
     print_plan(&restore.plan, args.output);
     print_notes(
@@ -168,7 +169,7 @@ pub(crate) fn run(config: &BrokerConfig, args: &RestoreArgs) -> Result<(), Strin
     warn_of_missing_users(config, &restore.plan, args.output);
     print_needs(&restore, args.output)?;
     if args.take_over && !args.force {
-        let stopped = runtime.block_on(archive.check_stopped(&restore.plan));
+        let stopped = run_on(&runtime, archive.check_stopped(&restore.plan));
         stopped.map_err(|error| format!("{error}\n--take-over would destroy records of a running cluster. Restore without --take-over, or add --force if that cluster will never run again"))?;
     }
     if args.dry_run {

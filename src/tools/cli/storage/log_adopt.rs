@@ -4,6 +4,7 @@ use clap::Args;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::TopicId;
 use dohle_command::NodeArgs;
+use dohle_command::connect::run_on;
 use dohle_command::terminal::{eprint_text, is_confirmed, plain, print_warning, println_line};
 use dohle_metadata_driver::standalone::{Adoption, RecoveredNode, Selection};
 use dohle_tiered::ownership::offline::describe_stray_tiers;
@@ -40,12 +41,10 @@ fn print_hidden_records(
 ) -> Result<(), String> {
     let folders: Vec<_> = adoption.folders().collect();
     let runtime = dohle_node::build(1).map_err(|error| error.to_string())?;
-    let found = runtime.block_on(describe_stray_tiers(
-        config,
-        adoption.image(),
-        &folders,
-        selection,
-    ));
+    let found = run_on(
+        &runtime,
+        describe_stray_tiers(config, adoption.image(), &folders, selection),
+    );
     runtime.shutdown_background();
     match found {
         Ok(lines) => lines.iter().for_each(|line| print_warning(line)),

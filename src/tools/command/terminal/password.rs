@@ -73,7 +73,7 @@ fn handle_signals() -> io::Result<()> {
     let (mut interrupt, mut quit) = (listen(Signal::INT)?, listen(Signal::QUIT)?);
     let (mut terminate, mut resume) = (listen(Signal::TERM)?, listen(Signal::CONT)?);
     std::thread::Builder::new().spawn(move || {
-        let received = runtime.block_on(async {
+        let received = crate::connect::run_on(&runtime, async {
             loop {
                 tokio::select! {
                     _ = interrupt.recv() => break Signal::INT,
