@@ -283,7 +283,7 @@ type Disks = (Vec<disk::DirFacts>, BTreeMap<String, disk::TopicFacts>);
 
 /// Replaces the names of topics that the viewer may not describe with placeholders. They stay in the list because they take up space. A topic has the same
 /// placeholder in every directory.
-fn hide_topics((mut dirs, mut topics): Disks, viewer: &Viewer) -> Disks {
+fn hide_topics((mut dirs, topics): Disks, viewer: &Viewer) -> Disks {
     let mut placeholders = BTreeMap::new();
     let mut shown_name = |topic: String| {
         if viewer.may_describe(&topic) {
