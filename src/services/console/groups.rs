@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 
 use axum::extract::State;
 use axum::response::Response;
-use axum::routing::get;
 use axum::{Extension, Router};
 use maud::{Markup, html};
 use serde::Serialize;
@@ -17,6 +16,7 @@ use crate::admission::viewer::Viewer;
 use crate::records::record_query::{number, param};
 use crate::render::layout::{Section, html_response, page};
 use crate::render::name_search::{NameSearch, ignoring_case};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::traffic::LagFields;
 use dohle_base::cold::{ColdSort, join_all};
@@ -145,7 +145,7 @@ async fn list(
         partitions.retain(|partition, _| viewer.may_describe(&partition.topic));
         lag::total(&partitions)
     };
-    let mut lags = std::collections::BTreeMap::new();
+    let mut lags = std::collections::HashMap::new();
     // The offsets of all groups might not fit in memory.
     for chunk in groups.chunks(PAGE_SIZE) {
         lags.extend(lag::summaries(&client, chunk, visible_total).await);

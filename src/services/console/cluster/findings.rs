@@ -10,14 +10,15 @@ use axum::Extension;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::routing::get;
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
 use crate::cluster::clients;
 use crate::render::layout::{Section, html_response, page};
+use crate::routing::get;
 use crate::state::ConsoleState;
 use crate::topics::topic_routes::require_topic;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, TopicPartition};
 use dohle_client::facts;
 use dohle_client::facts::services::{Inquiry, Target};
@@ -282,7 +283,7 @@ type Disks = (Vec<disk::DirFacts>, BTreeMap<String, disk::TopicFacts>);
 
 /// Replaces the names of topics that the viewer may not describe with placeholders. They stay in the list because they take up space. A topic has the same
 /// placeholder in every directory.
-fn hide_topics((mut dirs, mut topics): Disks, viewer: &Viewer) -> Disks {
+fn hide_topics((mut dirs, topics): Disks, viewer: &Viewer) -> Disks {
     let mut placeholders = BTreeMap::new();
     let mut shown_name = |topic: String| {
         if viewer.may_describe(&topic) {
@@ -295,10 +296,12 @@ fn hide_topics((mut dirs, mut topics): Disks, viewer: &Viewer) -> Disks {
         let sizes = std::mem::take(&mut dir.topics).into_iter();
         dir.topics = sizes
             .map(|(topic, size)| (shown_name(topic), size))
-            .collect();
+            .collect_map();
     }
-    topics.retain(|topic, _| viewer.may_describe_configs(topic));
-    (dirs, topics)
+    let visible = topics
+        .into_iter()
+        .filter(|(topic, _)| viewer.may_describe_configs(topic));
+    (dirs, visible.collect_map())
 }
 
 fn with_damage(
