@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::CollectMap;
 use dohle_registry_client::{StoredSchema, context_prefix};
 use dohle_registry_formats::Strictness;
 
@@ -20,7 +21,7 @@ pub fn plan(source: &Snapshot, target: &Snapshot) -> Result<Vec<Step>, Vec<Strin
         return Err(conflicts);
     }
     let all = source.versions.keys();
-    let referenced: BTreeSet<&Key> = all.flat_map(|key| references(source, key)).collect();
+    let referenced: BTreeSet<&Key> = all.flat_map(|key| references(source, key)).collect_set();
     let (mut steps, mut last) = (Vec::new(), Vec::new());
     for key in dependency_order(source)? {
         if !target.versions.contains_key(key) {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use dohle_base::cold::ColdSort;
 use num_bigint::{BigInt, Sign};
 use serde::de::IgnoredAny;
 
@@ -316,7 +317,7 @@ pub(crate) fn write_members(members: &[(String, Json)], style: Style, out: &mut 
     let mut members: Vec<_> = members.iter().collect();
     if style.sorted {
         // Java orders strings by UTF-16 code unit.
-        members.sort_by(|a, b| a.0.encode_utf16().cmp(b.0.encode_utf16()));
+        members.cold_sort_by(|a, b| a.0.encode_utf16().cmp(b.0.encode_utf16()));
     }
     for (index, (name, value)) in members.into_iter().enumerate() {
         out.push_str(separator(index));

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use dohle_base::cold::ColdSort;
 use dohle_registry_formats::{Format, Schema, Strictness};
 
 use crate::config::{Config, Mode};
@@ -58,7 +59,7 @@ impl Candidate {
         let is_import = body.id.is_some_and(|id| id > 0) && state.mode(subject) == Mode::Import;
         let normalize = submission.normalize || (config.normalize == Some(true) && !is_import);
         if normalize {
-            references.sort_by(|a, b| {
+            references.cold_sort_by(|a, b| {
                 (&a.name, &a.subject, a.version).cmp(&(&b.name, &b.subject, b.version))
             });
             references.dedup();

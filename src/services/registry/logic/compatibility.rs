@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dohle_base::cold::CollectMap;
 use dohle_registry_formats::{Direction, Incompatibility};
 use serde::Serialize;
 use serde_json::json;
@@ -22,7 +23,7 @@ fn reserved_fields(content: &Content) -> BTreeSet<&str> {
         .split(',')
         .map(str::trim)
         .filter(|name| !name.is_empty())
-        .collect()
+        .collect_set()
 }
 
 #[derive(Serialize)]

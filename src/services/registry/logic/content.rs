@@ -54,14 +54,20 @@ fn scalars_as_text<'de, D: Deserializer<'de>>(
     input: D,
 ) -> Result<BTreeMap<String, String>, D::Error> {
     let values: BTreeMap<String, Value> = null_as_default(input)?;
-    let texts = values.into_iter().map(|(key, value)| match value {
-        Value::String(text) => Ok((key, text)),
-        Value::Bool(_) | Value::Number(_) => Ok((key, value.to_string())),
-        _ => Err(serde::de::Error::custom(
-            "a metadata property must be a string",
-        )),
-    });
-    texts.collect()
+    let mut texts = BTreeMap::new();
+    for (key, value) in values {
+        let text = match value {
+            Value::String(text) => text,
+            Value::Bool(_) | Value::Number(_) => value.to_string(),
+            _ => {
+                return Err(serde::de::Error::custom(
+                    "a metadata property must be a string",
+                ));
+            }
+        };
+        texts.insert(key, text);
+    }
+    Ok(texts)
 }
 
 impl Metadata {

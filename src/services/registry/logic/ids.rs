@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dohle_base::cold::CollectMap;
 use imbl::OrdMap;
 use serde::Deserialize;
 use serde_json::json;
@@ -180,7 +181,7 @@ pub(crate) fn retire(
     let by_id: BTreeMap<i32, &Arc<Version>> = versions
         .iter()
         .map(|schema_version| (schema_version.id, *schema_version))
-        .collect();
+        .collect_map();
     let mut records = Vec::new();
     records.extend(
         versions

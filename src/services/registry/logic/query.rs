@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use serde::Serialize;
 use serde_json::json;
 
@@ -136,7 +137,7 @@ pub fn answer(
             });
             let mut contexts: BTreeSet<&str> = used
                 .map(|schema_version| schema_version.context())
-                .collect();
+                .collect_set();
             let named = state
                 .contexts
                 .iter()
@@ -286,7 +287,7 @@ impl<'a> Reader<'a> {
                 self.page(
                     listed
                         .map(|schema_version| schema_version.id)
-                        .collect::<BTreeSet<i32>>()
+                        .collect_set()
                         .into_iter(),
                 )
             }
@@ -395,7 +396,7 @@ impl<'a> Reader<'a> {
             IdPart::Subjects => self.page(
                 listed
                     .map(|schema_version| &*schema_version.subject)
-                    .collect::<BTreeSet<&str>>()
+                    .collect_set()
                     .into_iter(),
             ),
             IdPart::Versions => self.page(
@@ -408,10 +409,12 @@ impl<'a> Reader<'a> {
         let guid = guid.ok_or_else(Error::schema_not_found)?;
         let versions = self.readable(self.state.with_guid(guid).collect())?;
         if lists_ids {
-            let ids: BTreeSet<(&str, i32)> = versions
+            let mut ids: Vec<(&str, i32)> = versions
                 .iter()
                 .map(|version| (version.context(), version.id))
                 .collect();
+            ids.cold_sort();
+            ids.dedup();
             return Ok(self.page(
                 ids.into_iter()
                     .map(|(context, id)| json!({ "context": context, "id": id })),

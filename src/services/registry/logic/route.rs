@@ -415,14 +415,15 @@ fn config_change(scope: String, mut body: Map<String, Value>) -> Result<Change, 
 fn parse_settings(settings: Map<String, Value>) -> Result<Config, Error> {
     let mut config = Config::default();
     for (name, value) in settings {
-        let setting = Value::Object(Map::from_iter([(name.clone(), value)]));
+        let mut setting = Map::new();
+        setting.insert(name.clone(), value);
         let invalid = |cause: serde_json::Error| {
             Error::new(
                 400,
                 format!("Invalid value for the setting '{name}': {cause}"),
             )
         };
-        config = config.or(serde_json::from_value(setting).map_err(invalid)?);
+        config = config.or(serde_json::from_value(Value::Object(setting)).map_err(invalid)?);
     }
     Ok(config)
 }

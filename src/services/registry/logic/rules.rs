@@ -3,8 +3,9 @@
 //! Any JSON is read as a rule set and served with its unknown fields, because another registry may have stored it, and a client that misses a rule
 //! can write plain text. Only `check` rejects anything.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use md5::{Digest as _, Md5};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
@@ -97,7 +98,7 @@ fn text<'a>(object: &'a Value, field: &str) -> &'a str {
 fn reduce(value: &mut Value) {
     match value {
         Value::Array(items) if items.iter().all(Value::is_string) => {
-            items.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+            items.cold_sort_by(|a, b| a.as_str().cmp(&b.as_str()));
             items.dedup();
         }
         Value::Array(items) => items.iter_mut().for_each(reduce),
@@ -167,7 +168,9 @@ impl RuleSet {
                     .filter_map(Value::as_str)
                     .for_each(|tag| hash.update(tag)),
                 Value::Object(parameters) => {
-                    for (name, value) in parameters.iter().collect::<BTreeMap<_, _>>() {
+                    let mut parameters = Vec::from_iter(parameters.iter());
+                    parameters.cold_sort_by_key(|(name, _)| *name);
+                    for (name, value) in parameters {
                         hash.update(name);
                         hash.update(value.as_str().unwrap_or_default());
                     }
@@ -194,7 +197,7 @@ impl RuleSet {
                         (_, Value::Null) => {}
                         (Some(Value::Array(kept)), Value::Array(rules)) => {
                             let names: BTreeSet<&str> =
-                                rules.iter().map(|rule| text(rule, "name")).collect();
+                                rules.iter().map(|rule| text(rule, "name")).collect_set();
                             kept.retain(|rule| !names.contains(text(rule, "name")));
                             kept.extend(rules);
                         }

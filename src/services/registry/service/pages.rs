@@ -11,6 +11,7 @@ use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
+use dohle_base::cold::CollectMap;
 use dohle_client::ClientError;
 use dohle_registry_client::{Reference, StoredSchema, diff, encode, readable};
 use dohle_registry_formats::Format;
@@ -218,10 +219,12 @@ fn subject_page(
         .rfind(|version| version.version < shown.version);
     let against = select("against")?.or(previous);
     let schema = stored(subject, shown);
-    let form = Parameters::from([
+    let form = [
         ("format".to_owned(), shown.format.name().to_owned()),
         ("references".to_owned(), reference_lines(&schema)),
-    ]);
+    ]
+    .into_iter()
+    .collect_map();
     let body = html! {
         div.buttons {
             (viewer.button_with(&REGISTER, "Register a new version", subject, &[]))

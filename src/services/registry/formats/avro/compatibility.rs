@@ -4,6 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::CollectMap;
+
 use super::{Field, Schema, Shape, Type, TypeId};
 use crate::comparison::Comparison;
 use crate::{Direction, Incompatibility};
@@ -151,7 +153,7 @@ impl<'a> Checker<'a> {
         if !self.comparison.spend(symbols.len() + written.len()) {
             return false;
         }
-        let known: BTreeSet<&str> = symbols.iter().map(String::as_str).collect();
+        let known: BTreeSet<&str> = symbols.iter().map(String::as_str).collect_set();
         let missing: Vec<&str> = written
             .iter()
             .map(String::as_str)
@@ -173,7 +175,7 @@ impl<'a> Checker<'a> {
         let written: BTreeMap<&str, TypeId> = written
             .iter()
             .map(|field| (field.name.as_str(), field.type_id))
-            .collect();
+            .collect_map();
         let mut is_compatible = true;
         for (index, field) in fields.iter().enumerate() {
             let names = std::iter::once(&field.name).chain(&field.aliases);

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::CollectMap;
+
 use super::binary::Writer;
 use super::{Field, Mismatch, Schema, Shape, Type, TypeId, logical};
 use crate::ValueError;
@@ -162,7 +164,7 @@ impl Encoder<'_> {
         let mut members: BTreeMap<&str, &Json> = members
             .iter()
             .map(|(name, value)| (name.as_str(), value))
-            .collect();
+            .collect_map();
         for field in fields {
             let result = match (members.remove(field.name.as_str()), &field.default) {
                 (Some(value), _) => self.value(field.type_id, value, depth),

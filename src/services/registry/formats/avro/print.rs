@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::{ColdSort, CollectMap};
+
 use super::{Field, Logical, Name, Named, Schema, Shape, Type, TypeId};
 use crate::json::{self, Json, Kind, Numbers, Style, quote, separator};
 
@@ -48,7 +50,7 @@ impl<'a> Printer<'a> {
         let referenced = schema.referenced.iter().filter(|_| form != Form::Resolved);
         let defined = referenced
             .filter_map(|id| Some((*id, schema.get(*id).named.as_ref()?.name.namespace())))
-            .collect();
+            .collect_map();
         let mut printer = Self {
             schema,
             form,
@@ -193,7 +195,7 @@ impl<'a> Printer<'a> {
     fn definition_tail(&self, printed: &Type, named: &Named) -> String {
         let mut aliases: Vec<&Name> = named.aliases.iter().collect();
         if self.form == Form::Normalized {
-            aliases.sort();
+            aliases.cold_sort();
         }
         let aliases = aliases
             .iter()
@@ -205,7 +207,7 @@ impl<'a> Printer<'a> {
         let mut aliases: Vec<_> = field.aliases.iter().collect();
         let mut default = field.default.clone();
         if self.form == Form::Normalized {
-            aliases.sort();
+            aliases.cold_sort();
             default = default.and_then(|mut default| {
                 self.convert(field.type_id, &mut default).then_some(default)
             });

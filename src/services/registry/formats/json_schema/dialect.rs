@@ -26,10 +26,9 @@ pub(super) fn standardize(schema: &mut Value) {
             }
             ("patternProperties", Value::Object(schemas)) => {
                 schemas.values_mut().for_each(standardize);
-                *schemas = std::mem::take(schemas)
-                    .into_iter()
-                    .map(|(pattern, schema)| (ecma_pattern(&pattern), schema))
-                    .collect();
+                for (pattern, schema) in std::mem::take(schemas) {
+                    schemas.insert(ecma_pattern(&pattern), schema);
+                }
             }
             (
                 "$defs" | "definitions" | "dependencies" | "dependentRequired" | "dependentSchemas"

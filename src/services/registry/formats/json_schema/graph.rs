@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
+use dohle_base::cold::ColdSort;
 use jsonschema::{Draft, ReferencingError, Registry, Uri, uri};
 use serde_json::Value;
 
@@ -518,13 +519,11 @@ impl<'r> Loader<'r> {
     fn object(&mut self, scope: &Scope<'r>) -> Loaded<ObjectShape> {
         let schema = scope.schema;
         // Sorted, because the order of a `Value` depends on a feature of serde_json.
-        let members = |name| -> BTreeMap<&'r String, &'r Value> {
-            schema
-                .get(name)
-                .and_then(Value::as_object)
-                .into_iter()
-                .flatten()
-                .collect()
+        let members = |name| -> Vec<(&'r String, &'r Value)> {
+            let object = schema.get(name).and_then(Value::as_object);
+            let mut members: Vec<_> = object.into_iter().flatten().collect();
+            members.cold_sort_by_key(|(name, _)| *name);
+            members
         };
         let mut object = ObjectShape {
             properties: BTreeMap::new(),

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use jsonschema::{Draft, ReferencingError, Registry, Uri, uri};
 use serde_json::Value;
 
@@ -25,7 +26,7 @@ impl Schema {
             base: Arc::new(uri::from_str(BASE_URI).map_err(unresolved)?),
             draft: documents.draft,
         };
-        let order: BTreeMap<_, _> = self.top_level_fields().into_iter().zip(0..).collect();
+        let order: BTreeMap<_, _> = self.top_level_fields().into_iter().zip(0..).collect_map();
         Expansion::run(|expansion| {
             let mut builder = Builder {
                 registry: &registry,
@@ -215,7 +216,7 @@ impl<'r> Builder<'r, '_> {
             }
         }
         let mut properties = Vec::from_iter(by_name);
-        properties.sort_by_key(|(name, scopes)| {
+        properties.cold_sort_by_key(|(name, scopes)| {
             let index = scopes
                 .iter()
                 .find_map(|scope| scope.schema.get("connect.index")?.as_u64());
@@ -254,13 +255,16 @@ fn types(schema: &Value) -> Option<BTreeSet<&str>> {
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     };
-    let mut types: BTreeSet<&str> = match (schema.get("type"), schema.get("enum")) {
-        (Some(Value::String(name)), _) => [name.as_str()].into(),
+    let names: Vec<&str> = match (schema.get("type"), schema.get("enum")) {
+        (Some(Value::String(name)), _) => vec![name.as_str()],
         (Some(Value::Array(names)), _) => names.iter().filter_map(Value::as_str).collect(),
         (_, Some(Value::Array(values))) => values.iter().map(type_of).collect(),
-        _ => [type_of(schema.get("const")?)].into(),
+        _ => vec![type_of(schema.get("const")?)],
     };
-    types.remove("null");
+    let mut types = names
+        .into_iter()
+        .filter(|name| *name != "null")
+        .collect_set();
     if types.contains("number") {
         types.insert("integer");
     }

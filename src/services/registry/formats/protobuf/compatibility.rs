@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use dohle_base::cold::CollectMap;
 use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 
 use super::Schema;
@@ -138,7 +139,7 @@ fn by_number(message: &Message) -> BTreeMap<i32, &Field> {
         .fields
         .iter()
         .map(|field| (field.number, field))
-        .collect()
+        .collect_map()
 }
 
 fn oneof_name<'a>(message: &'a Message, field: &Field) -> Option<&'a str> {
@@ -194,7 +195,7 @@ impl<'a> Comparison<'a> {
             .messages
             .iter()
             .map(|message| (&message.name, message))
-            .collect();
+            .collect_map();
         for written in writer
             .messages
             .iter()
@@ -360,7 +361,7 @@ impl<'a> Comparison<'a> {
             .values()
             .flatten()
             .filter_map(|field| field.oneof)
-            .collect();
+            .collect_set();
         for field in written.values() {
             let Some(oneof) = oneof_name(writer, field) else {
                 continue;
@@ -396,7 +397,7 @@ impl<'a> Comparison<'a> {
 
     /// `fields` are the writer's fields that the reader has in the oneof.
     fn moved_fields(&mut self, message: &str, oneof: &str, fields: &[&Field]) {
-        let oneofs: BTreeSet<usize> = fields.iter().filter_map(|field| field.oneof).collect();
+        let oneofs: BTreeSet<usize> = fields.iter().filter_map(|field| field.oneof).collect_set();
         let kind = match fields.iter().filter(|field| field.oneof.is_none()).count() {
             // The writer could set at most one of these fields.
             plain if plain + oneofs.len() <= 1 => return,

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 use prost_reflect::{DynamicMessage, Value};
 
@@ -65,7 +66,7 @@ impl<'a> Node<'a> {
             return Vec::new();
         };
         let mut fields: Vec<_> = options.fields().collect();
-        fields.sort_by_key(|(field, _)| field.path().last().copied());
+        fields.cold_sort_by_key(|(field, _)| field.path().last().copied());
         let mut settings = Vec::new();
         for (field, value) in fields {
             for item in value.as_list().unwrap_or(std::slice::from_ref(value)) {
@@ -181,7 +182,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<File, String> {
         .list("public_dependency")
         .iter()
         .filter_map(Value::as_i32)
-        .collect();
+        .collect_set();
     for (index, path) in (0..).zip(node.list("dependency").iter().filter_map(Value::as_str)) {
         let kind = if public.contains(&index) {
             Import::Public
@@ -222,7 +223,7 @@ fn add_fields(node: Node<'_>, parent: &mut Message, is_proto3: bool) -> Result<(
         .messages
         .iter()
         .map(|message| (message.name.clone(), message.clone()))
-        .collect();
+        .collect_map();
     let (declared_oneofs, mut oneof_indexes) = (node.children("oneof_decl"), BTreeMap::new());
     let fields = node.children("field");
     // The oneofs that only mark proto3's optional fields are omitted.
@@ -231,7 +232,7 @@ fn add_fields(node: Node<'_>, parent: &mut Message, is_proto3: bool) -> Result<(
             .int("oneof_index")
             .filter(|_| !field.flag("proto3_optional"))
     };
-    for index in fields.iter().filter_map(oneof_of).collect::<BTreeSet<_>>() {
+    for index in fields.iter().filter_map(oneof_of).collect_set() {
         let declared = usize::try_from(index)
             .ok()
             .and_then(|index| declared_oneofs.get(index));

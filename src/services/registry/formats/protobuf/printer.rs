@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::ColdSort;
 use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 
 use super::ast::{
@@ -82,9 +83,9 @@ impl Printer<'_> {
             self.put(&format!("package {};\n", file.package));
         }
         let mut imports: Vec<_> = file.imports.iter().collect();
-        imports.sort_by_key(|(kind, _)| *kind);
+        imports.cold_sort_by_key(|(kind, _)| *kind);
         if self.is_normalized() {
-            imports.sort();
+            imports.cold_sort();
             imports.dedup();
         }
         self.each(&imports, 0, |this, (kind, path)| {
@@ -127,18 +128,21 @@ impl Printer<'_> {
         let reserved = self.range_statements("reserved", &message.reserved);
         self.each(&reserved, 1, |this, line| this.put(line));
         self.option_statements(&message.options, 1);
-        let mut by_oneof: BTreeMap<Option<usize>, Vec<&Field>> = BTreeMap::new();
+        let mut plain = Vec::new();
+        let mut oneofs: Vec<(_, Vec<&Field>)> = message
+            .oneofs
+            .iter()
+            .map(|oneof| (oneof, Vec::new()))
+            .collect();
         for field in self.ordered(&mut message.fields.iter()) {
-            by_oneof.entry(field.oneof).or_default().push(field);
-        }
-        let plain = by_oneof.remove(&None).unwrap_or_default();
-        let mut oneofs = Vec::new();
-        for (index, oneof) in message.oneofs.iter().enumerate() {
-            oneofs.push((oneof, by_oneof.remove(&Some(index)).unwrap_or_default()));
+            match field.oneof.and_then(|index| oneofs.get_mut(index)) {
+                Some((_, fields)) => fields.push(field),
+                None => plain.push(field),
+            }
         }
         if self.is_normalized() {
             oneofs.retain(|(_, fields)| !fields.is_empty());
-            oneofs.sort_by_key(|(_, fields)| fields.first().map(|field| field.number));
+            oneofs.cold_sort_by_key(|(_, fields)| fields.first().map(|field| field.number));
         }
         self.fields(&plain, false);
         self.each(&oneofs, 1, |this, (oneof, fields)| {
@@ -162,7 +166,7 @@ impl Printer<'_> {
     fn ordered<'f>(&self, fields: &mut dyn Iterator<Item = &'f Field>) -> Vec<&'f Field> {
         let mut fields: Vec<_> = fields.collect();
         if self.is_normalized() {
-            fields.sort_by_key(|field| field.number);
+            fields.cold_sort_by_key(|field| field.number);
         }
         fields
     }
@@ -218,7 +222,7 @@ impl Printer<'_> {
             return statements.iter().map(|items| line(items)).collect();
         }
         let mut items = statements.concat();
-        items.sort();
+        items.cold_sort();
         items.chunks(1).map(line).collect()
     }
 
@@ -253,7 +257,7 @@ impl Printer<'_> {
         let options = self.visible_options(&declared.options);
         let mut values: Vec<_> = declared.values.iter().collect();
         if self.is_normalized() {
-            values.sort_by_key(|value| (value.number, &value.name));
+            values.cold_sort_by_key(|value| (value.number, &value.name));
         }
         let is_empty = reserved.is_empty() && options.is_empty() && values.is_empty();
         self.section(is_empty, 1, &mut |this| {

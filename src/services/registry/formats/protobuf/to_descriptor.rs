@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dohle_base::cold::ColdSort;
 use prost_reflect::Kind;
 use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 
@@ -73,7 +74,7 @@ impl<'a> Encoder<'a> {
             out.text(2, scope);
         }
         let mut imports: Vec<_> = file.imports.iter().filter(|_| !self.is_for_codec).collect();
-        imports.sort_by_key(|(kind, _)| *kind);
+        imports.cold_sort_by_key(|(kind, _)| *kind);
         imports.iter().for_each(|(_, path)| out.text(3, path));
         self.nested_types(&mut out, 4, 5, scope, &file.body);
         for service in file.services.iter().filter(|_| !self.is_for_codec) {
@@ -138,7 +139,7 @@ impl<'a> Encoder<'a> {
         out.text(1, &message.name);
         let mut fields: Vec<_> = message.fields.iter().collect();
         if !self.is_for_codec {
-            fields.sort_by_key(|field| field.oneof.unwrap_or(usize::MAX));
+            fields.cold_sort_by_key(|field| field.oneof.unwrap_or(usize::MAX));
         }
         let mut synthetic_oneofs = Vec::new();
         for field in fields {
@@ -318,7 +319,7 @@ impl<'a> Encoder<'a> {
                 meta.push(nest(option));
             }
         }
-        standard.sort_by_key(|(number, _)| *number);
+        standard.cold_sort_by_key(|(number, _)| *number);
         let mut encoded = Buffer(
             standard
                 .into_iter()

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dohle_base::cold::ColdSort;
 use prost_reflect::prost_types::{Duration, Timestamp};
 use prost_reflect::{
     DynamicMessage, FieldDescriptor, Kind, MapKey, MessageDescriptor, ReflectMessage, Value,
@@ -182,7 +183,7 @@ impl Writer<'_> {
 
     fn members(&mut self, message: &DynamicMessage) -> Result<(), ValueError> {
         let mut fields: Vec<_> = message.fields().collect();
-        fields.sort_by_key(|(field, _)| field.path().last().copied());
+        fields.cold_sort_by_key(|(field, _)| field.path().last().copied());
         for (field, value) in fields {
             self.key(field.name())?;
             self.value(value, &field.kind())?;
@@ -229,7 +230,9 @@ impl Writer<'_> {
                 let value_field = kind.as_message().and_then(|entry| entry.get_field(2));
                 let kind = value_field.map_or(Kind::Bytes, |field| field.kind());
                 self.open('{')?;
-                for (key, value) in BTreeMap::from_iter(entries) {
+                let mut entries = Vec::from_iter(entries);
+                entries.cold_sort_by_key(|(key, _)| *key);
+                for (key, value) in entries {
                     match key {
                         MapKey::String(text) => self.key(text)?,
                         other => self.key(&scalar(&Value::from(other.clone()), &kind))?,

@@ -7,6 +7,7 @@ mod decode;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dohle_base::cold::CollectMap;
 use prost_reflect::prost_types::field_descriptor_proto::Type as Scalar;
 
 use super::Schema;
@@ -135,7 +136,7 @@ impl<'a> Builder<'a> {
             Arc::new(
                 values
                     .map(|value| (value.number, value.name.clone()))
-                    .collect(),
+                    .collect_map(),
             )
         });
         Node::Enum(Arc::clone(symbols))
@@ -205,7 +206,7 @@ impl<'a> Builder<'a> {
                 };
                 let slots = Slots {
                     fields: vec![slot("key", Node::Scalar(*key)), slot("value", node)],
-                    by_number: [(1, 0), (2, 1)].into(),
+                    by_number: [(1, 0), (2, 1)].into_iter().collect_map(),
                 };
                 Ok((
                     Node::Map(slots),
