@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::CollectMap;
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::parse_schema;
@@ -367,7 +368,7 @@ impl TableMetadata {
             .snapshots
             .iter()
             .map(|snapshot| snapshot.snapshot_id)
-            .collect();
+            .collect_set();
         if let Some(removed) = self
             .snapshot_log
             .iter()

@@ -5,6 +5,7 @@ mod write;
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::ColdSort;
 use serde::{Deserialize, Serialize};
 
 pub use read::read_manifest;
@@ -94,7 +95,7 @@ impl DataFile {
 /// The current schema, then all from new to old. An old spec may refer to a dropped column.
 fn schemas_by_priority(table: &TableMetadata) -> Vec<&Schema> {
     let mut schemas: Vec<&Schema> = table.schemas.iter().collect();
-    schemas.sort_by_key(|schema| {
+    schemas.cold_sort_by_key(|schema| {
         std::cmp::Reverse((
             schema.schema_id == table.current_schema_id,
             schema.schema_id,

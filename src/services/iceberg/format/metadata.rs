@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use dohle_base::cold::CollectMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
@@ -154,13 +155,15 @@ impl TableMetadata {
             snapshots: Vec::new(),
             snapshot_log: Vec::new(),
             metadata_log: Vec::new(),
-            other: BTreeMap::from([
+            other: [
                 ("default-sort-order-id".to_owned(), json!(0)),
                 (
                     "sort-orders".to_owned(),
                     json!([{"order-id": 0, "fields": []}]),
                 ),
-            ]),
+            ]
+            .into_iter()
+            .collect_map(),
         }
     }
 

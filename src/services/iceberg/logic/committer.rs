@@ -6,8 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-
 use crate::dead_letters::{DEAD_LETTER_SUFFIX, DeadLetters};
 use crate::environment::{Catalog, Host, Workers};
 use crate::erasure;
@@ -26,6 +24,7 @@ use crate::snapshot::Change;
 use crate::table::{Context, Session, Table};
 use crate::upserts::{Round, Upserts};
 use dohle_base::backoff::Backoff;
+use dohle_base::cold::{CollectMap, join_all};
 
 const MIN_BACKOFF_MS: i64 = 200;
 /// The backoff grows to the commit interval within these limits.
@@ -250,7 +249,7 @@ impl State {
         for (response, (broker, partitions)) in
             join_all(requests).await.into_iter().zip(&assignment)
         {
-            match response.map(BTreeMap::from_iter) {
+            match response.map(|ends| ends.into_iter().collect_map()) {
                 Ok(ends) => {
                     if let Some(partition) = partitions
                         .iter()

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_iceberg_format::{Commit, MAIN_BRANCH, Requirement, Snapshot, TableMetadata, Update};
 
 /// Limits the size of a commit request.
@@ -65,10 +66,11 @@ pub(crate) fn ancestors(metadata: &TableMetadata, head: Option<i64>) -> Vec<&Sna
     let mut unvisited: BTreeMap<_, _> = metadata
         .snapshots
         .iter()
-        .map(|snapshot| (snapshot.snapshot_id, snapshot))
-        .collect();
-    let first = head.and_then(|id| unvisited.remove(&id));
-    std::iter::successors(first, |child| unvisited.remove(&child.parent_snapshot_id?)).collect()
+        .map(|snapshot| (snapshot.snapshot_id, Some(snapshot)))
+        .collect_map();
+    let mut visit = |id: Option<i64>| unvisited.get_mut(&id?)?.take();
+    let first = visit(head);
+    std::iter::successors(first, |child| visit(child.parent_snapshot_id)).collect()
 }
 
 /// The names of the expired references, and the expired snapshots from the oldest.
@@ -119,7 +121,7 @@ fn decide(metadata: &TableMetadata, policy: &Policy) -> Option<(Vec<String>, Vec
         !retained.contains(&snapshot.snapshot_id)
             && (in_branches.contains(&snapshot.snapshot_id) || is_older(snapshot, table.max_age_ms))
     });
-    expired.sort_by_key(|snapshot| snapshot.sequence_number);
+    expired.cold_sort_by_key(|snapshot| snapshot.sequence_number);
     let ids = expired.iter().map(|snapshot| snapshot.snapshot_id);
     Some((names, ids.take(MAX_PER_COMMIT).collect()))
 }

@@ -10,6 +10,7 @@ use crate::environment::{Host, RowId, Store};
 use crate::error::{Result, TableError};
 use crate::names::Names;
 use crate::row_buffer::RowBuffer;
+use dohle_base::cold::ColdSort;
 use dohle_iceberg_format::columnar::{Reader, Rows, Writer, footer_bytes};
 use dohle_iceberg_format::{Content, DataFile, Metrics, Partition, Schema, Value};
 
@@ -150,7 +151,7 @@ impl<'a> FileWriter<'a> {
             return Ok(());
         }
         let mut open: Vec<_> = std::mem::take(&mut self.open).into_iter().collect();
-        open.sort_by_key(|(_, file)| file.memory_bytes());
+        open.cold_sort_by_key(|(_, file)| file.memory_bytes());
         let mut closed = Vec::new();
         while let Some((partition, file)) = open.pop() {
             // The margin lets many small files share one sort.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
+use dohle_base::cold::{CollectMap, join_all};
 
 use crate::environment::Workers;
 use crate::error::{ErrorKind, Result, TableError};
@@ -111,7 +111,7 @@ async fn send_jobs(
                     .filter_map(|(index, _)| {
                         Some((*index, table.progress.epochs.get(index)?.clone()))
                     })
-                    .collect(),
+                    .collect_map(),
                 ..template.clone()
             };
             jobs.push(async move { (broker, workers.run(broker, job).await) });

@@ -129,9 +129,14 @@ pub(crate) fn max_changes(permit_bytes: usize) -> usize {
     permit_bytes / (6 * size_of::<KeyChange>())
 }
 
+/// Sorts by key, and keeps the order of each key's changes.
+pub(crate) fn sort(changes: &mut [KeyChange]) {
+    changes.sort_by_key(|(key, _)| *key);
+}
+
 /// The changes of each key must be in offset order.
 pub(crate) fn encode(mut changes: Vec<KeyChange>, format: KeyFormat) -> Bytes {
-    changes.sort_by_key(|(key, _)| *key);
+    sort(&mut changes);
     let mut data =
         Vec::with_capacity((changes.len() + 1) * (size_of::<KeyHash>() + format.state_bytes()));
     for (key, state) in changes {

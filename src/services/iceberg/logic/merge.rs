@@ -154,7 +154,8 @@ impl Rewrite<'_> {
                 }
             }
         }
-        let deletes = BTreeMap::from([(merge.partition.clone(), remaining)]);
+        let mut deletes = BTreeMap::new();
+        deletes.insert(merge.partition.clone(), remaining);
         let written = position_deletes::write(&self.to, &deletes).await?;
         for (spec_id, files) in written {
             self.add(spec_id, files);

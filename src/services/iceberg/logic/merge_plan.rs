@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::erasure::ErasurePass;
 use crate::inventory::{Inventory, LiveFile, PartitionKey};
+use dohle_base::cold::ColdSort;
 use dohle_iceberg_format::Content;
 
 /// The number of similar files that justifies a merge, and the largest ratio between similar sizes.
@@ -83,7 +84,7 @@ pub(crate) fn plan<'a>(inventory: &'a Inventory, policy: &Policy) -> Vec<Merge<'
             });
         }
     }
-    merges.sort_by_key(|merge| std::cmp::Reverse(merge.data.len() + merge.deletes.len()));
+    merges.cold_sort_by_key(|merge| std::cmp::Reverse(merge.data.len() + merge.deletes.len()));
     merges
 }
 
@@ -115,7 +116,7 @@ fn select<'a>(
     is_cold: bool,
     is_wasteful: &dyn Fn(&LiveFile) -> bool,
 ) -> Vec<Input<'a>> {
-    files.sort_by_key(|(_, file)| (file.is_full, file.size_bytes));
+    files.cold_sort_by_key(|(_, file)| (file.is_full, file.size_bytes));
     let (mut selected, mut smaller_bytes) = (0, 0);
     for (count, (_, file)) in (1..).zip(&files) {
         let size = file.size_bytes;
@@ -130,7 +131,7 @@ fn select<'a>(
     }
     let rest = files.split_off(selected);
     files.extend(rest.into_iter().filter(|(_, file)| is_wasteful(file)));
-    files.sort_by_key(|(_, file)| file.sequence_number);
+    files.cold_sort_by_key(|(_, file)| file.sequence_number);
     files
 }
 

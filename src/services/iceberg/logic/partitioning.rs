@@ -2,6 +2,7 @@
 
 use crate::rows::Mode;
 use crate::settings::Settings;
+use dohle_base::cold::CollectMap;
 use dohle_iceberg_format::{Commit, Requirement, TableMetadata, Update};
 
 /// The id of the spec that dohle last selected, a space, and the option's value at that time.
@@ -63,7 +64,7 @@ pub(crate) fn decide(
     let applied = format!("{spec_id} {}", option_text(settings));
     if metadata.properties.get(APPLIED) != Some(&applied) {
         commit.updates.push(Update::SetProperties {
-            updates: [(APPLIED.to_owned(), applied)].into(),
+            updates: std::iter::once((APPLIED.to_owned(), applied)).collect_map(),
         });
     }
     ((!commit.updates.is_empty()).then_some(commit), warnings)

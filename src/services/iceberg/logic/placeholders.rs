@@ -11,6 +11,7 @@ use crate::rows::is_placeholder;
 use crate::snapshot::Change;
 use crate::table::Table;
 use crate::upserts::Target;
+use dohle_base::cold::ColdSort;
 use dohle_iceberg_format::{Content, Partitioner, Value};
 
 /// New records wait for this work, so it reads no further file after this time. The remaining rows keep their placeholders.
@@ -79,7 +80,7 @@ pub(crate) async fn fill(
     let (partitioner, started_ms) = (Partitioner::new(spec, schema)?, table.host.now_ms());
     let mut writer = FileWriter::new(&table.destination(), schema, Content::Data);
     // A batch then needs few of the table's files.
-    rows.sort_by_key(|partial| partial.rows.last().map(|row| (row.file, row.position)));
+    rows.cold_sort_by_key(|partial| partial.rows.last().map(|row| (row.file, row.position)));
     let (mut outcome, mut remaining, mut batch_rows) =
         (Outcome::default(), rows.as_slice(), MAX_BATCH_ROWS);
     while !remaining.is_empty() {

@@ -8,6 +8,7 @@ use crate::epochs::TableEpochs;
 use crate::error::{Result, TableError};
 use crate::rows::Mode;
 use crate::upsert_state::UpsertState;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_iceberg_format::TableMetadata;
 
 pub const TOPIC_ID: &str = "dohle.topic-id";
@@ -153,7 +154,7 @@ impl Progress {
         let mut counts = self.upserts.partition_counts.clone();
         counts.extend(self.initial_partitions);
         counts.push(partitions as i32);
-        counts.sort_unstable();
+        counts.cold_sort();
         counts.dedup();
         counts.split_off(counts.len().saturating_sub(MAX_PARTITION_COUNTS))
     }
@@ -190,8 +191,9 @@ impl Progress {
             (PROGRESS, serde_json::to_string(self).unwrap_or_default()),
         ];
         properties
+            .into_iter()
             .map(|(name, value)| (name.to_owned(), value))
-            .into()
+            .collect_map()
     }
 
     pub(crate) fn add_gap(&mut self, mut gap: Gap) {

@@ -19,6 +19,7 @@ use crate::position_deletes::Positions;
 use crate::rows::{KEY, KeyDecoder, OFFSET, PARTITION, TIMESTAMP};
 use crate::table::Table;
 use crate::upsert_state::{MAX_KEPT_DELETES, SharedKeys};
+use dohle_base::cold::ColdSort;
 use dohle_iceberg_format::{Content, Schema, Value};
 
 /// The index is rebuilt when it has more deletes than this, and than the table has rows.
@@ -172,7 +173,7 @@ impl RowIndex {
                 .filter(|(path, file)| file.content == Content::Data && !known.contains(path)),
         );
         // With another engine's equality deletes, several rows of a key can appear to be live. The newest one is.
-        new.sort_by_key(|(_, file)| file.sequence_number);
+        new.cold_sort_by_key(|(_, file)| file.sequence_number);
         for (path, file) in new {
             let (number, _permit) = (self.allocate(1), view.table.host.permit().await);
             let mut reader = KeyReader::open(view, self.scheme, path, file, number).await?;
@@ -428,7 +429,7 @@ impl<'a> KeyReader<'a> {
                 )));
             }
         }
-        rows.sort_by_key(|(key, _)| *key);
+        key_changes::sort(&mut rows);
         Ok((!rows.is_empty()).then_some(rows))
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::error::Result;
 use crate::inventory::{Inventory, live_files, totals};
 use crate::table::Table;
+use dohle_base::cold::CollectMap;
 use dohle_iceberg_format::{
     Content, DataFile, Entry, ManifestFile, Snapshot, Status, write_manifest, write_manifest_list,
 };
@@ -41,7 +42,8 @@ impl Change {
     }
 
     fn counts(&self, inventory: &Inventory) -> BTreeMap<&'static str, i64> {
-        let mut counts = BTreeMap::from([("total-files-size", inventory.size_bytes())]);
+        let mut counts = BTreeMap::new();
+        counts.insert("total-files-size", inventory.size_bytes());
         let mut count = |names: [&'static str; 3], rows: i64, size_change: i64| {
             for (name, value) in names.into_iter().zip([1, rows, size_change.abs()]) {
                 *counts.entry(name).or_default() += value;
@@ -98,7 +100,7 @@ fn plan<'a>(
         .removed
         .iter()
         .filter_map(|path| inventory.files.get(path));
-    let affected: BTreeSet<&str> = removed.map(|file| &*file.manifest).collect();
+    let affected: BTreeSet<&str> = removed.map(|file| &*file.manifest).collect_set();
     let class = |manifest: &ManifestFile| {
         (
             manifest.spec_id,
@@ -228,7 +230,8 @@ pub(crate) async fn write(
             .now_ms()
             .max(metadata.last_updated_ms.saturating_add(1)),
         manifest_list: table.names().metadata("snap-", host.random(), "avro"),
-        summary: [("operation".to_owned(), change.operation().to_owned())].into(),
+        summary: std::iter::once(("operation".to_owned(), change.operation().to_owned()))
+            .collect_map(),
         schema_id: Some(metadata.schema()?.schema_id),
     };
     let mut counts = change.counts(inventory);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dohle_base::cold::ColdSort;
 use serde::{Deserialize, Serialize};
 
 use crate::drift::Drifts;
@@ -99,7 +100,7 @@ impl SourceTable {
                 }
             }
         }
-        events.sort_by_key(|(stamp, _)| (stamp.timestamp_ms, stamp.sequence));
+        events.cold_sort_by_key(|(stamp, _)| (stamp.timestamp_ms, stamp.sequence));
         // Events without a sequence can tie. The layout that appeared first is then the older one.
         let mut layouts: Vec<&Layout> =
             Vec::from_iter(self.current.as_ref().map(|current| &current.layout));

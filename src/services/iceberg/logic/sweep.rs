@@ -12,6 +12,7 @@ use crate::files::PARALLEL_REQUESTS;
 use crate::key_changes::key_hash;
 use crate::names::file_name;
 use crate::table::Table;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_iceberg_format::{Snapshot, Status};
 
 const PAGE_SIZE: usize = 10_000;
@@ -106,7 +107,8 @@ impl Sweeper {
 
 fn referenced_outside_snapshots(table: &Table<'_>) -> BTreeSet<u64> {
     let metadata = table.metadata();
-    let mut ids = BTreeSet::from([id(&table.loaded.metadata_location)]);
+    let mut ids = BTreeSet::new();
+    ids.insert(id(&table.loaded.metadata_location));
     ids.extend(
         metadata
             .metadata_log
@@ -135,14 +137,14 @@ impl References {
     /// Fails if any manifest is unreadable, because its files would look like garbage.
     async fn update(&mut self, table: &Table<'_>) -> Result<()> {
         let mut unread = Vec::from_iter(&table.metadata().snapshots);
-        let current: BTreeSet<_> = unread.iter().copied().map(snapshot_key).collect();
+        let current: BTreeSet<_> = unread.iter().copied().map(snapshot_key).collect_set();
         if let Some(&(expired, _)) = self.snapshots.difference(&current).max() {
             // An older snapshot, such as a tagged one, may share files with the expired one, so it is read again.
             self.snapshots.retain(|(number, _)| *number > expired);
             self.files.retain(|_, number| *number > expired);
         }
         unread.retain(|snapshot| !self.snapshots.contains(&snapshot_key(snapshot)));
-        unread.sort_by_key(|snapshot| snapshot.sequence_number);
+        unread.cold_sort_by_key(|snapshot| snapshot.sequence_number);
         let mut manifests = BTreeMap::new();
         for snapshots in unread.chunks(PARALLEL_REQUESTS) {
             let reads: Vec<_> = snapshots

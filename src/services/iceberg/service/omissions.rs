@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use crate::engine::{Engine, LazyEngine};
 use crate::records;
 use crate::topic::TopicTable;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, PartitionId};
 use dohle_base::warn;
 use dohle_controller::table_offsets::TableOffsets;
@@ -91,7 +92,7 @@ impl Omissions {
                     .topic
                     .partitions()
                     .filter_map(|(index, _)| Some((index, node.partitions.by_id(id, index).ok()?)))
-                    .collect();
+                    .collect_map();
                 let published = TableOffsets::published(&previous, id, table.name.clone());
                 self.deleted.push(DeletedTopic {
                     table,

@@ -15,6 +15,7 @@ use crate::records::{self, TableRecord};
 use crate::retention;
 use crate::status::Statuses;
 use crate::topic::TopicTable;
+use dohle_base::cold::CollectMap;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::TopicId;
 use dohle_base::{info, warn};
@@ -288,7 +289,7 @@ fn describe(report: &Report, status: &mut TableStatus) {
         .positions
         .iter()
         .map(|(partition, position)| (*partition, position.offset))
-        .collect();
+        .collect_map();
     let gaps = progress.gaps.iter().map(|gap| Gap {
         partition: gap.partition,
         from: gap.from,

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use dohle_base::cold::ColdSort;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader};
 
 use crate::columnar::assembly::{self, MAX_ADDED_NULLS, Node};
@@ -84,7 +85,7 @@ impl Reader {
     /// The parts of the file that `open` needs, in order. In a damaged file, they can exceed the file's size.
     pub fn ranges(&self, group: usize) -> Vec<Range<u64>> {
         let mut ranges: Vec<_> = self.chunks(group).map(range_of).collect();
-        ranges.sort_unstable_by_key(|range| range.start);
+        ranges.cold_sort_by_key(|range| range.start);
         ranges.dedup_by(|next, previous| {
             let is_adjacent = next.start <= previous.end;
             if is_adjacent {

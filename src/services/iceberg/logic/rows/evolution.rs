@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_iceberg_format::{Field, Schema, Type};
 use dohle_registry_formats::typed::{Kind, Logical, Member, Origin};
 use serde::{Deserialize, Serialize};
@@ -239,7 +240,7 @@ impl<'a> Level<'a> {
     fn new(columns: &'a mut Vec<Field>, members: &'a [Member], is_top_level: bool) -> Self {
         // In the order of creation, so that reordering columns does not change the result.
         let mut oldest_first: Vec<_> = columns.iter().enumerate().collect();
-        oldest_first.sort_by_key(|(_, column)| column.id);
+        oldest_first.cold_sort_by_key(|(_, column)| column.id);
         let mut by_key: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (index, column) in oldest_first {
             for (position, key) in Note::of_column(column)
@@ -255,8 +256,11 @@ impl<'a> Level<'a> {
                 .iter()
                 .map(|column| column.name.to_lowercase())
                 .zip(0..)
-                .collect(),
-            member_names: members.iter().map(|member| member.name.as_str()).collect(),
+                .collect_map(),
+            member_names: members
+                .iter()
+                .map(|member| member.name.as_str())
+                .collect_set(),
             claimed: BTreeSet::new(),
             columns,
             is_top_level,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::warehouse::Address;
+use dohle_base::cold::CollectMap;
 use dohle_bucket::{Endpoint, Overrides, TemporaryCredentials};
 
 /// Some catalogs state no expiry. AWS issues keys for at least 15 minutes.
@@ -18,7 +19,7 @@ pub(super) fn properties(object: Option<&Value>) -> Properties {
     let entries = object.and_then(Value::as_object).into_iter().flatten();
     entries
         .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
-        .collect()
+        .collect_map()
 }
 
 /// The entry of `storage-credentials` with the longest prefix of `location`.

@@ -98,7 +98,7 @@ pub(crate) fn gather<'a>(
 ) -> BoxFuture<'a, Vec<TableStatus>> {
     let image = node.metadata();
     let mut statuses = enabled(&image);
-    let kept_tables = kept(&records::all(&image).into_iter().collect(), &statuses);
+    let kept_tables = kept(&records::all(&image).into_iter().collect_map(), &statuses);
     statuses.extend(kept_tables);
     statuses.retain(is_selected);
     statuses.cold_sort_by(|a, b| a.table.cmp(&b.table));
@@ -162,7 +162,7 @@ fn kept(records: &BTreeMap<String, TableRecord>, enabled: &[TableStatus]) -> Vec
     let written: BTreeSet<_> = enabled
         .iter()
         .map(|status| (&status.table, &status.topic))
-        .collect();
+        .collect_set();
     let mut statuses = Vec::new();
     for (table, record) in records {
         let main = table
