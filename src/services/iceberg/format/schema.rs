@@ -263,9 +263,9 @@ impl fmt::Display for Type {
     }
 }
 
-impl Serialize for Type {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let json = match self {
+impl Type {
+    fn to_json(&self) -> Json {
+        match self {
             Self::Struct(fields) => json!({"type": "struct", "fields": fields}),
             Self::List(element) => json!({
                 "type": "list",
@@ -276,9 +276,14 @@ impl Serialize for Type {
                 "key-id": key.id, "key": key.kind,
                 "value-id": value.id, "value": value.kind, "value-required": value.required,
             }),
-            primitive => return serializer.collect_str(primitive),
-        };
-        json.serialize(serializer)
+            primitive => Json::String(primitive.to_string()),
+        }
+    }
+}
+
+impl Serialize for Type {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.to_json().serialize(serializer)
     }
 }
 
