@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::{Engine, LazyEngine, not_running};
+use crate::task::spawn_on;
 use crate::topic::{TopicTable, committer_of};
 use dohle_base::types::{NodeId, TopicId};
 use dohle_host::task::boxed;
@@ -196,10 +197,9 @@ impl Leaders {
     /// Sends on the main runtime, because the connection returns to a pool that the core shares.
     async fn send(&self, broker: i32, request: Request) -> Result<Response> {
         let node = Arc::clone(&self.engine.node);
-        let sent = self
-            .engine
-            .main_runtime
-            .spawn(async move { peer_requests::send(&node, NodeId(broker), &request).await });
+        let sent = spawn_on(&self.engine.main_runtime, async move {
+            peer_requests::send(&node, NodeId(broker), &request).await
+        });
         let response = sent.await.map_err(|_| not_running())?;
         response
             .map_err(|error| TableError::unavailable(error.to_string()))?

@@ -28,6 +28,7 @@ mod status;
 mod store;
 mod supervisor;
 mod table_task;
+mod task;
 mod topic;
 pub mod topic_options;
 mod warehouse;
@@ -39,6 +40,7 @@ use catalog::Catalogs;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
 use dohle_controller::{MetadataDelta, MetadataImage};
+use dohle_host::task::boxed;
 use dohle_iceberg_logic::{ErrorKind, Result, TableError};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
@@ -53,6 +55,7 @@ use omissions::Omissions;
 use parking_lot::Mutex;
 use status::Statuses;
 use supervisor::Changes;
+use task::spawn_on;
 use topic::{TopicTable, committer_of};
 
 #[derive(Clone)]
@@ -94,7 +97,7 @@ impl Tables {
                 )
             })?;
         let runtime = engine.runtime.clone();
-        let task = runtime.spawn(async move {
+        let task = spawn_on(&runtime, async move {
             let (topic, name) = (&table.topic, &table.name);
             engine.ownership.refresh(true).await?;
             engine
@@ -116,11 +119,9 @@ impl Tables {
     /// Continues if the caller stops waiting.
     async fn drop_table(&self, table: &str) -> Result<bool> {
         let (catalogs, table) = (self.catalogs()?, table.to_owned());
-        let task = self
-            .engine
-            .get()?
-            .runtime
-            .spawn(async move { catalogs.drop_table(&table).await });
+        let task = spawn_on(&self.engine.get()?.runtime, async move {
+            catalogs.drop_table(&table).await
+        });
         task.await.map_err(|_| engine::not_running())?
     }
 }
@@ -158,7 +159,7 @@ impl Service for Tables {
         }
         options::check(&config)?;
         self.engine.enable(&context.node);
-        let supervisor = tokio::spawn(supervisor::run(self.clone()));
+        let supervisor = tokio::spawn(boxed(supervisor::run(self.clone())));
         let engine = Arc::clone(&self.engine);
         Ok(Stop::threads(move || {
             supervisor.abort();

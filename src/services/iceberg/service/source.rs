@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use self::batches::LogBatches;
 use crate::records::current_image;
 use crate::schemas::Schemas;
+use crate::task::spawn_on;
 use crate::topic::TopicTable;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
@@ -91,7 +92,7 @@ impl Source for TopicSource {
     fn end_offset(&self, partition: i32) -> BoxFuture<'_, Result<i64>> {
         Box::pin(async move {
             let (node, topic) = (Arc::clone(&self.node), self.topic);
-            let task = self.main_runtime.spawn(async move {
+            let task = spawn_on(&self.main_runtime, async move {
                 node.partition_by_id(topic, PartitionId(partition))?
                     .table_view(Offset::ZERO, LeaderEpoch::UNKNOWN)
             });
@@ -103,7 +104,7 @@ impl Source for TopicSource {
     fn epochs(&self, partition: i32) -> BoxFuture<'_, Result<LogEpochs>> {
         Box::pin(async move {
             let (node, topic) = (Arc::clone(&self.node), self.topic);
-            let task = self.main_runtime.spawn(async move {
+            let task = spawn_on(&self.main_runtime, async move {
                 node.partition_by_id(topic, PartitionId(partition))?
                     .table_epochs()
             });
@@ -118,9 +119,10 @@ impl Source for TopicSource {
 
     fn read(&self, partition: i32, from: Position) -> BoxFuture<'_, Result<Read>> {
         Box::pin(async move {
-            let task =
-                self.main_runtime
-                    .spawn(read(Arc::clone(&self.node), self.topic, partition, from));
+            let task = spawn_on(
+                &self.main_runtime,
+                read(Arc::clone(&self.node), self.topic, partition, from),
+            );
             let result = task.await.map_err(interrupted)?;
             *self.read_at.lock() = Instant::now();
             result
@@ -131,28 +133,36 @@ impl Source for TopicSource {
         Box::pin(async move {
             let read_at = *self.read_at.lock();
             let lookup = Arc::clone(&self.schemas).lookup(self.topic_name()?, id, read_at);
-            self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+            spawn_on(&self.main_runtime, lookup)
+                .await
+                .map_err(interrupted)?
         })
     }
 
     fn latest_schema(&self) -> BoxFuture<'_, Result<SchemaId>> {
         Box::pin(async move {
             let lookup = Arc::clone(&self.schemas).latest(self.topic_name()?);
-            self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+            spawn_on(&self.main_runtime, lookup)
+                .await
+                .map_err(interrupted)?
         })
     }
 
     fn fallback_subjects(&self) -> BoxFuture<'_, Result<(bool, bool)>> {
         Box::pin(async move {
             let lookup = Arc::clone(&self.schemas).fallback_subjects(self.topic_name()?);
-            self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+            spawn_on(&self.main_runtime, lookup)
+                .await
+                .map_err(interrupted)?
         })
     }
 
     fn subjects(&self) -> BoxFuture<'_, Result<(bool, bool)>> {
         Box::pin(async move {
             let lookup = Arc::clone(&self.schemas).subjects(self.topic_name()?);
-            self.main_runtime.spawn(lookup).await.map_err(interrupted)?
+            spawn_on(&self.main_runtime, lookup)
+                .await
+                .map_err(interrupted)?
         })
     }
 }
