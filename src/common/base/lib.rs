@@ -14,6 +14,7 @@ pub mod parallel;
 pub mod percent;
 pub mod rate_windows;
 pub mod shortfall;
+pub mod small_map;
 pub mod state_machine;
 pub mod types;
 pub mod url_credentials;
