@@ -8,10 +8,11 @@
 //! configuration, but it may adopt anyone's vote, because the better candidate may be a voter only in a newer configuration. For the same
 //! reason, a non-voter relays the best vote that it has seen.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::message::{Notification, Standing};
 use crate::voters::Voters;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, Zxid};
 
 /// Ordered as ZAB ranks candidates: by epoch, then by last zxid, then by id.
@@ -30,9 +31,9 @@ pub struct Election {
     own: Option<Vote>,
     vote: Option<Vote>,
     /// The votes of this round.
-    votes: BTreeMap<NodeId, Vote>,
+    votes: SmallMap<NodeId, Vote>,
     /// The nodes that are not looking, with their leaders. A leader names itself.
-    settled: BTreeMap<NodeId, Settled>,
+    settled: SmallMap<NodeId, Settled>,
 }
 
 #[derive(Debug, Clone, Copy)]

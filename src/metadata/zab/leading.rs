@@ -3,12 +3,13 @@
 //! Acknowledgements still count after a connection is lost, because they describe durable state. A learner's synchronization does not
 //! survive: it restarts with FOLLOWERINFO.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use crate::learner::{Learner, Stage};
 use crate::message::{LearnerInfo, Message};
 use crate::peer::{Peer, Phase, Role};
 use crate::ready::{Event, Write};
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 
@@ -38,17 +39,17 @@ pub struct Leading {
     /// currentEpoch and the last zxid when this node was elected. No member of the quorum may be ahead of them.
     elected_with: (u32, Zxid),
     began: Tick,
-    pub learners: BTreeMap<NodeId, Learner>,
+    pub learners: SmallMap<NodeId, Learner>,
     /// The nodes that accepted this epoch from this leader, and from no other.
     epoch_acks: BTreeSet<NodeId>,
     /// The nodes that have the initial history and currentEpoch.
     pub history_acks: BTreeSet<NodeId>,
     /// The last zxid that each node in `history_acks` has acknowledged.
-    pub acks: BTreeMap<NodeId, Zxid>,
+    pub acks: SmallMap<NodeId, Zxid>,
     /// When each node that accepted the epoch was last heard from.
-    pub last_contact: BTreeMap<NodeId, Tick>,
+    pub last_contact: SmallMap<NodeId, Tick>,
     /// The learners that have been up to date, and whether each has become silent.
-    pub sessions: BTreeMap<NodeId, bool>,
+    pub sessions: SmallMap<NodeId, bool>,
     pub next_ping: Tick,
     pub ping_round: u64,
     pub syncs: VecDeque<PendingSync>,
@@ -114,12 +115,12 @@ impl Peer {
             epoch: 0,
             elected_with: (self.epochs.current, self.history.last()),
             began: self.now,
-            learners: BTreeMap::new(),
+            learners: SmallMap::new(),
             epoch_acks: BTreeSet::new(),
             history_acks: BTreeSet::new(),
-            acks: BTreeMap::new(),
-            last_contact: BTreeMap::new(),
-            sessions: BTreeMap::new(),
+            acks: SmallMap::new(),
+            last_contact: SmallMap::new(),
+            sessions: SmallMap::new(),
             next_ping: self.now.plus_ms(self.settings.ping_interval_ms as i64),
             ping_round: 0,
             syncs: VecDeque::new(),

@@ -12,10 +12,11 @@
 //! A disk that was rolled back as a whole shows no damage. Every node therefore waits briefly for all voters at startup, so that an old copy loses
 //! the election to a node that starts at about the same time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::message::Standing;
 use crate::peer::Peer;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, Zxid};
 
 /// The end of a history, in the order that elections use.
@@ -50,7 +51,7 @@ pub(crate) struct LossCheck {
     suspected_loss: SuspectedLoss,
     /// The nodes that have been seen in an election. They no longer count any acknowledgement that this node sent before its restart.
     seen_looking: BTreeSet<NodeId>,
-    positions: BTreeMap<NodeId, Position>,
+    positions: SmallMap<NodeId, Position>,
 }
 
 impl LossCheck {
@@ -58,7 +59,7 @@ impl LossCheck {
         Self {
             suspected_loss,
             seen_looking: BTreeSet::new(),
-            positions: BTreeMap::new(),
+            positions: SmallMap::new(),
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::options::{EnsembleError, NotLeading, PeerOptions};
 use crate::ready::{Event, Input, Ready, Receipt};
 use crate::settings::Settings;
 use crate::voters::{Configurations, InvalidVoters, Voters};
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Zxid};
 
@@ -93,7 +94,7 @@ pub struct Peer {
     pub attempt: u64,
     pub role: Role,
     /// Requests to follow that arrived before this node knew that it was elected.
-    pub(crate) early_infos: BTreeMap<NodeId, LearnerInfo>,
+    pub(crate) early_infos: SmallMap<NodeId, LearnerInfo>,
     /// Messages from this peer to itself.
     pub(crate) inbox: VecDeque<Message>,
     pub ready: Ready,
@@ -106,7 +107,7 @@ pub struct Peer {
     /// The connected nodes that support protocol extensions.
     pub(crate) extension_peers: BTreeSet<NodeId>,
     /// The newest format of proposals that this node and the connected nodes can read. Earlier releases announce none.
-    pub(crate) formats: BTreeMap<NodeId, u32>,
+    pub(crate) formats: SmallMap<NodeId, u32>,
     /// The leader whose history differs from this node's, until `take_divergence` returns it.
     pub diverged_from: Option<NodeId>,
     #[cfg(any(test, feature = "test-hooks"))]
@@ -162,14 +163,14 @@ impl Peer {
             elections: 0,
             attempt: 0,
             role: Role::Looking(Looking::default()),
-            early_infos: BTreeMap::new(),
+            early_infos: SmallMap::new(),
             inbox: VecDeque::new(),
             ready: Ready::default(),
             inquiry: None,
             awaits_voters_until: None,
             digests: None,
             extension_peers: BTreeSet::new(),
-            formats: BTreeMap::new(),
+            formats: SmallMap::new(),
             diverged_from: None,
             #[cfg(any(test, feature = "test-hooks"))]
             mutation: crate::mutation::Mutation::None,

@@ -9,6 +9,7 @@ use std::fmt;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, Zxid};
 
 pub const MAX_VOTERS: usize = 64;
@@ -67,7 +68,7 @@ pub struct InvalidVoters;
 
 impl Voters {
     pub fn new(voters: impl IntoIterator<Item = (NodeId, Voter)>) -> Self {
-        Self(voters.into_iter().collect())
+        Self(voters.into_iter().collect_map())
     }
 
     /// Voters that have only ids.
