@@ -23,6 +23,7 @@ use crate::partitions::replay_on_scratch;
 use crate::records::{
     BrokerChangeRecord, DirectoryId, Record, RegisterBrokerRecord, UnregisterBrokerRecord,
 };
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Zxid};
 
@@ -110,7 +111,7 @@ fn check_registration(image: &MetadataImage, command: &RegisterBroker) -> Result
     if command.directories.iter().any(|dir| dir.is_reserved()) {
         return invalid("Reserved directory ID in request".into());
     }
-    let directories: BTreeSet<_> = command.directories.iter().collect();
+    let directories: BTreeSet<_> = command.directories.iter().collect_set();
     if directories.len() != command.directories.len() {
         return invalid("Duplicate directory ID in request".into());
     }

@@ -10,6 +10,7 @@ use minicbor::{Decode, Encode};
 use crate::image::MetadataImage;
 use crate::records::Record;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::NodeId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -44,7 +45,7 @@ impl TableOwner {
         Self {
             token,
             broker_epoch: newest_broker_epoch(image),
-            disks: BTreeMap::from([(node.0, disk)]),
+            disks: std::iter::once((node.0, disk)).collect_map(),
         }
     }
 

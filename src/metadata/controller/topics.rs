@@ -26,6 +26,7 @@ use crate::partitions::{
 };
 use crate::records::{ConfigResourceType, Record, RemoveTopicRecord, TopicRecord};
 use crate::topics::topic_policy::Policy;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::{BrokerConfig, ConfigOverrides};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::InternalTopic;
@@ -50,7 +51,7 @@ pub fn creatable_internal(
             .configs
             .push(("min.insync.replicas", min_isr.to_string()));
     }
-    layout.configs.sort();
+    layout.configs.cold_sort();
     let entries = layout.configs.into_iter().map(|(name, value)| ConfigEntry {
         name: name.into(),
         value: Some(value.into()),

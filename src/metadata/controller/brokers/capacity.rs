@@ -3,7 +3,6 @@
 //! Use is estimated from the image, as if the node led all of its partitions and were the active controller, so no failover changes it.
 //! Open files set no limit, because segment files are closed and reopened on demand. A node that has reported no capacity is unlimited.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
@@ -18,6 +17,7 @@ use crate::topics::is_internal;
 use dohle_base::config::{BrokerConfig, TopicPattern};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, Zxid};
 
 /// The measured heap memory of a leader with one segment and two followers.
@@ -215,7 +215,7 @@ pub(crate) fn check<'a>(
     if is_exempt(topic, existing + new_partitions) {
         return Ok(());
     }
-    let mut added: BTreeMap<NodeId, u64> = BTreeMap::new();
+    let mut added: SmallMap<NodeId, u64> = SmallMap::new();
     for broker in new_replicas {
         *added.entry(*broker).or_default() += 1;
     }

@@ -12,12 +12,13 @@
 //!
 //! This module is pure. Its output is controller commands, which are repeated until the image shows their effect.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use uuid::Uuid;
 
 use crate::command::{ChangeBroker, Command};
 use crate::image::{BrokerRegistration, MetadataImage};
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
@@ -37,7 +38,7 @@ enum Liveness {
 /// One node's view of which other nodes are alive.
 #[derive(Debug, Default)]
 pub struct Sessions {
-    liveness: BTreeMap<NodeId, Liveness>,
+    liveness: SmallMap<NodeId, Liveness>,
     /// Set while this node is the active controller: the deadline for brokers that it has not heard from.
     grace_until: Option<Tick>,
     /// The previous controller, and the deadline for hearing from it. The deadline is set when this node becomes the active controller.

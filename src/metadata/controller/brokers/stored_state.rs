@@ -5,13 +5,12 @@
 //!
 //! Partitions and metadata entries are counted in the image. Each node reports its other state with its `Capacity`; a node of an earlier release sets no limit.
 
-use std::collections::BTreeMap;
-
 use minicbor::{Decode, Encode};
 
 use super::capacity::{self, Capacity};
 use crate::image::MetadataImage;
 use crate::topics::{CONSUMER_OFFSETS, SHARE_GROUP_STATE, TRANSACTION_STATE};
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 /// A node reports again once a size has changed by this fraction of the smallest budget.
@@ -133,11 +132,11 @@ pub struct Limits {
 #[derive(Debug)]
 pub struct Neighbors {
     me: NodeId,
-    brokers: BTreeMap<NodeId, Room>,
+    brokers: SmallMap<NodeId, Room>,
     /// Each follower of this node's partitions, and whether it has every partition that this node has.
-    followers: BTreeMap<NodeId, bool>,
+    followers: SmallMap<NodeId, bool>,
     /// The number of coordinator partitions, by leader and replica.
-    coordinators: BTreeMap<(NodeId, NodeId), u64>,
+    coordinators: SmallMap<(NodeId, NodeId), u64>,
     standby_coordinators: u64,
     largest_schemas: u64,
     /// This node's `Capacity::needed_bytes`.
@@ -148,10 +147,10 @@ impl Neighbors {
     /// Visits every partition.
     pub fn of(image: &MetadataImage, me: NodeId, capacity: &Capacity) -> Self {
         let is_broker = |node| image.broker(node).is_some();
-        let brokers: BTreeMap<_, _> = rooms(image)
+        let brokers: SmallMap<_, _> = rooms(image)
             .filter(|(node, _)| *node != me && is_broker(*node) && is_broker(me))
             .collect();
-        let mut coordinators = BTreeMap::<(NodeId, NodeId), u64>::new();
+        let mut coordinators = SmallMap::<(NodeId, NodeId), u64>::new();
         let topics =
             [CONSUMER_OFFSETS, TRANSACTION_STATE, SHARE_GROUP_STATE].map(|name| image.topic(name));
         for (_, state) in topics.iter().flatten().flat_map(|topic| topic.partitions()) {
@@ -262,8 +261,8 @@ impl Neighbors {
     }
 }
 
-fn followers(image: &MetadataImage, me: NodeId) -> BTreeMap<NodeId, bool> {
-    let (mut held, mut shared) = (0, BTreeMap::<NodeId, (usize, bool)>::new());
+fn followers(image: &MetadataImage, me: NodeId) -> SmallMap<NodeId, bool> {
+    let (mut held, mut shared) = (0, SmallMap::<NodeId, (usize, bool)>::new());
     let states = image.topics.values().flat_map(|topic| topic.partitions());
     for (_, state) in states.filter(|(_, state)| state.replicas.contains(&me)) {
         held += 1;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use crate::image::topic_image::PartitionState;
 use crate::image::{BrokerRegistration, MetadataImage};
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, PartitionId};
 
 /// The maximum number of topics named in one line, and of partitions per topic.
@@ -67,11 +68,11 @@ impl fmt::Display for Partitions {
 #[derive(Debug, Default)]
 struct Changes {
     /// Partitions that this broker led, and that another broker leads now.
-    taken_over: BTreeMap<NodeId, usize>,
+    taken_over: SmallMap<NodeId, usize>,
     /// Partitions that this broker led, and that have no leader now.
-    orphaned: BTreeMap<NodeId, Partitions>,
+    orphaned: SmallMap<NodeId, Partitions>,
     regained_leader: Partitions,
-    fell_behind: BTreeMap<NodeId, Partitions>,
+    fell_behind: SmallMap<NodeId, Partitions>,
     caught_up: BTreeSet<NodeId>,
 }
 

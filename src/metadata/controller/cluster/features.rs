@@ -10,6 +10,7 @@ use crate::image::delta::ConfigResource;
 use crate::records::{
     ClusterRecord, ConfigRecord, ConfigResourceType, FeatureLevelRecord, Record, SupportedFeature,
 };
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -94,7 +95,7 @@ pub fn update(
     command: &UpdateFeatures,
     settings: &Settings,
 ) -> Result<Vec<Record>, ApiError> {
-    let mut proposed: BTreeMap<&str, i16> = image.features().collect();
+    let mut proposed: BTreeMap<&str, i16> = image.features().collect_map();
     let updates = command.updates.iter();
     proposed.extend(updates.map(|update| (update.name.as_str(), update.level)));
     let mut levels = Vec::new();

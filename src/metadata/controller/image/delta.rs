@@ -9,6 +9,7 @@ use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::records::ConfigResourceType;
 use crate::records::services::OpaqueRecords;
 use crate::tiers::TierHead;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// A resource that has configs: a topic, a broker by its id, all brokers (the empty name), a group, or a client metrics subscription.
@@ -69,8 +70,8 @@ impl MetadataDelta {
             topics: image
                 .topics()
                 .map(|topic| (topic.id, TopicDelta::Created))
-                .collect(),
-            configs: image.configured_resources().chain(records).collect(),
+                .collect_map(),
+            configs: image.configured_resources().chain(records).collect_set(),
             brokers: image.brokers().map(|broker| broker.id).collect(),
             features: image.features().next().is_some(),
             unclean: BTreeSet::new(),

@@ -14,6 +14,7 @@ use crate::records::Record;
 use crate::security::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use crate::security::security_changes::{self, SecurityCommand, SecurityReply};
 use crate::security::security_image::SecurityRecord;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_security::acl::Acl;
 use dohle_security::quota::Limit;
 
@@ -75,10 +76,15 @@ pub struct Bring {
 /// All grants of this cluster.
 pub fn here(image: &MetadataImage) -> BTreeSet<Grant> {
     let security = image.security();
-    let mut all: BTreeSet<Grant> = security.acls().iter().cloned().map(Grant::Acl).collect();
+    let mut all: BTreeSet<Grant> = security
+        .acls()
+        .iter()
+        .cloned()
+        .map(Grant::Acl)
+        .collect_set();
     for (entity, limits) in security.quotas().iter() {
         let mut entity = entity.named();
-        entity.sort();
+        entity.cold_sort();
         all.extend(limits.iter().map(|(key, limit)| Grant::Quota {
             entity: entity.clone(),
             key: key.name().to_owned(),
@@ -90,7 +96,7 @@ pub fn here(image: &MetadataImage) -> BTreeSet<Grant> {
 
 /// Returns the changes needed to match the source's grants. Local changes to grants that the link created are preserved.
 pub fn changes(image: &MetadataImage, link: &str, source: &BTreeSet<Grant>) -> Option<Bring> {
-    let brought: BTreeSet<&Grant> = image.links().brought(link).collect();
+    let brought: BTreeSet<&Grant> = image.links().brought(link).collect_set();
     // A grant that already exists may come from an earlier link or from an import.
     let is_new = |grant: &&Grant| !brought.contains(*grant);
     let new: Vec<Grant> = source.iter().filter(is_new).cloned().collect();

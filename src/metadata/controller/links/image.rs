@@ -7,6 +7,7 @@ use minicbor::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::access::{Brought, Grant};
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
 /// The `link` of a promoted topic after its link is deleted. No link can have this name, so earlier releases ignore such a topic.
@@ -314,10 +315,10 @@ impl LinkedTopic {
 /// Cheap to clone, like the rest of the image.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct LinksImage {
-    links: OrdMap<Arc<str>, Arc<Link>>,
+    links: Arc<SmallMap<Arc<str>, Arc<Link>>>,
     topics: OrdMap<Arc<str>, Arc<LinkedTopic>>,
     /// Each link's other state, by link name.
-    beside: OrdMap<Arc<str>, LinkState>,
+    beside: Arc<SmallMap<Arc<str>, LinkState>>,
     /// The replication factor that each imported topic should reach, by topic name.
     copies: OrdMap<Arc<str>, i16>,
     /// These ids are kept after their topics and links are deleted.
@@ -328,10 +329,10 @@ pub struct LinksImage {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct LinkState {
     groups: OrdMap<Arc<str>, Arc<LinkedGroup>>,
-    notes: OrdMap<NodeId, Arc<Notes>>,
+    notes: Arc<SmallMap<NodeId, Arc<Notes>>>,
     brought: OrdSet<Grant>,
     /// Topics that were promoted, and then deleted here.
-    deleted: OrdSet<String>,
+    deleted: OrdSet<Arc<str>>,
 }
 
 impl LinksImage {
@@ -339,7 +340,7 @@ impl LinksImage {
         self.links.get(name)
     }
 
-    /// The topics whose state is being deleted, with their names.
+    /// In name order.
     pub fn links(&self) -> impl Iterator<Item = &Arc<Link>> {
         self.links.values()
     }
@@ -407,16 +408,22 @@ impl LinksImage {
         self.copies.iter().map(|(topic, count)| (&**topic, *count))
     }
 
+    fn state_mut(&mut self, link: &str) -> Option<&mut LinkState> {
+        Arc::make_mut(&mut self.beside).get_mut(link)
+    }
+
     pub fn replay(&mut self, record: &LinkRecord) {
         match record {
             LinkRecord::Link(link) => {
                 let name: Arc<str> = link.name.as_str().into();
-                self.beside.entry(Arc::clone(&name)).or_default();
-                self.links.insert(name, Arc::new(link.clone()));
+                Arc::make_mut(&mut self.beside)
+                    .entry(Arc::clone(&name))
+                    .or_default();
+                Arc::make_mut(&mut self.links).insert(name, Arc::new(link.clone()));
             }
             LinkRecord::RemoveLink(name) => {
-                self.links.remove(name.as_str());
-                self.beside.remove(name.as_str());
+                Arc::make_mut(&mut self.links).remove(name.as_str());
+                Arc::make_mut(&mut self.beside).remove(name.as_str());
                 let left = self.topics.iter().filter(|(_, topic)| topic.link != *name);
                 self.topics = left
                     .map(|(name, topic)| (name.clone(), topic.clone()))
@@ -427,18 +434,18 @@ impl LinksImage {
                 self.topics.insert(name, Arc::new(topic.clone()));
             }
             LinkRecord::Group(group) => {
-                if let Some(beside) = self.beside.get_mut(group.link.as_str()) {
+                if let Some(beside) = self.state_mut(&group.link) {
                     let name = group.name.as_str().into();
                     beside.groups.insert(name, Arc::new(group.clone()));
                 }
             }
             LinkRecord::Notes(notes) => {
-                if let Some(beside) = self.beside.get_mut(notes.link.as_str()) {
-                    beside.notes.insert(notes.node, Arc::new(notes.clone()));
+                if let Some(beside) = self.state_mut(&notes.link) {
+                    Arc::make_mut(&mut beside.notes).insert(notes.node, Arc::new(notes.clone()));
                 }
             }
             LinkRecord::Brought(brought) => {
-                if let Some(beside) = self.beside.get_mut(brought.link.as_str()) {
+                if let Some(beside) = self.state_mut(&brought.link) {
                     match brought.is_there {
                         true => beside.brought.insert(brought.grant.clone()),
                         false => beside.brought.remove(&brought.grant),
@@ -446,8 +453,8 @@ impl LinksImage {
                 }
             }
             LinkRecord::Deleted(deleted) => {
-                if let Some(beside) = self.beside.get_mut(deleted.link.as_str()) {
-                    beside.deleted.insert(deleted.topic.clone());
+                if let Some(beside) = self.state_mut(&deleted.link) {
+                    beside.deleted.insert(deleted.topic.as_str().into());
                 }
             }
             LinkRecord::IdTaken(id) => {
@@ -488,7 +495,7 @@ impl LinksImage {
             let deleted = beside.deleted.iter().map(move |topic| {
                 LinkRecord::Deleted(Deleted {
                     link: link.to_string(),
-                    topic: topic.clone(),
+                    topic: topic.to_string(),
                 })
             });
             groups.chain(notes).chain(brought).chain(deleted)

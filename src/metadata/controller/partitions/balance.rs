@@ -27,7 +27,7 @@ pub mod steps;
 mod transfers;
 mod weighted;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use self::disks::{Disk, FULL_WEIGHT};
@@ -36,6 +36,8 @@ use self::overview::Reason;
 use crate::brokers::capacity::{self, Limit};
 use crate::image::MetadataImage;
 use crate::image::topic_image::PartitionState;
+use dohle_base::cold::ColdSort;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// What a plan rebalances.
@@ -271,7 +273,7 @@ impl<'a> Spread<'a> {
             }
         }
         // Smallest first, so that the cheaper of two equally good moves is chosen.
-        spread.partitions.sort_by_key(|placed| placed.bytes);
+        spread.partitions.cold_sort_by_key(|placed| placed.bytes);
         spread
     }
 
@@ -514,7 +516,7 @@ impl<'a> Spread<'a> {
 
     /// The target replica count of each broker. Targets for equal disks differ by at most one, and minimize movement.
     fn shares(&self) -> Vec<u32> {
-        let mut limited = BTreeMap::new();
+        let mut limited = SmallMap::new();
         loop {
             let shares = self.shares_beside(&limited);
             let members = self.members.iter().zip(&shares).enumerate();
@@ -534,7 +536,7 @@ impl<'a> Spread<'a> {
     }
 
     /// Divides the replicas that remain when the `limited` brokers have the given counts.
-    fn shares_beside(&self, limited: &BTreeMap<BrokerIndex, u32>) -> Vec<u32> {
+    fn shares_beside(&self, limited: &SmallMap<BrokerIndex, u32>) -> Vec<u32> {
         let staying = || {
             self.members
                 .iter()
@@ -554,7 +556,7 @@ impl<'a> Spread<'a> {
             (i64::from(member.replicas) - i64::from(share), at, share)
         });
         let mut by_surplus: Vec<(i64, BrokerIndex, u32)> = rounded_down.collect();
-        by_surplus.sort_unstable_by(|a, b| b.cmp(a));
+        by_surplus.cold_sort_by(|a, b| b.cmp(a));
         let divided: u64 = by_surplus.iter().map(|(.., share)| u64::from(*share)).sum();
         let remainder = total - divided;
         let mut shares = Vec::from_iter(
@@ -603,7 +605,7 @@ impl<'a> Spread<'a> {
             Some((reason, (shown, planned_move)))
         });
         let mut moves: Vec<_> = moves.collect();
-        moves.sort_by_key(|(urgency, _)| *urgency);
+        moves.cold_sort_by_key(|(urgency, _)| *urgency);
         moves.into_iter().map(|(_, listed)| listed).collect()
     }
 }

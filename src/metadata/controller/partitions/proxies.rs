@@ -12,7 +12,9 @@ use crate::image::topic_image::{PartitionState, TopicImage};
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::records::services::{OpaqueRecord, ServiceRecord};
 use crate::records::{ConfigResourceType, PartitionChangeRecord, Record};
+use dohle_base::cold::CollectMap;
 use dohle_base::config::transport_options::{self, ADDRESS_RANGES, TRANSPORT};
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// The static value of `zone.client.address.ranges` on the broker whose id is the key. These values differ during a rolling restart.
@@ -40,7 +42,7 @@ impl StaticRanges {
 }
 
 /// The value of `zone.client.address.ranges` on each broker.
-pub fn address_ranges(image: &MetadataImage) -> BTreeMap<NodeId, String> {
+pub fn address_ranges(image: &MetadataImage) -> SmallMap<NodeId, String> {
     let dynamic = |name: &str| {
         image
             .configs(ConfigResourceType::Broker, name)
@@ -78,7 +80,7 @@ struct Candidate<'a> {
 /// In order of preference. Empty if all clients see the real leader.
 fn candidates<'a>(
     image: &'a MetadataImage,
-    ranges: &'a BTreeMap<NodeId, String>,
+    ranges: &'a SmallMap<NodeId, String>,
     topic: &TopicImage,
     state: &PartitionState,
 ) -> Vec<Candidate<'a>> {
@@ -153,7 +155,7 @@ pub fn raise_epochs(before: &MetadataImage, records: &mut Vec<Record>) {
                 != candidates(&after, &new_ranges, topic, new);
         needs_epoch.then_some(((id, index), new.leader))
     });
-    let mut leaders: BTreeMap<_, _> = changed.collect();
+    let mut leaders: BTreeMap<_, _> = changed.collect_map();
     for record in records.iter_mut() {
         if let Record::PartitionChange(change) = record
             && let Some(leader) = leaders.remove(&(change.topic_id, change.partition))

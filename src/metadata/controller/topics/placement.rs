@@ -9,13 +9,14 @@
 //! As in Kafka, inactive brokers are used only as followers, and only if there are too few active ones. Brokers whose log directories are
 //! all cordoned are never used. A broker at its partition capacity is the last choice, which the caller then rejects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::brokers::capacity::{self, Limit};
 use crate::image::node_list::NodeList;
 use crate::image::topic_image::TopicImage;
 use crate::image::{BrokerRegistration, MetadataImage};
 use crate::partitions::balance::disks::FULL_WEIGHT;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 /// Why replicas cannot be placed. The message is Kafka's, followed by details specific to dohle.
@@ -76,7 +77,7 @@ impl Default for BrokerWeight {
     }
 }
 
-pub type BrokerWeights = BTreeMap<NodeId, BrokerWeight>;
+pub type BrokerWeights = SmallMap<NodeId, BrokerWeight>;
 
 struct Candidate<'a> {
     weight: BrokerWeight,

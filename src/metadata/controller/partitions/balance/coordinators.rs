@@ -18,6 +18,7 @@ use crate::image::topic_image::PartitionState;
 use crate::records::ConfigResourceType;
 use dohle_base::config::BrokerConfig;
 use dohle_base::internal_topics::{self, InternalTopic};
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 const MIN_ISR: &str = "min.insync.replicas";
@@ -54,7 +55,7 @@ pub fn lacking_replicas(
         let states = image.topic(topic.name)?.partitions();
         let replicas = states.map(|(_, state)| &state.replicas).filter(|replicas| {
             replicas.len() < wanted
-                && next_replica(image, replicas, &BTreeMap::new(), &BTreeMap::new()).is_some()
+                && next_replica(image, replicas, &SmallMap::new(), &SmallMap::new()).is_some()
         });
         Some((
             topic.name,
@@ -73,14 +74,14 @@ pub fn missing_copies(
     max_moves: usize,
 ) -> Option<Command> {
     let mut lacking = Vec::new();
-    let mut given: BTreeMap<NodeId, u32> = BTreeMap::new();
+    let mut given: SmallMap<NodeId, u32> = SmallMap::new();
     let limit = |id: &NodeId| {
         (
             *id,
             capacity::max_replicas(image, *id, 0, Limit::WithReserve),
         )
     };
-    let (limited, unlimited) = (image.brokers.keys().map(limit).collect(), BTreeMap::new());
+    let (limited, unlimited) = (image.brokers.keys().map(limit).collect(), SmallMap::new());
     for (name, factor) in wanted {
         let count = image.topic(name).map_or(0, |topic| topic.partition_count());
         let limits = if capacity::is_exempt(name, count) {
@@ -205,8 +206,8 @@ pub fn missing_min_isr(image: &MetadataImage, name: &str, wanted: i32) -> Option
 fn next_replica(
     image: &MetadataImage,
     replicas: &[NodeId],
-    given: &BTreeMap<NodeId, u32>,
-    max_replicas: &BTreeMap<NodeId, u32>,
+    given: &SmallMap<NodeId, u32>,
+    max_replicas: &SmallMap<NodeId, u32>,
 ) -> Option<NodeId> {
     let rack = |id: NodeId| image.broker(id)?.rack.as_deref();
     let racks: Vec<_> = match image.has_racks() {

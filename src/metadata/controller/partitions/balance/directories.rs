@@ -8,6 +8,7 @@ use super::load::{Goal, Level, divide};
 use super::rebalancer::report_interval_ms;
 use super::reports::FileSystem;
 use super::transfers::TARGET;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
 use dohle_base::state_machine::Tick;
 
@@ -186,7 +187,7 @@ impl Layout {
         smallest_first: bool,
         is_useful: impl Fn(&LocalLog, &(Disk, Level), &(Disk, Level)) -> bool,
     ) {
-        self.movable.sort_by_key(|(_, log)| {
+        self.movable.cold_sort_by_key(|(_, log)| {
             (
                 log.is_manual,
                 if smallest_first {

@@ -2,10 +2,10 @@
 //!
 //! A broker's file systems count as one disk, because the broker balances them itself (`directories.rs`). Use includes other programs' files.
 
-use std::collections::BTreeMap;
-
 use super::reports::FileSystem;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 /// Relief ends this far below the limit, so that the disk does not reach the limit again right away.
@@ -105,16 +105,16 @@ impl Disk {
 
 /// Omits brokers without a usable file system.
 pub(super) fn of_brokers(
-    reported: &BTreeMap<NodeId, Vec<FileSystem>>,
+    reported: &SmallMap<NodeId, Vec<FileSystem>>,
     limit: DiskLimit,
-) -> BTreeMap<NodeId, Disk> {
-    let mut pools: BTreeMap<Vec<&str>, Vec<(NodeId, &[FileSystem])>> = BTreeMap::new();
+) -> SmallMap<NodeId, Disk> {
+    let mut pools: SmallMap<Vec<&str>, Vec<(NodeId, &[FileSystem])>> = SmallMap::new();
     for (id, file_systems) in reported.iter().filter(|(_, all)| !all.is_empty()) {
         let mut ids: Vec<&str> = file_systems.iter().map(|each| each.id.as_str()).collect();
-        ids.sort_unstable();
+        ids.cold_sort();
         pools.entry(ids).or_default().push((*id, file_systems));
     }
-    let mut disks = BTreeMap::new();
+    let mut disks = SmallMap::new();
     for (pool, brokers) in pools.values().enumerate() {
         for (id, file_systems) in brokers {
             let mut disk = Disk::new(pool, file_systems, limit);

@@ -3,7 +3,7 @@
 //! Internal topics are ignored, because users rarely move them. A mark ends when a broker joins, when a rebalance is requested, or when a
 //! user reassigns a replica to the broker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use minicbor::{Decode, Encode};
 
@@ -14,6 +14,7 @@ use crate::partitions::replay_on_scratch;
 use crate::records::Record;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
 use dohle_base::internal_topics;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 #[derive(Debug, Default, Encode, Decode)]
@@ -53,7 +54,7 @@ pub(super) fn brokers(image: &MetadataImage) -> BTreeSet<NodeId> {
             .is_some_and(|broker| broker.takes_replicas())
     });
     if !brokers.is_empty() {
-        let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut counts: SmallMap<NodeId, usize> = SmallMap::new();
         for id in user_replicas(image) {
             *counts.entry(id).or_default() += 1;
         }

@@ -3,10 +3,9 @@
 //! A broker must stay on the same side of its share for a whole cycle. After a rebalance, load that repeats with that cycle is even at
 //! least once per cycle, so it never starts another. A young cluster waits only for half of its uptime.
 
-use std::collections::BTreeMap;
-
 use super::load::{ClusterLoad, Goal};
 use dohle_base::config::BrokerConfig;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -18,7 +17,7 @@ struct Episode {
 
 /// The current imbalances by goal, broker and direction.
 #[derive(Debug, Default)]
-pub(super) struct Imbalances(BTreeMap<(Goal, NodeId, bool), Episode>);
+pub(super) struct Imbalances(SmallMap<(Goal, NodeId, bool), Episode>);
 
 impl Imbalances {
     pub fn observe(&mut self, load: &ClusterLoad, config: &BrokerConfig, elapsed_ms: u64) {

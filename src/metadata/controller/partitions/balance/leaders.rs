@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use super::overview::Reason;
 use super::{BrokerIndex, PlacedPartition, Spread};
+use dohle_base::cold::ColdSort;
 
 /// Partitions indexed by preferred leader and follower. Stale entries are dropped when a lookup meets them.
 struct Turns {
@@ -66,7 +67,7 @@ impl Spread<'_> {
         let mut turns = Turns::of(self, may_change);
         loop {
             let mut by_load: Vec<BrokerIndex> = (0..self.members.len()).collect();
-            by_load.sort_by_key(|at| std::cmp::Reverse(self.leaders(*at)));
+            by_load.cold_sort_by_key(|at| std::cmp::Reverse(self.leaders(*at)));
             let mut paths = by_load.into_iter();
             let Some(path) = paths.find_map(|from| self.path_to_less_loaded(&mut turns, from))
             else {

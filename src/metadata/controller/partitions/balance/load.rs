@@ -11,6 +11,7 @@ use crate::image::MetadataImage;
 use crate::image::topic_image::PartitionState;
 use crate::topics::placement::{BrokerWeight, BrokerWeights};
 use dohle_base::config::BrokerConfig;
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, TopicId};
 
@@ -86,11 +87,11 @@ pub(super) struct ClusterLoad {
     sizes: BTreeMap<TopicId, Vec<u64>>,
     rates: BTreeMap<PartitionKey, Rates>,
     copied: BTreeMap<(NodeId, PartitionKey), u64>,
-    file_systems: BTreeMap<NodeId, Vec<FileSystem>>,
-    pub disks: BTreeMap<NodeId, Disk>,
-    pub usage: BTreeMap<NodeId, Usage>,
+    file_systems: SmallMap<NodeId, Vec<FileSystem>>,
+    pub disks: SmallMap<NodeId, Disk>,
+    pub usage: SmallMap<NodeId, Usage>,
     /// The brokers that did not report in the last round.
-    pub missing: BTreeMap<NodeId, NoReport>,
+    pub missing: SmallMap<NodeId, NoReport>,
     /// The brokers that have no share, because a user has emptied them.
     pub emptied: BTreeSet<NodeId>,
     pub reported_at: Option<Tick>,

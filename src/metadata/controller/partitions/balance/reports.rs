@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{PartitionId, TopicId};
 
 pub type PartitionKey = (TopicId, PartitionId);
@@ -99,7 +100,7 @@ impl<T> FromIterator<(PartitionKey, T)> for ByPartition<T> {
             topics
                 .into_iter()
                 .map(|(id, values)| (id.to_string(), values))
-                .collect(),
+                .collect_map(),
         )
     }
 }

@@ -3,7 +3,7 @@
 //! A move counts as started only once the image shows it, so a lost command is repeated. A move is dropped if its partition has been reassigned
 //! since the plan was computed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::Move;
 use super::load::{ClusterLoad, state_of, target_replicas};
@@ -16,7 +16,9 @@ use crate::command::{AlterReassignments, Command, Reassignment};
 use crate::image::MetadataImage;
 use crate::image::node_list::NodeList;
 use crate::image::topic_image::PartitionState;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 /// A move is dropped after this many attempts to start it.
@@ -86,7 +88,7 @@ impl Rollout {
             })
         });
         let mut pending: Vec<Entry> = pending.collect();
-        pending.sort_by_key(|entry| entry.lane.urgency);
+        pending.cold_sort_by_key(|entry| entry.lane.urgency);
         let mut running = Vec::new();
         for topic in image.topics() {
             for (partition, state) in topic
@@ -281,7 +283,7 @@ pub(super) fn cancel_moves_without_space(
     image: &MetadataImage,
     load: &ClusterLoad,
 ) -> Option<Command> {
-    let mut arriving: BTreeMap<usize, f64> = BTreeMap::new();
+    let mut arriving: SmallMap<usize, f64> = SmallMap::new();
     let mut partitions = Vec::new();
     for topic in image.topics() {
         for (partition, state) in topic.partitions().filter(|(_, state)| may_cancel(state)) {
@@ -323,9 +325,9 @@ pub(super) fn cancel_moves_without_space(
 #[derive(Default)]
 struct InFlight {
     /// The bytes that have yet to arrive, by `Disk::pool`.
-    bytes: BTreeMap<Option<usize>, f64>,
+    bytes: SmallMap<Option<usize>, f64>,
     /// By `Lane::has_topic_throttle`, so that moves under a user's throttle delay no others.
-    rates: BTreeMap<bool, RateUse>,
+    rates: SmallMap<bool, RateUse>,
 }
 
 #[derive(Default, Clone, Copy)]

@@ -2,11 +2,12 @@
 //!
 //! Each lane of repairs has `auto.rebalance.partitions.at.once` slots. Balancing uses only what all reassignments together leave of that number.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::reports::PartitionKey;
 use crate::image::MetadataImage;
 use crate::records::ConfigResourceType;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 /// Most urgent first.
@@ -70,14 +71,14 @@ impl Urgency {
 
 pub(super) struct Slots {
     max: usize,
-    used: BTreeMap<Lane, usize>,
+    used: SmallMap<Lane, usize>,
     total: usize,
 }
 
 impl Slots {
     /// `total` counts all reassignments that can progress, including the `running` moves of the plan.
     pub fn new(max: usize, total: usize, running: impl Iterator<Item = Lane>) -> Self {
-        let mut used = BTreeMap::new();
+        let mut used = SmallMap::new();
         for lane in running {
             *used.entry(lane).or_default() += 1;
         }

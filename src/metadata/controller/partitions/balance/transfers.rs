@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::load::{Goal, Level};
 use super::overview::Reason;
 use super::{BrokerIndex, Member, PlacedPartition, Spread};
+use dohle_base::cold::ColdSort;
 
 /// A plan aims for this deviation from the shares. It is well within `TOLERANCE`, so that small changes start no further rebalance.
 pub(super) const TARGET: f64 = 0.05;
@@ -140,7 +141,7 @@ impl Spread<'_> {
         let mut partners: Vec<(f64, Route)> = partners
             .filter(|(other, _)| deviation.abs() - other > TARGET / 2.0)
             .collect();
-        partners.sort_by(|a, b| a.0.total_cmp(&b.0));
+        partners.cold_sort_by(|a, b| a.0.total_cmp(&b.0));
         let mut opposite = partners.iter().filter(|(other, _)| *other < 0.0);
         opposite.any(|(_, route)| self.fill(*route, self.direct_amount(*route)))
             || may_waste

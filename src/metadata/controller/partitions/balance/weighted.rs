@@ -13,6 +13,7 @@ use super::overview::{Cause, Reason};
 use super::transfers::{ACCEPTABLE, Lever, TARGET};
 use super::{BrokerIndex, Member, Move, PlacedPartition, Spread};
 use crate::image::MetadataImage;
+use dohle_base::cold::ColdSort;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
@@ -307,7 +308,7 @@ impl Spread<'_> {
         let share = self.smallest_share(Goal::Traffic);
         if share > 0.0 {
             let mut by_traffic: Vec<&mut PlacedPartition> = self.partitions.iter_mut().collect();
-            by_traffic.sort_by(|a, b| a.traffic.total_cmp(&b.traffic));
+            by_traffic.cold_sort_by(|a, b| a.traffic.total_cmp(&b.traffic));
             let mut spare_traffic = COUNT_ALLOWANCE * share;
             for placed in by_traffic {
                 spare_traffic -= placed.traffic;
