@@ -26,7 +26,7 @@ mod snapshots;
 pub mod view;
 mod waiting;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -56,6 +56,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::Metrics;
 use dohle_base::rate_windows::Windows;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::command::ApiError;
 use dohle_controller::lease::Lease;
@@ -583,8 +584,8 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         incarnation,
         log,
         links: None,
-        outbound: BTreeMap::new(),
-        hellos: BTreeMap::new(),
+        outbound: SmallMap::new(),
+        hellos: SmallMap::new(),
         formats: peer_formats::PeerFormats::default(),
         are_links_checked: false,
         violations: dohle_host::log_limit::LogLimit::seldom(),
@@ -609,7 +610,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         outage: Outage::default(),
         status: Arc::clone(&status),
         waiting: Arc::clone(&waiting),
-        refusals: BTreeMap::new(),
+        refusals: SmallMap::new(),
         status_due: dohle_base::state_machine::Tick(0),
         snapshots: Snapshots::new(
             options.snapshot_after_bytes.max(snapshot_bytes),

@@ -13,7 +13,7 @@ use dohle_log::{LogFolder, OpenError};
 use super::history::Condition;
 use super::partition_count::{self, Placements};
 use super::{RecoveredNode, StandaloneError, producers};
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_controller::topics::creatable_internal;
 
 const MIN_LAG: &str = "min.compaction.lag.ms";
@@ -250,7 +250,7 @@ impl RecoveredNode {
             .iter()
             .map(|entry| (entry.name.partition, entry.last_epoch));
         Evidence {
-            epochs: epochs.collect(),
+            epochs: epochs.collect_map(),
             has_strays: folders.iter().any(|entry| entry.is_stray),
             was_compacted: folders.iter().any(|entry| entry.was_compacted),
             placements,

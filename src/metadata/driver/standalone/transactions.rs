@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::io;
 
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -43,7 +44,7 @@ fn open_transactions(log: &PartitionLog) -> Vec<(Offset, (ProducerId, ProducerEp
             Some((first, (id, entry.epoch), entry.coordinator_epoch.max(0)))
         })
         .collect();
-    open.sort();
+    open.cold_sort();
     open
 }
 

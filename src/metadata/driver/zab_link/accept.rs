@@ -1,6 +1,6 @@
 //! Accepts peer connections. Until it has authenticated, a peer gets only a few seconds and one small frame at a time.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,7 +36,7 @@ const MAX_LOGGED_REJECTIONS: usize = 1000;
 
 /// Recently rejected peers, with the reason.
 #[derive(Default)]
-struct LoggedRejections(BTreeMap<(IpAddr, String), Instant>);
+struct LoggedRejections(HashMap<(IpAddr, String), Instant>);
 
 impl LoggedRejections {
     fn is_new(&mut self, from: IpAddr, reason: String, now: Instant) -> bool {

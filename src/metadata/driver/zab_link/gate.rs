@@ -1,7 +1,6 @@
 //! Certificate-based admission to the ensemble. Collects what this node knows about its peers and their permissions, so that
 //! `security::server_certificate` can decide.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 
 use rustls::pki_types::CertificateDer;
@@ -10,6 +9,7 @@ use super::Address;
 use super::options::LinkError;
 use crate::zab_settings;
 use dohle_base::config::BrokerConfig;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_security::authorizer::{self, CLUSTER, Requester};
@@ -171,7 +171,7 @@ impl Gate {
     }
 
     fn servers(&self, known: ClusterView<'_>) -> Vec<KnownServer> {
-        let mut servers: BTreeMap<NodeId, KnownServer> = BTreeMap::new();
+        let mut servers: SmallMap<NodeId, KnownServer> = SmallMap::new();
         for broker in known.image.brokers() {
             let hosts = broker
                 .endpoints

@@ -1,6 +1,5 @@
 //! The table of established peer connections, with at most one per pair of nodes.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -11,13 +10,14 @@ use super::handshake::{LinkId, Opening, Refusal};
 use super::outbound::{Closed, Limits, Outbound};
 use super::pairs::{self, ConnectingPeer, Standing};
 use dohle_base::metrics::Metrics;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 
 #[derive(Debug)]
 pub(super) struct Links {
     limits: Limits,
     metrics: Arc<Metrics>,
-    slots: Mutex<BTreeMap<NodeId, Slot>>,
+    slots: Mutex<SmallMap<NodeId, Slot>>,
     /// Signaled whenever a connection opens or closes.
     changed: watch::Sender<()>,
 }

@@ -1,12 +1,12 @@
 //! Tracks nodes whose peer connection has just closed. The metadata briefly continues to list them as leaders. A client that is sent to
 //! such a node again backs off before refreshing its metadata, whereas a client that is told there is no leader refreshes immediately.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
@@ -16,7 +16,7 @@ const LOST_FOR_MS: i64 = 500;
 
 #[derive(Debug, Default)]
 pub(super) struct LostServers {
-    until: ArcSwap<BTreeMap<NodeId, Tick>>,
+    until: ArcSwap<SmallMap<NodeId, Tick>>,
     losses: AtomicU64,
 }
 
@@ -57,8 +57,8 @@ impl LostServers {
         lost.map(|(node, _)| *node).collect()
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<NodeId, Tick>)) {
-        let mut lost = BTreeMap::clone(&self.until.load());
+    fn change(&self, change: impl FnOnce(&mut SmallMap<NodeId, Tick>)) {
+        let mut lost = SmallMap::clone(&self.until.load());
         change(&mut lost);
         self.until.store(Arc::new(lost));
     }

@@ -32,6 +32,7 @@ use crate::lease::HeldLease;
 use crate::wakeup_relay::WakeupRelay;
 use crate::zab_link::{Outbound, ZabLink};
 use dohle_base::metrics::events::Event as MetricEvent;
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId, TopicId, Zxid};
 use dohle_controller::command::Reply;
@@ -61,7 +62,7 @@ pub(super) struct Driver {
     pub(super) log: LogWriter,
     pub(super) links: Option<ZabLink>,
     /// The connections that have been reported to this thread.
-    pub(super) outbound: BTreeMap<NodeId, Outbound>,
+    pub(super) outbound: SmallMap<NodeId, Outbound>,
     pub(super) lost: Arc<LostServers>,
     pub(super) tools: mpsc::Sender<std::net::TcpStream>,
     pub(super) handovers: mpsc::Sender<Relayed>,
@@ -80,7 +81,7 @@ pub(super) struct Driver {
     pub(super) lease: Lease,
     pub(super) held: Arc<HeldLease>,
     /// The identities of the connected processes. A command is valid only for the process that sent it.
-    pub(super) hellos: BTreeMap<NodeId, Hello>,
+    pub(super) hellos: SmallMap<NodeId, Hello>,
     pub(super) formats: PeerFormats,
     /// Whether the connections have been checked since this node learned its cluster id.
     pub(super) are_links_checked: bool,
@@ -108,7 +109,7 @@ pub(super) struct Driver {
     pub(super) status_due: Tick,
     pub(super) waiting: Arc<ArcSwapOption<Waiting>>,
     /// The last known reason why each node is not connected.
-    pub(super) refusals: BTreeMap<NodeId, String>,
+    pub(super) refusals: SmallMap<NodeId, String>,
     pub(super) violations: LogLimit,
     /// Covers the history and the image's entries. The listener charges the topics.
     pub(super) memory: dohle_base::memory::Lease,

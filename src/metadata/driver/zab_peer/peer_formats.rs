@@ -2,9 +2,8 @@
 //!
 //! The metadata thread owns this state. Every node connects to every voter, and remembers a voter's last greeting while that voter is down.
 
-use std::collections::BTreeMap;
-
 use super::MetadataHandle;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_controller::releases::{QUORUM_ACKS, ReleaseObstacle};
@@ -13,7 +12,7 @@ use dohle_zab::Voters;
 #[derive(Default)]
 pub(super) struct PeerFormats {
     /// `None` for a release that announces no format.
-    formats: BTreeMap<NodeId, Option<u32>>,
+    formats: SmallMap<NodeId, Option<u32>>,
     /// The cluster already uses quorum sets, so a voter that has been down since this node's start does not disable them.
     has_seen_sets: bool,
 }

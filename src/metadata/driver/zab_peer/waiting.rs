@@ -1,10 +1,10 @@
 //! Describes which cluster this node belongs to and which voters it is waiting for. Used by `/health/ready`, `dohle status` and the log.
 
-use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::{Value, json};
 
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_zab::founding::{Decision, Missing};
 use dohle_zab::{Peer, Voter};
@@ -42,7 +42,7 @@ struct MissingVoter {
 
 impl Waiting {
     /// Returns `None` if the peer is up to date with a leader. `refusals` has the last failure reason for each disconnected node.
-    pub(super) fn of(peer: &Peer, refusals: &BTreeMap<NodeId, String>) -> Option<Self> {
+    pub(super) fn of(peer: &Peer, refusals: &SmallMap<NodeId, String>) -> Option<Self> {
         if peer.is_current() {
             return None;
         }
@@ -158,7 +158,7 @@ mod tests {
         let mut peer = Peer::new(options, Recovered::default()).unwrap();
         peer.step(dohle_zab::Input::Start, dohle_base::state_machine::Tick(0));
         peer.miss(NodeId(2), None);
-        let refusals = BTreeMap::from([(NodeId(2), "it sleeps".to_owned())]);
+        let refusals = SmallMap::from([(NodeId(2), "it sleeps".to_owned())]);
         let waiting = Waiting::of(&peer, &refusals).unwrap();
         let description = "; node 2 (host:9002): it sleeps";
         assert!(waiting.to_string().ends_with(description), "{waiting}");
