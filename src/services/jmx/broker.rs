@@ -1,8 +1,7 @@
 //! The state of the broker as a whole: its phase, disk traffic, fetch sessions and groups.
 
-use std::collections::BTreeMap;
-
 use crate::page::Page;
+use dohle_base::small_map::SmallMap;
 use dohle_node::Node;
 use dohle_node::monitoring::readiness::{Phase, Readiness};
 
@@ -36,7 +35,7 @@ pub(crate) fn render(node: &Node, page: &mut Page) {
         &[],
         evictions,
     );
-    let mut counts = BTreeMap::from(
+    let mut counts = SmallMap::from(
         [
             "Empty",
             "PreparingRebalance",

@@ -7,6 +7,7 @@ use crate::page::Page;
 use crate::statistics::Window;
 use dohle_base::cold::ColdSort;
 use dohle_base::metrics::events::Event;
+use dohle_base::small_map::SmallMap;
 
 /// Per listener. The connections of rarer software are reported as unknown.
 const MAX_SOFTWARE_SERIES: usize = 200;
@@ -37,7 +38,7 @@ struct Listener {
 }
 
 #[derive(Default)]
-pub(crate) struct Connections(BTreeMap<String, Listener>);
+pub(crate) struct Connections(SmallMap<String, Listener>);
 
 impl Connections {
     fn listener(&mut self, name: &str) -> &mut Listener {
@@ -165,10 +166,10 @@ impl Listener {
         }
     }
 
-    fn common_software(&self) -> BTreeMap<&str, i64> {
+    fn common_software(&self) -> SmallMap<&str, i64> {
         let mut all: Vec<(&String, &i64)> = self.software.iter().collect();
         all.cold_sort_by_key(|(_, count)| -**count);
-        let mut common = BTreeMap::new();
+        let mut common = SmallMap::new();
         for (rank, (software, count)) in all.into_iter().enumerate() {
             let software = if rank < MAX_SOFTWARE_SERIES {
                 software.as_str()

@@ -1,10 +1,9 @@
 //! The events of a broker's replicas: ISR changes, follower fetches and flushes.
 
-use std::collections::BTreeMap;
-
 use crate::page::Page;
 use crate::statistics::{Rates, Sample, millis};
 use dohle_base::metrics::events::{Event, FetcherId};
+use dohle_base::small_map::SmallMap;
 
 #[derive(Default)]
 struct Fetcher {
@@ -18,7 +17,7 @@ pub(crate) struct Replication {
     /// As in Kafka, these omit the changes that the controller makes when a broker fails.
     shrinks: u64,
     expands: u64,
-    fetchers: BTreeMap<FetcherId, Fetcher>,
+    fetchers: SmallMap<FetcherId, Fetcher>,
     flushes_ms: Sample<f32>,
 }
 

@@ -1,6 +1,5 @@
 //! `RequestMetrics` and `RequestChannel`: the counts, errors and times of requests.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
@@ -11,6 +10,7 @@ use crate::statistics::{Rates, Sample, millis};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::events::{Event, TimedRequest};
+use dohle_base::small_map::SmallMap;
 
 const STAGES: [&str; 7] = [
     "requestqueue",
@@ -35,21 +35,21 @@ const ENTRY_BYTES: usize = 256;
 
 #[derive(Clone, Default)]
 struct Api {
-    versions: BTreeMap<i16, u64>,
-    codes: BTreeMap<ErrorCode, u64>,
+    versions: SmallMap<i16, u64>,
+    codes: SmallMap<ErrorCode, u64>,
     times_ms: Sample<[f32; STAGES.len()]>,
-    deprecated: BTreeMap<(i16, String), (u64, Rates)>,
+    deprecated: SmallMap<(i16, String), (u64, Rates)>,
 }
 
 pub(crate) struct Requests {
-    apis: RwLock<BTreeMap<&'static str, Mutex<Api>>>,
+    apis: RwLock<SmallMap<&'static str, Mutex<Api>>>,
     queued_requests: AtomicI64,
     unsent_responses: AtomicI64,
 }
 
 impl Default for Requests {
     fn default() -> Self {
-        let apis = BTreeMap::from(ALWAYS_REPORTED.map(|name| (name, Mutex::default())));
+        let apis = SmallMap::from(ALWAYS_REPORTED.map(|name| (name, Mutex::default())));
         Self {
             apis: RwLock::new(apis),
             queued_requests: AtomicI64::new(0),

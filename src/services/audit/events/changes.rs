@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::event::{Actor, Event, Kind, Outcome};
 use crate::json::Value;
 use crate::redaction::HIDDEN;
+use dohle_base::cold::CollectMap;
 
 /// A type and a name.
 pub type Resource = (&'static str, String);
@@ -52,7 +53,7 @@ impl Changes {
             ("name", Value::text(&resource.1)),
         ]);
         let differences = self.differences.entry(resource).or_default();
-        let fields: BTreeSet<&String> = before.0.keys().chain(after.0.keys()).collect();
+        let fields: BTreeSet<&String> = before.0.keys().chain(after.0.keys()).collect_set();
         for field in fields {
             let (before, after) = (before.0.get(field), after.0.get(field));
             if before != after {
@@ -77,7 +78,7 @@ impl Changes {
         Self {
             differences: found
                 .map(|(resource, found)| (resource.clone(), found.clone()))
-                .collect(),
+                .collect_map(),
             is_uncertain: self.is_uncertain,
         }
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use crate::event::{Actor, Event, Kind, Outcome, Summary, number};
 use crate::json::Value;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TimestampMs;
 
 /// The number of clients whose overflow a class counts separately.
@@ -151,7 +152,7 @@ impl Table {
 
 /// The counts of a finished window. It is separate from the queue, so that the caller can process it without holding a lock.
 #[derive(Debug, Default)]
-pub struct Window(BTreeMap<Class, Table>);
+pub struct Window(SmallMap<Class, Table>);
 
 impl Window {
     /// The events to pass to `Queue::record`.
@@ -187,10 +188,10 @@ pub struct Queue {
     window: Window,
     lines: VecDeque<(Class, Arc<str>)>,
     capacity_bytes: usize,
-    bytes_by_class: BTreeMap<Class, usize>,
+    bytes_by_class: SmallMap<Class, usize>,
     /// The sequence number. A dropped line also consumes a number, so a reader can see the gap.
     sequence: u64,
-    unreported_drops: BTreeMap<Kind, u64>,
+    unreported_drops: SmallMap<Kind, u64>,
     statistics: Statistics,
 }
 
@@ -203,9 +204,9 @@ impl Queue {
             window: Window::default(),
             lines: VecDeque::new(),
             capacity_bytes: usize::MAX,
-            bytes_by_class: BTreeMap::new(),
+            bytes_by_class: SmallMap::new(),
             sequence: 0,
-            unreported_drops: BTreeMap::new(),
+            unreported_drops: SmallMap::new(),
             statistics: Statistics::default(),
         }
     }
