@@ -16,6 +16,7 @@ use bytes::Bytes;
 use crate::PartitionKey;
 use crate::pointer::{ObjectId, Pointer};
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, ProducerEpoch, ProducerId};
 use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
@@ -213,7 +214,7 @@ impl<T> Forwarder<T> {
         is_abandoned: impl Fn(&T) -> bool,
     ) -> Vec<Action<T>> {
         let (mut blocked, mut failed) = (BTreeSet::new(), BTreeMap::new());
-        let mut rounds = BTreeMap::<NodeId, Vec<Batch<T>>>::new();
+        let mut rounds = SmallMap::<NodeId, Vec<Batch<T>>>::new();
         for (batch, error) in std::mem::take(&mut self.queue) {
             let partition = batch.partition;
             let progress = self.partitions.entry(partition).or_default();

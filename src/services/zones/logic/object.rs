@@ -10,6 +10,8 @@ use bytes::{Buf, BufMut, Bytes};
 use uuid::Uuid;
 
 use crate::PartitionKey;
+use dohle_base::cold::CollectMap;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, PartitionId, TopicId};
 
 /// A batch as the producer sent it.
@@ -64,7 +66,7 @@ impl Entry {
 /// The receivers that need at least half of the bytes share a section with all entries. Each other receiver has its own section, so that downloads do
 /// not grow with the size of the cluster.
 pub fn encode(uploader: NodeId, entries: &[Entry]) -> (Vec<u8>, BTreeMap<NodeId, Section>) {
-    let mut needed = BTreeMap::<NodeId, usize>::new();
+    let mut needed = SmallMap::<NodeId, usize>::new();
     for entry in entries {
         for node in entry.replicas.iter().filter(|node| **node != uploader) {
             *needed.entry(*node).or_default() += entry.encoded_bytes();
@@ -94,7 +96,7 @@ pub fn encode(uploader: NodeId, entries: &[Entry]) -> (Vec<u8>, BTreeMap<NodeId,
             ),
             false => (node, append(Some(node), bytes)),
         });
-    let sections = sections.collect();
+    let sections = sections.collect_map();
     (object, sections)
 }
 

@@ -13,6 +13,7 @@ use crate::PartitionKey;
 use crate::object::Entry;
 use crate::pointer::{ObjectId, Pointer};
 use dohle_base::backoff::Backoff;
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 
@@ -91,7 +92,7 @@ pub struct Uploader {
     open: Option<Open>,
     last_upload: Tick,
     transfers: BTreeMap<ObjectId, Transfer>,
-    backoffs: BTreeMap<NodeId, Suspension>,
+    backoffs: SmallMap<NodeId, Suspension>,
     is_busy: bool,
     /// The start of the current period of the rate, and the bytes since then.
     period: (Tick, u64),
@@ -108,7 +109,7 @@ impl Uploader {
             open: None,
             last_upload: Tick(0),
             transfers: BTreeMap::new(),
-            backoffs: BTreeMap::new(),
+            backoffs: SmallMap::new(),
             is_busy: false,
             period: (Tick(0), 0),
             actions: Vec::new(),

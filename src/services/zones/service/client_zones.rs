@@ -1,11 +1,11 @@
 //! Assigns clients to zones by the metadata alone, so that brokers with different address ranges still choose the same proxies.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::options::{AddressRanges, ZoneOptions, named_zone};
 use dohle_base::config::service_options::OptionValue as _;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::MetadataImage;
 use dohle_controller::partitions::proxies::{self, StaticRanges};
@@ -18,8 +18,8 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct ClientZones {
     pub(crate) applied: Zxid,
-    by_text: BTreeMap<String, Arc<AddressRanges>>,
-    by_broker: BTreeMap<NodeId, Arc<AddressRanges>>,
+    by_text: SmallMap<String, Arc<AddressRanges>>,
+    by_broker: SmallMap<NodeId, Arc<AddressRanges>>,
 }
 
 impl ClientZones {

@@ -1,8 +1,7 @@
 //! Classifies failed transfers, so that a restarting broker is not reported as a failing store.
 
-use std::collections::BTreeMap;
-
 use crate::peers::DownloadError;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_node::peer_requests::PeerError;
 use dohle_zones_logic::report::{NO_RACK, NO_STORE};
@@ -17,7 +16,7 @@ pub(crate) enum Failure {
     Store(String),
 }
 
-pub(crate) type Failures = BTreeMap<NodeId, Failure>;
+pub(crate) type Failures = SmallMap<NodeId, Failure>;
 
 impl Failure {
     pub(crate) fn of_request(receiver: NodeId, error: &PeerError) -> Self {

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, HashMap};
 use futures_util::future::join_all;
 
 use dohle_api::{audit_log_start, is_searched_for, search_follower};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{NodeId, Offset, PartitionId};
 use dohle_metadata_driver::peers::broker_connection::InterBrokerRequest;
 use dohle_node::hooks::leaders::{Exchange, ProxyContext};
@@ -42,14 +44,14 @@ fn real_leader(ctx: &ProxyContext<'_>, topic: &str, index: i32) -> Option<NodeId
 
 /// The partitions to forward: by leader, their entries in the request, and by partition, their entries in the response.
 struct Misdirected<'a, Q, A> {
-    requested: BTreeMap<NodeId, BTreeMap<TopicName, Vec<Q>>>,
+    requested: SmallMap<NodeId, BTreeMap<TopicName, Vec<Q>>>,
     results: HashMap<(TopicName, i32), &'a mut A>,
 }
 
 impl<'a, Q: Clone, A> Misdirected<'a, Q, A> {
     fn new() -> Self {
         Self {
-            requested: BTreeMap::new(),
+            requested: SmallMap::new(),
             results: HashMap::new(),
         }
     }
@@ -125,9 +127,10 @@ async fn leader_latest(
     isolation_level: i8,
 ) -> Option<Offset> {
     let leader = real_leader(ctx, topic, index)?;
+    let topics = std::iter::once((topic.clone(), vec![latest_of(index)])).collect_map();
     let request = ListOffsetsRequest {
         isolation_level,
-        ..list_offsets_request(BTreeMap::from([(topic.clone(), vec![latest_of(index)])]))
+        ..list_offsets_request(topics)
     };
     let response = ctx.node.call_broker(leader, &request).await.ok()?;
     let found = response.topics.first()?.partitions.first()?;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::shared::Shared;
@@ -13,7 +13,9 @@ use crate::traffic::Flow;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset, TimestampMs};
+use dohle_controller::MetadataImage;
 use dohle_host::monotonic_clock;
+use dohle_host::task::boxed;
 use dohle_metadata_driver::peers::broker_connection::BrokerConnection;
 use dohle_node::Node;
 use dohle_node::clients::forwarding::ConnectionState;
@@ -87,7 +89,7 @@ impl Session {
     pub(crate) fn start_expiry(self: &Arc<Self>, node: &Arc<Node>) {
         self.expiry.get_or_init(|| {
             let (session, node) = (Arc::downgrade(self), Arc::downgrade(node));
-            tokio::spawn(async move {
+            tokio::spawn(boxed(async move {
                 loop {
                     let start = monotonic_clock();
                     tokio::time::sleep(IDLE).await;
@@ -100,7 +102,7 @@ impl Session {
                         .retain(|_, (_, used)| *used > start);
                     session.update(&node, |_| ());
                 }
-            });
+            }));
         });
     }
 
@@ -111,15 +113,24 @@ impl Session {
         input: impl FnOnce(&mut Forwarder<Waiter>),
     ) {
         let image = node.newest_metadata();
+        let mut forwarder = self.forwarder.lock();
+        input(&mut forwarder);
+        self.poll_forwarder(node, &image, forwarder);
+    }
+
+    /// Releases the lock before it executes the actions.
+    fn poll_forwarder(
+        self: &Arc<Self>,
+        node: &Arc<Node>,
+        image: &MetadataImage,
+        mut forwarder: MutexGuard<'_, Forwarder<Waiter>>,
+    ) {
         let leader_of = |(topic, index): PartitionKey| {
             Some(image.topic_by_id(topic)?.partition(index)?.leader)
                 .filter(|leader| *leader != NodeId::NONE)
         };
-        let actions = {
-            let mut forwarder = self.forwarder.lock();
-            input(&mut forwarder);
-            forwarder.poll(monotonic_clock(), leader_of, Waiter::is_abandoned)
-        };
+        let actions = forwarder.poll(monotonic_clock(), leader_of, Waiter::is_abandoned);
+        drop(forwarder);
         for action in actions {
             match action {
                 Action::Send(leader, round) => drop(tokio::spawn(Arc::clone(self).run_round(

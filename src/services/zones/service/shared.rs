@@ -21,6 +21,7 @@ use crate::traffic::Traffic;
 use dohle_base::config::BrokerConfig;
 use dohle_base::config::transport_options::uses_bucket;
 use dohle_base::memory::{Lease, Purpose, budget};
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicId;
 use dohle_controller::delta::TopicDelta;
 use dohle_controller::records::ConfigResourceType;
@@ -36,7 +37,7 @@ use dohle_zones_logic::uploader::{Limits, Uploader};
 pub(crate) struct Uploads {
     pub(crate) uploader: Uploader,
     /// The sessions that have batches in each unsettled object, by their address.
-    pub(crate) sessions: BTreeMap<ObjectId, BTreeMap<usize, Arc<Session>>>,
+    pub(crate) sessions: SmallMap<ObjectId, BTreeMap<usize, Arc<Session>>>,
     /// The topics whose proxies may have changed.
     pub(crate) moved: HashSet<TopicId>,
 }

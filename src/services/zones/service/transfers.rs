@@ -18,10 +18,13 @@ use crate::peers::Announcement;
 use crate::shared::{Shared, Transport, Uploads};
 use crate::store::Store;
 use crate::traffic::StoreRequest;
+use dohle_base::cold::CollectMap;
 use dohle_base::memory::{Purpose, budget};
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_bucket::{BucketError, Listing};
 use dohle_host::monotonic_clock;
+use dohle_host::task::{boxed, spawn_blocking};
 use dohle_node::{Node, peer_requests};
 use dohle_service::{Context, Stop};
 use dohle_zones_logic::object::{self, Entry, Section};
@@ -42,23 +45,23 @@ struct Driver {
     shared: Arc<Shared>,
     transport: Arc<Transport>,
     /// The failures of each unsettled object.
-    errors: Arc<Mutex<BTreeMap<ObjectId, Failures>>>,
+    errors: Arc<Mutex<SmallMap<ObjectId, Failures>>>,
 }
 
 pub(crate) fn start(shared: &Arc<Shared>, context: &Context) -> io::Result<Stop> {
     let store = Store::open(&context.node).map_err(|error| io::Error::other(error.to_string()))?;
     let mut tasks = JoinSet::new();
-    tasks.spawn(client_zones::publish(Arc::clone(&context.node)));
+    tasks.spawn(boxed(client_zones::publish(Arc::clone(&context.node))));
     let (configured, config, mut changed) = (
         Arc::clone(shared),
         Arc::clone(&context.config),
         context.config_changed.clone(),
     );
-    tasks.spawn(async move {
+    tasks.spawn(boxed(async move {
         while changed.changed().await.is_ok() {
             configured.configure(&config.load());
         }
-    });
+    }));
     let Some(store) = store else {
         shared.lacks_store.store(true, Ordering::Relaxed);
         return Ok(Stop::new(async move { tasks.shutdown().await }));
@@ -66,7 +69,7 @@ pub(crate) fn start(shared: &Arc<Shared>, context: &Context) -> io::Result<Stop>
     let uploader = Uploader::new(context.node.id, shared.limits(), rand::random());
     let uploads = Mutex::new(Uploads {
         uploader,
-        sessions: BTreeMap::new(),
+        sessions: SmallMap::new(),
         moved: HashSet::new(),
     });
     let transport = Arc::clone(shared.transport.get_or_init(|| {
@@ -83,8 +86,8 @@ pub(crate) fn start(shared: &Arc<Shared>, context: &Context) -> io::Result<Stop>
         errors: Arc::default(),
     };
     let (stop, stopping) = oneshot::channel();
-    tasks.spawn(driver.clone().sweep());
-    tasks.spawn(driver.run(stopping));
+    tasks.spawn(boxed(driver.clone().sweep()));
+    tasks.spawn(boxed(driver.run(stopping)));
     Ok(Stop::new(async move {
         drop(stop);
         let _ = tokio::time::timeout(STOP_TIMEOUT, tasks.join_next()).await;
@@ -138,7 +141,7 @@ impl Driver {
                         object,
                         entries.clone(),
                     );
-                    requests.spawn(self.clone().transfer(object, entries));
+                    requests.spawn(boxed(self.clone().transfer(object, entries)));
                 }
                 Action::Settle(object, holders) => {
                     errors = self.errors.lock().remove(&object).unwrap_or_default();
@@ -161,11 +164,11 @@ impl Driver {
                 }
                 Action::Delete(object) => {
                     let driver = self.clone();
-                    requests.spawn(async move {
+                    requests.spawn(boxed(async move {
                         driver
                             .delete(vec![driver.transport.store.key(object)])
                             .await
-                    });
+                    }));
                 }
             }
         }
@@ -180,8 +183,9 @@ impl Driver {
         let sessions: BTreeMap<_, _> = uploads
             .sessions
             .values()
-            .flat_map(BTreeMap::clone)
-            .collect();
+            .flatten()
+            .map(|(address, session)| (*address, Arc::clone(session)))
+            .collect_map();
         drop(uploads);
         for session in sessions.into_values() {
             session.update(&self.node, |forwarder| {
@@ -234,7 +238,7 @@ impl Driver {
         entries: Vec<Entry>,
     ) -> Result<BTreeMap<NodeId, Section>, BucketError> {
         let (me, transport) = (self.node.id, Arc::clone(&self.transport));
-        let encoded = tokio::task::spawn_blocking(move || {
+        let encoded = spawn_blocking(move || {
             transport
                 .store
                 .check_folder()

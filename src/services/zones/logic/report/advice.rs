@@ -6,6 +6,7 @@ use super::{
     Cause, GET_DOLLARS, LastError, MONTH_SECONDS, NO_RACK, NO_STORE, PUT_DOLLARS, Report, Source,
     dollars, per_second, sum,
 };
+use dohle_base::cold::ColdSort;
 use dohle_explain::{Finding, listed, span};
 
 const MIN_SAVING: f64 = 0.01;
@@ -88,7 +89,7 @@ pub(super) fn ranked(reports: &[Report]) -> Vec<Finding> {
             .filter_map(|remedy| advise(reports, remedy)),
     );
     all.extend(failing_cleanup(reports));
-    all.sort_by(|a, b| b.0.total_cmp(&a.0));
+    all.cold_sort_by(|a, b| b.0.total_cmp(&a.0));
     all.into_iter().map(|(_, finding)| finding).collect()
 }
 
@@ -126,7 +127,7 @@ fn advise(reports: &[Report], (cause, description, next): Remedy) -> Option<Advi
         });
     }
     let mut topics = Vec::from_iter(topics.into_values());
-    topics.sort_by(|a, b| b.0.total_cmp(&a.0));
+    topics.cold_sort_by(|a, b| b.0.total_cmp(&a.0));
     let mut evidence: Vec<String> = topics
         .iter()
         .take(LISTED_TOPICS)

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::StoreRequest::{self, Get, List, Put};
 use super::classify::Transfer;
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
+use dohle_base::small_map::SmallMap;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::TopicId;
 use dohle_controller::MetadataImage;
@@ -70,9 +71,9 @@ pub(super) struct Meter {
     flows: Vec<([String; 3], Counter)>,
     /// By cause, topic, and whether the client's zone is known.
     sources: BTreeMap<(Cause, Option<TopicId>, bool), SourceCounter>,
-    events: BTreeMap<Event, Counter>,
+    events: SmallMap<Event, Counter>,
     /// The last error of each kind, with `age_ms` at that time.
-    errors: BTreeMap<Event, (u64, String)>,
+    errors: SmallMap<Event, (u64, String)>,
 }
 
 impl Meter {
@@ -255,7 +256,8 @@ impl Meter {
             uploaded_bytes_per_second: rate(recent(Event::Bytes(Put))),
             fallbacks: FALLBACKS
                 .map(|(reason, label)| (label.to_owned(), rate(recent(Event::Fallback(reason)))))
-                .into(),
+                .into_iter()
+                .collect_map(),
             transfer_error: error(Event::TransferError),
             cleanup_error: error(Event::CleanupError),
             ..Report::default()
