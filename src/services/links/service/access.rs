@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::{ClusterLinks, LinkState, Part, offset_lookup, submit};
+use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_controller::links::access::{self, Bring, Grant};
@@ -282,7 +283,7 @@ async fn quotas(client: &Client, found: &mut SourceAccess) -> Result<(), ClientE
             (component.entity_type.to_string(), name)
         });
         let mut entity: Vec<(String, Option<String>)> = entity.collect();
-        entity.sort();
+        entity.cold_sort();
         let quotas = entry.values.iter().map(|value| Grant::Quota {
             entity: entity.clone(),
             key: value.key.to_string(),

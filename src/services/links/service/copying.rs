@@ -5,7 +5,7 @@
 
 mod progress;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,9 @@ use tokio::time::{Instant, sleep};
 use super::source::{Leader, Source};
 use super::source_broker::{SourceBroker, fetch_request};
 use super::{LinkState, Part, compaction, submit};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
 use dohle_client::{Client, ClientError, Refusal, To, When};
 use dohle_controller::image::MetadataImage;
@@ -98,7 +100,7 @@ pub(super) struct Copying {
     gap_watches: HashMap<FollowedPartition, GapWatch>,
     /// Local topic ids, by their ids on the source.
     here: HashMap<TopicId, TopicId>,
-    brokers: BTreeMap<i32, SourceBroker>,
+    brokers: SmallMap<i32, SourceBroker>,
     answers: FuturesUnordered<Pin<Box<dyn Future<Output = FetchOutcome> + Send>>>,
 }
 
@@ -129,7 +131,7 @@ impl Copying {
             followed: HashMap::new(),
             gap_watches: HashMap::new(),
             here: HashMap::new(),
-            brokers: BTreeMap::new(),
+            brokers: SmallMap::new(),
             answers: FuturesUnordered::new(),
         }
     }
@@ -573,7 +575,7 @@ impl Copying {
             topic: Arc::clone(&followed.partition.topic),
             partition: key.1,
         };
-        let leaders = BTreeMap::from([(name.clone(), followed.leader.0)]);
+        let leaders = std::iter::once((name.clone(), followed.leader.0)).collect_map();
         let mut found = Vec::new();
         for when in [When::Start, When::End] {
             let mut offsets = self.client.offsets(&leaders, when, false).await?;

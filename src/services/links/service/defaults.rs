@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::status::LinkStatus;
+use dohle_base::cold::CollectMap;
 use dohle_base::config::{ConfigOverrides, topic};
 use dohle_base::internal_topics;
 use dohle_controller::configs::defaults::TopicDefaults;
@@ -45,7 +46,7 @@ impl StatusWithDefaults {
             })
         });
         Self {
-            differing_defaults: differing.collect(),
+            differing_defaults: differing.collect_set(),
             status,
         }
     }

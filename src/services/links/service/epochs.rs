@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::offset_lookup;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, Refusal, To};
 use dohle_node::Node;
@@ -25,7 +26,7 @@ pub(super) type EpochEnds = BTreeMap<TopicPartition, EpochEnd>;
 /// The end of each partition's last epoch that is not above the given one. Omits partitions without a leader or without epochs.
 pub(super) async fn ends(client: &Client, positions: &EpochEnds) -> Result<EpochEnds, ClientError> {
     let leaders = client.leaders_of(positions.keys()).await?;
-    let mut requests: BTreeMap<i32, Vec<OffsetForLeaderTopic>> = BTreeMap::new();
+    let mut requests: SmallMap<i32, Vec<OffsetForLeaderTopic>> = SmallMap::new();
     for (key, position) in positions {
         let Some(leader) = leaders.get(key).filter(|leader| **leader >= 0) else {
             continue;

@@ -17,6 +17,7 @@ use super::promotion::is_at_source;
 use super::source::Source;
 use super::{LinkState, Part, current, reverse_checkpoints, submit};
 use crate::audit::record_copied_offsets;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{LeaderEpoch, TopicPartition};
@@ -230,7 +231,7 @@ impl Groups {
             return Ok(notes);
         }
         let ours = self.groups_to_query(groups).await;
-        let mut known: BTreeMap<Arc<str>, Vec<TopicPartition>> = BTreeMap::new();
+        let mut known: HashMap<Arc<str>, Vec<TopicPartition>> = HashMap::new();
         for (group, partition) in self.there.keys().cloned() {
             known.entry(group).or_default().push(partition);
         }
@@ -260,7 +261,7 @@ impl Groups {
     async fn sync_step(
         &mut self,
         groups: Vec<ListedGroup>,
-        known: &mut BTreeMap<Arc<str>, Vec<TopicPartition>>,
+        known: &mut HashMap<Arc<str>, Vec<TopicPartition>>,
         omitted: &mut Vec<String>,
     ) -> Result<Vec<Note>, ClientError> {
         let image = self.node.metadata();
@@ -363,7 +364,7 @@ impl Groups {
             };
             Some((partition, end))
         });
-        Ok(common.collect())
+        Ok(common.collect_map())
     }
 
     /// Creates `__consumer_offsets`, which otherwise exists only after a client has looked for a coordinator.
@@ -588,7 +589,9 @@ impl Groups {
             leader_epoch: -1,
             metadata: "".into(),
         };
-        Ok(offsets.map(|(key, offset)| (key, commit(offset))).collect())
+        Ok(offsets
+            .map(|(key, offset)| (key, commit(offset)))
+            .collect_map())
     }
 
     async fn set_shared(

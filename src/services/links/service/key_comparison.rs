@@ -1,12 +1,13 @@
 //! The driver of `mirror_compaction::KeyComparison`. The link's coordinator reads one partition at a time from both clusters, and stores the verdict.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::{LinkState, POLL_INTERVAL, Part, memory};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, TopicPartition};
@@ -34,7 +35,7 @@ pub(super) async fn run(
     source: &Client,
     link: &Link,
 ) -> ClientError {
-    let mut compared: BTreeMap<TopicPartition, Instant> = BTreeMap::new();
+    let mut compared: HashMap<TopicPartition, Instant> = HashMap::new();
     loop {
         compared.retain(|_, at| at.elapsed() < REPEAT_INTERVAL);
         let mut notes = Vec::new();
@@ -55,7 +56,7 @@ pub(super) async fn run(
 fn due(
     node: &Node,
     link: &Link,
-    compared: &BTreeMap<TopicPartition, Instant>,
+    compared: &HashMap<TopicPartition, Instant>,
 ) -> Vec<TopicPartition> {
     let (image, mut due) = (node.metadata(), Vec::new());
     if !is_coordinator(&image, node.id) {
@@ -255,7 +256,7 @@ impl<'a> Scan<'a> {
         {
             sleep(POLL_INTERVAL).await;
         }
-        let positions = BTreeMap::from([(self.partition.clone(), position)]);
+        let positions = std::iter::once((self.partition.clone(), position)).collect_map();
         let mut reader = Reader::new(client, positions, side != Side::Source)
             .with_max_bytes(memory::fetch_bytes(self.node, 1));
         let fetched = loop {

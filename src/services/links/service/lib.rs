@@ -56,6 +56,7 @@ use self::groups::Groups;
 pub use self::http::authorize as authorize_promotion;
 pub use self::visibility::filter as filter_status;
 use dohle_base::metrics::Samples;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
@@ -196,10 +197,10 @@ impl Part {
 /// This node's in-memory state of its links. Each map is keyed by link name.
 #[derive(Default)]
 struct LinkState {
-    notes: Mutex<BTreeMap<String, BTreeMap<Part, Vec<Note>>>>,
-    clients: Mutex<BTreeMap<String, (Link, Arc<Client>)>>,
+    notes: Mutex<SmallMap<String, SmallMap<Part, Vec<Note>>>>,
+    clients: Mutex<SmallMap<String, (Link, Arc<Client>)>>,
     /// The lag of each mirror partition that this node leads.
-    lags: Mutex<BTreeMap<String, BTreeMap<TopicPartition, i64>>>,
+    lags: Mutex<SmallMap<String, BTreeMap<TopicPartition, i64>>>,
     shown: status::StatusCache,
     /// Whether the tasks report to this state. Otherwise only the metadata has this node's notes.
     is_running: AtomicBool,
@@ -226,7 +227,7 @@ impl LinkState {
     fn notes_of(&self, link: &str) -> Vec<Note> {
         let notes = self.notes.lock();
         let mut all: Vec<Note> = Vec::new();
-        let parts = notes.get(link).into_iter().flat_map(BTreeMap::values);
+        let parts = notes.get(link).into_iter().flat_map(SmallMap::values);
         for note in parts.flatten() {
             if !all.contains(note) {
                 all.push(note.clone());
@@ -298,7 +299,7 @@ impl Running {
 async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
     let state = &service.state;
     state.is_running.store(true, Ordering::Relaxed);
-    let mut running: BTreeMap<String, Running> = BTreeMap::new();
+    let mut running: SmallMap<String, Running> = SmallMap::new();
     let mut always = JoinSet::new();
     always.spawn(boxed(sealing::run(Arc::clone(&node))));
     always.spawn(boxed(imported::run(Arc::clone(&node))));

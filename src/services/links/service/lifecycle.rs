@@ -161,7 +161,7 @@ impl Driver<'_> {
                 }
                 let offsets = positions.into_iter();
                 let offsets = offsets.map(|(partition, at)| (partition, at.map(|at| at.offset)));
-                groups.entry(group.group.clone()).or_default().source = offsets.collect();
+                groups.entry(group.group.clone()).or_default().source = offsets.collect_map();
                 if let Some(coordinator) = offset_lookup::coordinator_here(self.node, &group.group)
                 {
                     local.push(ListedGroup {
@@ -177,7 +177,7 @@ impl Driver<'_> {
                 // A coordinator that is still loading has no offsets yet.
                 let offsets = positions.unwrap_or_default().into_iter();
                 let offsets = offsets.filter_map(|(partition, at)| Some((partition, at?.offset)));
-                groups.entry(group.group).or_default().here = offsets.collect();
+                groups.entry(group.group).or_default().here = offsets.collect_map();
             }
         }
         Ok(groups)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt as _, stream};
 
 use super::source::Source;
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{PartitionId, TopicPartition};
 use dohle_client::{Client, ClientError, Committed, FoundOffsets, ListedGroup, Refusal, To, When};
@@ -75,7 +76,7 @@ pub(super) async fn ends_of(
         let stable = known(&stable, key)?.min(end);
         Some((key.clone(), SourceEnd { end, stable }))
     });
-    Ok(EndOffsets(ends.collect()))
+    Ok(EndOffsets(ends.collect_map()))
 }
 
 /// The committed end offsets in this cluster, from each partition's leader.
@@ -185,7 +186,9 @@ pub(super) async fn position(
         metadata: String::new(),
     };
     let offsets = offsets.into_iter();
-    Ok(offsets.map(|(key, start)| (key, Some(at(start)))).collect())
+    Ok(offsets
+        .map(|(key, start)| (key, Some(at(start))))
+        .collect_map())
 }
 
 /// Whether `groups` returns every group, and not just those that the client's user may describe. True if the cluster does not report it.

@@ -51,7 +51,7 @@ async fn read(node: &Node, source: &Client, group: &str) -> Result<WrittenPositi
         let promotion = Promotion::of(&image, &partition.topic, partition.partition)?;
         Some((partition, promotion.progress(&commits::from_client(&at))?))
     });
-    Ok(written.collect())
+    Ok(written.collect_map())
 }
 
 pub(super) async fn store(

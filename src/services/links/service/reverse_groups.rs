@@ -2,7 +2,7 @@
 //!
 //! `dohle_links_logic::reverse_link` translates the offsets. A group that still consumes from the source cluster is left to the forward link.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::commits::{self, Commits};
 use super::groups::is_mirrored_by;
@@ -24,9 +24,9 @@ pub(super) struct OffsetCopy<'a> {
     there: &'a Client,
     link: &'a Link,
     /// Each group's last translated offset, in this cluster and in the source cluster.
-    translated: BTreeMap<(String, TopicPartition), Written>,
+    translated: HashMap<(String, TopicPartition), Written>,
     /// The offsets last committed to the source cluster.
-    copied: BTreeMap<(String, TopicPartition), Commit>,
+    copied: HashMap<(String, TopicPartition), Commit>,
     /// The groups whose offsets on the source were checked since the reverse link began to finish.
     verified: BTreeSet<String>,
 }
@@ -37,8 +37,8 @@ impl<'a> OffsetCopy<'a> {
             node,
             there,
             link,
-            translated: BTreeMap::new(),
-            copied: BTreeMap::new(),
+            translated: HashMap::new(),
+            copied: HashMap::new(),
             verified: BTreeSet::new(),
         }
     }

@@ -5,7 +5,7 @@
 //! each record from only one. If another producer has written to a source partition, that partition is stopped and reported while the
 //! others continue.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use super::reverse_checkpoints::{self, noted, truncated};
 use super::reverse_placement::{end_of, foreign};
 use super::reverse_rejections::Rejections;
 use super::{LinkState, Part, current, submit};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{
@@ -89,7 +90,7 @@ struct History {
     /// Partitions whose records below an offset were deleted before they were copied back.
     lost: BTreeMap<TopicPartition, i64>,
     /// The generation of each partition's producer id, if it is not 0.
-    generations: BTreeMap<TopicPartition, u32>,
+    generations: HashMap<TopicPartition, u32>,
     /// The last produce error of each partition, until the partition makes progress.
     errors: BTreeMap<TopicPartition, String>,
     rejections: Rejections,
@@ -187,7 +188,7 @@ impl<'a> Writing<'a> {
         }
         let max_bytes = crate::memory::fetch_bytes(self.node, 1);
         let mut reader = Reader::new(&local_client, positions, true).with_max_bytes(max_bytes);
-        let mut producers = BTreeMap::new();
+        let mut producers = HashMap::new();
         loop {
             self.report_notes();
             if self.is_overtaken {
@@ -380,7 +381,7 @@ impl<'a> Writing<'a> {
     async fn write(
         &mut self,
         reads: Vec<Read>,
-        producers: &mut BTreeMap<Arc<str>, Producer<'a>>,
+        producers: &mut HashMap<Arc<str>, Producer<'a>>,
     ) -> Result<WrittenPositions, ClientError> {
         let mut by_topic: BTreeMap<Arc<str>, Vec<Fetched>> = BTreeMap::new();
         let mut moved = WrittenPositions::new();
@@ -655,7 +656,7 @@ pub(super) async fn digests(
     partition: &TopicPartition,
     position: Position,
 ) -> Result<(Vec<Digest>, i64), ClientError> {
-    let positions = BTreeMap::from([(partition.clone(), position)]);
+    let positions = std::iter::once((partition.clone(), position)).collect_map();
     let (mut digests, mut next, mut bytes) = (Vec::new(), position.next, 0);
     let reads = Reader::new(client, positions, true).next().await?;
     for read in reads {

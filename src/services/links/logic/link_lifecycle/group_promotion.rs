@@ -10,6 +10,7 @@ use super::query::{Action, GroupOffsets, Query, Response, TopicEnds};
 use super::sealing::seal_blocker;
 use super::{Context, Step, owner};
 use crate::mirrored_offsets::{Offsets, Owner, has_arrived};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_controller::links::{GroupNews, LinkCommand, MirrorState};
 
@@ -51,7 +52,7 @@ impl Step for GroupPromotion {
         let groups = context.image.links().groups_of(&context.link.name);
         let pending = groups.filter(|group| group.state == MirrorState::Promoting);
         let pending = pending.map(|group| (group.name.clone(), GroupOffsets::default()));
-        self.groups = pending.collect();
+        self.groups = pending.collect_map();
         if self.groups.is_empty() {
             self.targets.clear();
             return Action::Wait;

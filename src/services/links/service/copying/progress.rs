@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::{Copying, MirroredPartition};
 use crate::promotion::is_at_source;
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::When;
 use dohle_controller::image::MetadataImage;
@@ -39,7 +40,7 @@ impl Copying {
         });
         let refused: Vec<(TopicPartition, &mut MirroredPartition)> = refused.collect();
         let leaders = refused.iter().map(|(name, of)| (name.clone(), of.leader.0));
-        let leaders = leaders.collect();
+        let leaders = leaders.collect_map();
         let ends = self.client.offsets(&leaders, When::End, false).await;
         let ends = ends.unwrap_or_default();
         for (name, followed) in refused {
