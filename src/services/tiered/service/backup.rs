@@ -3,7 +3,7 @@
 mod partitions;
 mod status;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -11,6 +11,7 @@ use self::partitions::is_writing;
 pub(crate) use self::status::{BackupStatus, without_backup};
 use crate::store::Store;
 use dohle_base::config::topic::resolve;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::NodeId;
 use dohle_controller::records::ConfigResourceType;
 use dohle_controller::tiers::cluster_directory;
@@ -49,7 +50,7 @@ struct MetadataState {
     covered: Option<(BTreeSet<String>, BTreeSet<NodeId>)>,
     purges: u32,
     /// The writers of the other brokers that still have objects.
-    retiring: BTreeMap<NodeId, Writer>,
+    retiring: SmallMap<NodeId, Writer>,
 }
 
 #[derive(Clone)]

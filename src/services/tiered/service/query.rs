@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use crate::monitor::Monitor;
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::{Query, Subject, TAG, Usage, Usages};
@@ -96,7 +96,7 @@ fn remote_usages(image: &MetadataImage, query: &Query) -> Usages {
             };
             (index.0, usage)
         });
-        usages.insert(topic.name.to_string(), partitions.collect());
+        usages.insert(topic.name.to_string(), partitions.collect_map());
     }
     usages
 }

@@ -25,6 +25,7 @@ use dohle_base::memory::Cache;
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_host::log_limit::Repeated;
 use dohle_host::sharing::{Application, Permits};
+use dohle_host::task::boxed;
 use dohle_log::{AbortedTxn, FetchedSlice, TimestampOffset};
 use dohle_partition_driver::fetch_waiter::FetchWaiter;
 use dohle_partition_driver::partition::{Isolation, ReadRequest};
@@ -129,10 +130,10 @@ impl Reader {
             (None, Some(reader)) if loads.len() < MAX_LOADS => {
                 loads.insert(key, Load::Running(Vec::new()));
                 let (application, range) = (Application::current(), range.clone());
-                self.runtime.spawn(async move {
+                self.runtime.spawn(boxed(async move {
                     let _permit = RUNNING_LOADS.acquire(application).await;
                     reader.load(range, fetch_offset, offset).await;
-                });
+                }));
                 RemoteRead::Loading
             }
             (None, _) => RemoteRead::Failed(ErrorCode::KafkaStorageError),
@@ -188,8 +189,9 @@ impl Reader {
         };
         let (range, place) = (range.clone(), *place);
         // Ignore errors here. A fetch that needs the data reports them.
-        self.runtime
-            .spawn(async move { reader.read_ahead(&range, place, bytes).await.ok() });
+        self.runtime.spawn(boxed(async move {
+            let _ = reader.read_ahead(&range, place, bytes).await;
+        }));
     }
 
     async fn read_ahead(

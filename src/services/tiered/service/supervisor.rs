@@ -21,7 +21,7 @@ use crate::uploader::{self, Uploader};
 use dohle_base::cold::{ColdSort, join_all};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::LeaderEpoch;
-use dohle_host::task::spawn_blocking;
+use dohle_host::task::{boxed, spawn_blocking};
 use dohle_host::{long_work, monotonic_clock};
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
@@ -343,10 +343,10 @@ impl Supervisor {
                 partition,
                 leader_epoch,
             };
-            self.store_jobs.spawn(async move {
+            self.store_jobs.spawn(boxed(async move {
                 let result = leader.run(&uploader, &view).await;
                 StoreJob::Round(uploader, leader, result)
-            });
+            }));
         }
     }
 
@@ -389,7 +389,7 @@ impl Supervisor {
             };
             let (node, store) = (Arc::clone(&self.node), Arc::clone(&reader.store));
             let (head, statuses) = (Arc::clone(head), Arc::clone(&self.statuses));
-            self.store_jobs.spawn(async move {
+            self.store_jobs.spawn(boxed(async move {
                 match purge.run(&*store, &head, now).await {
                     // After a failure, the next run sends the command again.
                     Ok(true) => drop(
@@ -401,7 +401,7 @@ impl Supervisor {
                     Err(error) => statuses.log_purge_failure(&head.directory, &error),
                 }
                 StoreJob::Purge(key, purge)
-            });
+            }));
         }
     }
 

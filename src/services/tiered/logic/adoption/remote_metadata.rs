@@ -7,6 +7,7 @@ use uuid::Uuid;
 
 use super::Fields;
 use crate::TierKey;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TimestampMs, TopicId};
 
 pub const TOPIC: &str = "__remote_log_metadata";
@@ -118,7 +119,7 @@ impl RemoteMetadata {
             epochs.push((LeaderEpoch(fields.i32()?), Offset(fields.i64()?)));
             fields.tags()?;
         }
-        epochs.sort_unstable();
+        epochs.cold_sort();
         let segment = KafkaSegment {
             offsets: Offset(start)..Offset(last.checked_add(1)?),
             bytes: u64::from(fields.u32()?),

@@ -11,6 +11,7 @@ use super::manifest::{Manifest, Piece};
 use super::{Generation, KEPT_GENERATIONS, list_all};
 use crate::objects::Objects;
 use crate::{TierError, TierKey, sealed};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::{NodeId, TimestampMs};
 
 pub(super) const SUFFIX: &str = ".index";
@@ -104,7 +105,7 @@ impl Index {
     }
 
     pub(super) fn drop_unused_packs(&mut self) {
-        let used: BTreeSet<PackId> = self.pieces().map(Piece::pack).collect();
+        let used: BTreeSet<PackId> = self.pieces().map(Piece::pack).collect_set();
         self.packs.retain(|id, _| used.contains(id));
     }
 }

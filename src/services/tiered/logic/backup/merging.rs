@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::index::{Pack, PackId};
 use super::manifest::Piece;
 use super::packer::PACK_BYTES;
-use dohle_base::cold::ColdSort;
+use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::types::TimestampMs;
 
 const GROWTH: u64 = 4;
@@ -62,5 +62,8 @@ pub(super) fn rewritten_packs(
     others.cold_sort_by_key(|pack| std::cmp::Reverse(*pack));
     let merged = merged_count(others.iter().map(|(used, _)| *used), PACK_BYTES as u64 / 2);
     rewritten.extend(others.iter().rev().take(merged).map(|(_, id)| *id));
-    rewritten.into_iter().take(MAX_REWRITTEN_PACKS).collect()
+    rewritten
+        .into_iter()
+        .take(MAX_REWRITTEN_PACKS)
+        .collect_set()
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::offline::{CONCURRENT_TIERS, Replica, logs_of, tiers_of};
 use crate::store::Store;
+use dohle_base::cold::ColdSort;
 use dohle_base::types::{Offset, PartitionId, TopicId};
 use dohle_controller::MetadataImage;
 use dohle_controller::tiers::cluster_directory;
@@ -151,7 +152,7 @@ impl Comparison<'_> {
             let topic = self.image.topic_by_id(key.0);
             partitions.extend(topic.map(|topic| (topic.name.to_string(), key)));
         }
-        partitions.sort();
+        partitions.cold_sort();
         partitions
     }
 

@@ -203,7 +203,7 @@ pub(super) async fn tiers_of(
     store: &Store,
     image: &MetadataImage,
 ) -> Result<BTreeMap<TierKey, TierHead>, TierError> {
-    let mut heads = BTreeMap::from_iter(unknown_tiers(store, image).await?);
+    let mut heads = unknown_tiers(store, image).await?.into_iter().collect_map();
     heads.extend(
         image
             .tiers()
