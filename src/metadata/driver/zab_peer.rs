@@ -429,8 +429,8 @@ impl MetadataHandle {
     }
 
     /// Call only when the thread has exited or is about to.
-    async fn why_stopped(&self) -> SubmitError {
-        self.stopped().await.unwrap_or(SubmitError::Closed)
+    fn why_stopped(&self) -> BoxFuture<'_, SubmitError> {
+        Box::pin(async move { self.stopped().await.unwrap_or(SubmitError::Closed) })
     }
 
     /// Waits until the metadata thread stops. Returns its error, or `None` if it was closed.

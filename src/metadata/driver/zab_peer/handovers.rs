@@ -15,6 +15,8 @@ use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::{Command, Reply};
 use dohle_partition_logic::admission::HandoverId;
 
+use futures_util::future::BoxFuture;
+
 /// The maximum number of relayed requests queued for this broker. Further requests are dropped, and their drains time out.
 pub(super) const QUEUED_HANDOVERS: usize = 256;
 
@@ -36,20 +38,22 @@ pub struct HandoverRequest {
 impl MetadataHandle {
     /// Like `submit`, but the command may end only the leadership terms in `drained`. If it would end others, nothing is changed and the inner error
     /// lists them.
-    pub async fn submit_if_drained(
+    pub fn submit_if_drained(
         &self,
         command: Command,
         drained: BTreeSet<LeadershipTerm>,
-    ) -> Result<Result<Reply, TermsByLeader>, SubmitError> {
-        if let Some(node) = self.image().too_old_for(&command) {
-            return Err(SubmitError::TooOld(node));
-        }
-        let request = LeaderRequest::Command(command, Some(drained));
-        match self.call_leader(request).await? {
-            LeaderResponse::Reply(reply) => Ok(Ok(reply)),
-            LeaderResponse::Undrained(reigns) => Ok(Err(reigns)),
-            _ => Err(SubmitError::Misunderstood),
-        }
+    ) -> BoxFuture<'_, Result<Result<Reply, TermsByLeader>, SubmitError>> {
+        Box::pin(async move {
+            if let Some(node) = self.image().too_old_for(&command) {
+                return Err(SubmitError::TooOld(node));
+            }
+            let request = LeaderRequest::Command(command, Some(drained));
+            match self.call_leader(request).await? {
+                LeaderResponse::Reply(reply) => Ok(Ok(reply)),
+                LeaderResponse::Undrained(reigns) => Ok(Err(reigns)),
+                _ => Err(SubmitError::Misunderstood),
+            }
+        })
     }
 
     /// Resolves when the broker has served the request, or at once if the broker is disconnected or runs an earlier release.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 
 use crate::adopted::{self, SharedPieces};
@@ -105,11 +106,13 @@ impl Store {
     }
 
     /// Fails unless the cluster owns the bucket. Call this before every change that does not go through `Objects`.
-    pub(crate) async fn permit(&self) -> Result<(), TierError> {
-        match &self.gate {
-            Some(gate) => gate.permit(self).await,
-            None => Ok(()),
-        }
+    pub(crate) fn permit(&self) -> BoxFuture<'_, Result<(), TierError>> {
+        Box::pin(async move {
+            match &self.gate {
+                Some(gate) => gate.permit(self).await,
+                None => Ok(()),
+            }
+        })
     }
 
     /// Checks that the directory of a `file://` store exists. Call this before a listing, which would create a missing directory. Writes need no call, because
@@ -239,23 +242,25 @@ impl Store {
     }
 
     /// Downloads and verifies a chunk.
-    pub(crate) async fn get_chunk(
-        &self,
-        directory: &str,
-        segment: &Segment,
-        table: &SegmentTable,
+    pub(crate) fn get_chunk<'a>(
+        &'a self,
+        directory: &'a str,
+        segment: &'a Segment,
+        table: &'a SegmentTable,
         chunk: Chunk,
-    ) -> Result<Bytes, TierError> {
-        if let Some(source) = &table.source {
-            let data = adopted::get_chunk(self, segment.id, source, &table.chunks, chunk).await;
-            return self.count_damage(data);
-        }
-        let key = layout::segment_key(directory, segment.start, segment.id, layout::LOG);
-        let verified = match self.get_range(&key, chunk.range()).await {
-            Ok(bytes) => blocking(move || chunk.verify(&key, &bytes).map(|()| bytes)).await,
-            Err(error) => Err(error),
-        };
-        self.count_damage(verified)
+    ) -> BoxFuture<'a, Result<Bytes, TierError>> {
+        Box::pin(async move {
+            if let Some(source) = &table.source {
+                let data = adopted::get_chunk(self, segment.id, source, &table.chunks, chunk).await;
+                return self.count_damage(data);
+            }
+            let key = layout::segment_key(directory, segment.start, segment.id, layout::LOG);
+            let verified = match self.get_range(&key, chunk.range()).await {
+                Ok(bytes) => blocking(move || chunk.verify(&key, &bytes).map(|()| bytes)).await,
+                Err(error) => Err(error),
+            };
+            self.count_damage(verified)
+        })
     }
 
     pub(crate) fn collect(&self, samples: &mut Samples) {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::losses::{self, Losses};
@@ -256,41 +257,43 @@ pub struct Recovery {
 
 impl Recovery {
     /// Returns `None` if the cluster has never used a bucket. Writes nothing. For a takeover, an error from the store is fatal.
-    pub async fn plan(
-        config: &BrokerConfig,
-        image: &MetadataImage,
-        folders: &[LogFolder],
+    pub fn plan<'a>(
+        config: &'a BrokerConfig,
+        image: &'a MetadataImage,
+        folders: &'a [LogFolder],
         take_over: bool,
-    ) -> Result<Option<Self>, String> {
-        let uses_bucket = config.remote_log_storage_system_enable
-            || config.get(WAREHOUSE_URL).is_some()
-            || image.ownership().claim.is_some()
-            || image.tiers().next().is_some();
-        if !uses_bucket || image.cluster_id().is_empty() {
-            return match take_over {
-                true => Err("--take-over: this node's cluster has no bucket".to_owned()),
-                false => Ok(None),
+    ) -> LocalBoxFuture<'a, Result<Option<Self>, String>> {
+        Box::pin(async move {
+            let uses_bucket = config.remote_log_storage_system_enable
+                || config.get(WAREHOUSE_URL).is_some()
+                || image.ownership().claim.is_some()
+                || image.tiers().next().is_some();
+            if !uses_bucket || image.cluster_id().is_empty() {
+                return match take_over {
+                    true => Err("--take-over: this node's cluster has no bucket".to_owned()),
+                    false => Ok(None),
+                };
+            }
+            let mut recovery = Self {
+                cluster: cluster_directory(image),
+                ownership: Ownership {
+                    is_held: true,
+                    ..image.ownership().clone()
+                },
+                takeover: None,
+                heads: Vec::new(),
+                diverged_tiers: 0,
+                losses: Losses::default(),
+                lost_directories: String::new(),
+                store_error: None,
+                obstacle: None,
             };
-        }
-        let mut recovery = Self {
-            cluster: cluster_directory(image),
-            ownership: Ownership {
-                is_held: true,
-                ..image.ownership().clone()
-            },
-            takeover: None,
-            heads: Vec::new(),
-            diverged_tiers: 0,
-            losses: Losses::default(),
-            lost_directories: String::new(),
-            store_error: None,
-            obstacle: None,
-        };
-        match recovery.examine(config, image, folders, take_over).await {
-            Err(error) if take_over => return Err(format!("--take-over: {error}")),
-            result => recovery.store_error = result.err(),
-        }
-        Ok(Some(recovery))
+            match recovery.examine(config, image, folders, take_over).await {
+                Err(error) if take_over => return Err(format!("--take-over: {error}")),
+                result => recovery.store_error = result.err(),
+            }
+            Ok(Some(recovery))
+        })
     }
 
     async fn examine(
@@ -356,13 +359,15 @@ impl Recovery {
 
     /// In a takeover, saves the previous owner's backup, and stops the restored clusters that use the same tiers. Call this before appending
     /// `records`, because those records let the brokers claim the bucket themselves.
-    pub async fn begin_takeover(&self) -> Result<(), String> {
-        let Some((store, owner)) = &self.takeover else {
-            return Ok(());
-        };
-        self.losses.save(store, &self.cluster).await?;
-        let superseded = owner.supersede(store, &self.cluster, wall_clock()).await;
-        superseded.map_err(|error| error.to_string())
+    pub fn begin_takeover(&self) -> LocalBoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            let Some((store, owner)) = &self.takeover else {
+                return Ok(());
+            };
+            self.losses.save(store, &self.cluster).await?;
+            let superseded = owner.supersede(store, &self.cluster, wall_clock()).await;
+            superseded.map_err(|error| error.to_string())
+        })
     }
 
     /// Writes the claim of a takeover, once `records` are durable.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::Mutex;
 
 use super::Scope;
@@ -45,30 +46,32 @@ impl Planner {
     }
 
     /// A catalog that is not older than `since`. Concurrent callers share one.
-    pub(super) async fn catalog(
-        &self,
-        store: &Store,
+    pub(super) fn catalog<'a>(
+        &'a self,
+        store: &'a Store,
         since: Option<Instant>,
-    ) -> Result<Arc<Catalog>, TierError> {
-        let mut newest = self.catalog.lock().await;
-        if let Some((_, catalog)) = newest.as_ref().filter(|(at, _)| Some(*at) >= since) {
-            return Ok(Arc::clone(catalog));
-        }
-        let started = Instant::now();
-        let mut catalog = Catalog::load(store, &self.cluster).await?;
-        for _ in 1..MAX_SCANS {
-            if catalog.warnings.is_empty() {
-                break;
+    ) -> BoxFuture<'a, Result<Arc<Catalog>, TierError>> {
+        Box::pin(async move {
+            let mut newest = self.catalog.lock().await;
+            if let Some((_, catalog)) = newest.as_ref().filter(|(at, _)| Some(*at) >= since) {
+                return Ok(Arc::clone(catalog));
             }
-            let earlier =
-                std::mem::replace(&mut catalog, Catalog::load(store, &self.cluster).await?);
-            if earlier.warnings == catalog.warnings {
-                break;
+            let started = Instant::now();
+            let mut catalog = Catalog::load(store, &self.cluster).await?;
+            for _ in 1..MAX_SCANS {
+                if catalog.warnings.is_empty() {
+                    break;
+                }
+                let earlier =
+                    std::mem::replace(&mut catalog, Catalog::load(store, &self.cluster).await?);
+                if earlier.warnings == catalog.warnings {
+                    break;
+                }
             }
-        }
-        let catalog = Arc::new(catalog);
-        *newest = Some((started, Arc::clone(&catalog)));
-        Ok(catalog)
+            let catalog = Arc::new(catalog);
+            *newest = Some((started, Arc::clone(&catalog)));
+            Ok(catalog)
+        })
     }
 
     /// `tier` is the directory of the partition's remote tier. The plan is not older than `since`.
@@ -102,47 +105,51 @@ impl Planner {
     }
 
     /// Also verifies that each segment without a `.log` object is an adopted one.
-    async fn inspect_partition(
-        &self,
-        store: &Store,
+    fn inspect_partition<'a>(
+        &'a self,
+        store: &'a Store,
         key: TierKey,
-        tier: Option<&String>,
+        tier: Option<&'a String>,
         since: Option<Instant>,
-    ) -> Result<PartitionPlan, TierError> {
-        let (catalog, options) = (self.catalog(store, since).await?, self.options);
-        let mut found = catalog.find(store, key).await?;
-        if options.skips_missing && found.manifest.is_none() {
-            found = catalog.find_incomplete(key).unwrap_or(found);
-        }
-        if let Some(truncated) = self
-            .before_truncation
-            .and_then(|time| catalog.find_truncated(key, time))
-        {
-            if let Some(missing) = truncated
-                .warnings
-                .first()
-                .filter(|_| !options.skips_missing)
+    ) -> BoxFuture<'a, Result<PartitionPlan, TierError>> {
+        Box::pin(async move {
+            let (catalog, options) = (self.catalog(store, since).await?, self.options);
+            let mut found = catalog.find(store, key).await?;
+            if options.skips_missing && found.manifest.is_none() {
+                found = catalog.find_incomplete(key).unwrap_or(found);
+            }
+            if let Some(truncated) = self
+                .before_truncation
+                .and_then(|time| catalog.find_truncated(key, time))
             {
-                return Err(TierError::new(ErrorKind::Missing, missing.clone()));
-            }
-            found = truncated;
-        }
-        let tier = tier.cloned();
-        let mut plan = match self.superseded_in {
-            Some(era) => PartitionPlan::load_superseded(store, found, tier, options, era).await?,
-            None => PartitionPlan::load(store, found, tier, options).await?,
-        };
-        let tier = plan.tier.clone().unwrap_or_default();
-        for segment in plan.without_log.clone() {
-            if store.get_table(&tier, &segment).await?.source.is_none() {
-                let key = layout::segment_key(&tier, segment.start, segment.id, layout::LOG);
-                if !options.skips_missing {
-                    let message = format!("the object {key} is missing");
-                    return Err(TierError::new(ErrorKind::Missing, message));
+                if let Some(missing) = truncated
+                    .warnings
+                    .first()
+                    .filter(|_| !options.skips_missing)
+                {
+                    return Err(TierError::new(ErrorKind::Missing, missing.clone()));
                 }
-                plan.skip_segment(segment, &key);
+                found = truncated;
             }
-        }
-        Ok(plan)
+            let tier = tier.cloned();
+            let mut plan = match self.superseded_in {
+                Some(era) => {
+                    PartitionPlan::load_superseded(store, found, tier, options, era).await?
+                }
+                None => PartitionPlan::load(store, found, tier, options).await?,
+            };
+            let tier = plan.tier.clone().unwrap_or_default();
+            for segment in plan.without_log.clone() {
+                if store.get_table(&tier, &segment).await?.source.is_none() {
+                    let key = layout::segment_key(&tier, segment.start, segment.id, layout::LOG);
+                    if !options.skips_missing {
+                        let message = format!("the object {key} is missing");
+                        return Err(TierError::new(ErrorKind::Missing, message));
+                    }
+                    plan.skip_segment(segment, &key);
+                }
+            }
+            Ok(plan)
+        })
     }
 }
