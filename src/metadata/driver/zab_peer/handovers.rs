@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::future::BoxFuture;
 use minicbor::{Decode, Encode};
 
 use super::driver::Driver;
@@ -14,8 +15,6 @@ use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::{Command, Reply};
 use dohle_partition_logic::admission::HandoverId;
-
-use futures_util::future::BoxFuture;
 
 /// The maximum number of relayed requests queued for this broker. Further requests are dropped, and their drains time out.
 pub(super) const QUEUED_HANDOVERS: usize = 256;
