@@ -49,6 +49,12 @@ pub(super) struct Sources<'a> {
     pub(super) cluster: Option<&'a str>,
 }
 
+/// Compares snapshots, because `==` would compile a comparison of every map in the image for this one use.
+fn is_blank(image: &MetadataImage) -> bool {
+    let blank = MetadataImage::default();
+    image.applied() == blank.applied() && image.to_snapshot() == blank.to_snapshot()
+}
+
 impl History {
     pub(super) fn read(sources: &Sources<'_>, config: &BrokerConfig) -> Result<Self, ZabLogError> {
         let (inspection, recovered) = (sources.inspection, &sources.inspection.recovered);
@@ -139,7 +145,7 @@ impl History {
         // After losing the metadata, earlier releases bootstrapped a new, empty cluster. Discard the history of such a cluster.
         let is_accidental =
             !is_unnamed && image.cluster_id() != cluster && image.topic_count() == 0;
-        if is_accidental || is_unnamed && *image == MetadataImage::default() {
+        if is_accidental || is_unnamed && is_blank(image) {
             (self.draft, self.voters, self.condition) =
                 (Draft::default(), None, Condition::Missing);
         } else if is_unnamed {
