@@ -1,7 +1,7 @@
 //! An ordered map for few keys, such as nodes, cluster links or the variants of an enum.
 //!
 //! It behaves like a `BTreeMap`, but compiles to a fraction of the code per key and value type. Adding or removing a key takes linear time, so
-//! do not use it for topics, partitions, groups or clients.
+//! do not use it for topics, partitions, groups or clients. The `litemap` crate would compile a sort for each type.
 
 use std::borrow::Borrow;
 use std::iter::Zip;

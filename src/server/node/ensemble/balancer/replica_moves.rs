@@ -52,7 +52,7 @@ pub(super) async fn run(node: &Arc<Node>, elections_due: &AtomicBool) {
             let pause = driver.round().await;
             tokio::time::sleep(pause).await;
         }
-        node.metadata.set_broker_weights(BTreeMap::new());
+        node.metadata.set_broker_weights(Default::default());
         driver.update_metrics(&Overview::default());
     }
 }
