@@ -45,20 +45,20 @@ pub struct Answer {
 
 /// The cases that dohle rejects as invalid records but Kafka does not, as (name prefix, reason).
 pub const STRICTER: &[(&str, &str)] = &[
-    ("null-records", "Kafka fails and never answers"),
-    ("deltas-", "records that are not numbered one after another"),
+    ("null-records", "Kafka fails and never responds"),
+    ("deltas-", "offset deltas that are not consecutive"),
     (
         "payload-flipped-at-47-snappy",
-        "records that are not numbered one after another",
+        "offset deltas that are not consecutive",
     ),
     (
         "payload-flipped-at-35-zstd",
-        "records that are not numbered one after another",
+        "offset deltas that are not consecutive",
     ),
-    ("size-0-", "a record that does not fill its size"),
-    ("size-1-", "a record that does not fill its size"),
-    ("size-one-", "a record that does not fill its size"),
-    ("size-beyond-", "a record that does not fill its size"),
+    ("size-0-", "a record whose declared size is wrong"),
+    ("size-1-", "a record whose declared size is wrong"),
+    ("size-one-", "a record whose declared size is wrong"),
+    ("size-beyond-", "a record whose declared size is wrong"),
 ];
 
 const NULL: &str = "null";
