@@ -120,9 +120,7 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .route_layer(with_viewer(|viewer, request, next| {
             Box::pin(password::enforce(viewer, request, next))
         }))
-        .route_layer(with_state(|state, request, next| {
-            Box::pin(viewer::admit(state, request, next))
-        }))
+        .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))
         .route_layer(with_state(|state, request, next| {
             Box::pin(login::prompt(state, request, next))
         }))
