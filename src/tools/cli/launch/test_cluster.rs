@@ -150,7 +150,7 @@ fn read_line() -> Option<Vec<u8>> {
 }
 
 fn respond(id: Option<Value>, outcome: Result<Value, String>) {
-    let mut response = serde_json::Map::new();
+    let mut response = Map::new();
     response.extend(id.map(|id| ("id".to_owned(), id)));
     match outcome {
         Ok(result) => response.insert("result".to_owned(), result),
