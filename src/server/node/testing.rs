@@ -42,16 +42,14 @@ pub async fn node(config: BrokerConfig) -> Arc<Node> {
 
 /// Starts and registers node 1. Its partitions follow its metadata.
 pub async fn node_with(config: BrokerConfig, metrics: Metrics) -> Arc<Node> {
-    let mut hooks = Hooks::default();
-    crate::monitoring::diagnostics::register_handlers(&mut hooks);
-    start(config, metrics, hooks).await
+    start(config, metrics, None).await
 }
 
 pub async fn node_with_hooks(config: BrokerConfig, hooks: Hooks) -> Arc<Node> {
-    start(config, Metrics::new([]).unwrap(), hooks).await
+    start(config, Metrics::new([]).unwrap(), Some(hooks)).await
 }
 
-async fn start(config: BrokerConfig, metrics: Metrics, hooks: Hooks) -> Arc<Node> {
+async fn start(config: BrokerConfig, metrics: Metrics, hooks: Option<Hooks>) -> Arc<Node> {
     let me = NodeId(1);
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let dir = PathBuf::from("/data");
@@ -104,7 +102,9 @@ async fn start(config: BrokerConfig, metrics: Metrics, hooks: Hooks) -> Arc<Node
         own_keys: OwnKeys::default(),
         links: Links::new(Arc::new(|_| Err("there is no other cluster".to_owned()))),
     });
-    node.hooks = Arc::new(hooks);
+    if let Some(hooks) = hooks {
+        node.hooks = Arc::new(hooks);
+    }
     let node = Arc::new(node);
     // This node serves no connections.
     drop(node.cluster.brokers.take_backlog());
