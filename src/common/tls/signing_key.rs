@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rsa::pkcs1::der::Decode as _;
 use rsa::pkcs1::{DecodeRsaPrivateKey as _, RsaPrivateKeyRef};
 use rsa::pkcs8::{DecodePrivateKey as _, EncodePublicKey as _};
+use rsa::traits::PublicKeyParts as _;
 use rsa::{BoxedUint, Pkcs1v15Sign, Pss};
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{PrivateKeyDer, SubjectPublicKeyInfoDer};
@@ -108,9 +109,12 @@ impl RsaKey {
 /// Recomputes the private exponent. Signing needs only the primes, so a key with a wrong exponent can be in use.
 fn rsa_from_primes(pkcs1: &[u8]) -> Option<rsa::PrivateKey> {
     let key = RsaPrivateKeyRef::from_der(pkcs1).ok()?;
-    let [p, q, e] = [key.prime1, key.prime2, key.public_exponent]
+    let [n, p, q, e] = [key.modulus, key.prime1, key.prime2, key.public_exponent]
         .map(|number| BoxedUint::from_be_slice_vartime(number.as_bytes()));
-    rsa::PrivateKey::from_p_q(p, q, e).ok()
+    let secret = rsa::PrivateKey::from_p_q(p, q, e).ok()?;
+    // With a third or a damaged prime, the result is another key, and the error would blame the certificate.
+    let modulus: &BoxedUint = secret.n();
+    (*modulus == n).then_some(secret)
 }
 
 /// Omits RSA-PSS with SHA-512, for which a short RSA key is too small.
@@ -237,6 +241,16 @@ mod tests {
         let last_byte = pkcs8.len() - fields.0.len() - 1;
         pkcs8[last_byte] ^= 2;
         assert_eq!(load(&pkcs8, &pair), Ok(()));
+    }
+
+    #[test]
+    fn an_rsa_key_is_not_rebuilt_from_the_primes_of_another_modulus() {
+        let pair = KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
+        let mut key = split_pkcs8(pair.serialized_der()).unwrap().1.to_vec();
+        assert!(rsa_from_primes(&key).is_some());
+        // This byte is inside the modulus.
+        key[100] ^= 1;
+        assert!(rsa_from_primes(&key).is_none());
     }
 
     #[test]
