@@ -103,10 +103,6 @@ impl Writer {
         self.state.clone()
     }
 
-    pub fn rows(&self) -> u64 {
-        self.rows
-    }
-
     /// The buffers, the output and the metadata.
     pub fn memory_bytes(&self) -> usize {
         let descriptions = self.buffers.len() * (1 + self.groups.len());
