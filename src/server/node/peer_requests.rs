@@ -165,10 +165,26 @@ pub async fn send<R: PeerRequest>(
     to: NodeId,
     request: &R,
 ) -> Result<PeerResponse<R::Response>, PeerError> {
-    let fields = encode_request(request);
+    decode_response::<R>(&exchange(node, to, encode_request(request)).await?)
+}
+
+/// Like `send`, to a `QueryHandler`. Returns the JSON of the response.
+pub async fn send_query<R: PeerRequest>(
+    node: &Node,
+    to: NodeId,
+    query: &R,
+) -> Result<Bytes, PeerError> {
+    let fields = exchange(node, to, encode_request(query)).await?;
+    fields.get(&R::TAG).cloned().ok_or(PeerError::Unsupported)
+}
+
+async fn exchange(
+    node: &Node,
+    to: NodeId,
+    fields: TaggedFields,
+) -> Result<TaggedFields, ConnectionError> {
     let request = DescribeClusterRequest::default().with_unknown_tagged_fields(fields);
-    let response = node.call_broker(to, &request).await?;
-    decode_response::<R>(&response.unknown_tagged_fields)
+    Ok(node.call_broker(to, &request).await?.unknown_tagged_fields)
 }
 
 /// Serves the peer request in the tagged fields of a request, and returns the tagged field of the response. Calls `is_authorized` only if

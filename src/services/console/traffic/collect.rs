@@ -1,17 +1,17 @@
 //! Sends traffic queries to brokers, over the connections that brokers use among themselves.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::report::TrafficQuery;
 use dohle_base::cold::join_all;
 use dohle_base::types::NodeId;
-use dohle_explain::traffic::{Query, TAG};
+use dohle_explain::traffic::Query;
 use dohle_node::Node;
-use dohle_protocol::messages::DescribeClusterRequest;
+use dohle_node::peer_requests::{PeerError, send_query};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -38,15 +38,12 @@ pub(super) async fn query_broker(node: &Node, id: NodeId, query: &Query) -> Resu
     if !node.metadata().is_active(id) {
         return Err(Reason::Down);
     }
-    let query = Bytes::from(serde_json::to_vec(query).unwrap_or_default());
-    let request = DescribeClusterRequest::default()
-        .with_unknown_tagged_fields(BTreeMap::from([(TAG, query)]));
-    let response = tokio::time::timeout(REQUEST_TIMEOUT, node.call_broker(id, &request)).await;
-    let Ok(Ok(response)) = response else {
-        return Err(Reason::NoResponse);
-    };
-    let json = response.unknown_tagged_fields.get(&TAG).cloned();
-    json.ok_or(Reason::Unsupported)
+    let query = TrafficQuery(query.clone());
+    match tokio::time::timeout(REQUEST_TIMEOUT, send_query(node, id, &query)).await {
+        Ok(Ok(json)) => Ok(json),
+        Ok(Err(PeerError::Unsupported)) => Err(Reason::Unsupported),
+        Ok(Err(PeerError::Connection(_))) | Err(_) => Err(Reason::NoResponse),
+    }
 }
 
 pub(super) async fn query_all(node: &Node, query: &Query) -> Responses {

@@ -16,7 +16,7 @@ use dohle_security::{Operation, ResourceType};
 
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct TrafficQuery(Query);
+pub(crate) struct TrafficQuery(pub(super) Query);
 
 impl PeerRequest for TrafficQuery {
     const NAME: &'static str = "console.traffic";
