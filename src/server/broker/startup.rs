@@ -223,7 +223,7 @@ fn new_node(
 ) -> Node {
     let me = NodeId(config.node_id);
     let secured = Arc::clone(parts.listeners.secured());
-    let mut node = Node::new(NodeParts {
+    let mut node = Node::without_hooks(NodeParts {
         id: me,
         config: Arc::clone(live),
         metadata,

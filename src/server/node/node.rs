@@ -121,7 +121,7 @@ pub struct Node {
     pub(crate) balancing: Balancing,
     pub links: Links,
     pub own_keys: OwnKeys,
-    /// Has only the core's diagnostics until the startup code assigns the hooks that the HTTP server already uses.
+    /// Empty until the startup code assigns the hooks that the HTTP server already uses.
     pub hooks: Arc<crate::hooks::Hooks>,
     /// The broker has opened no logs, because they do not fit into its memory.
     pub is_admin_only: bool,
@@ -132,7 +132,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(parts: NodeParts) -> Self {
+    pub fn without_hooks(parts: NodeParts) -> Self {
         let NodeParts {
             id,
             config,
@@ -173,8 +173,6 @@ impl Node {
             Arc::clone(&groups),
             Arc::clone(&transactions),
         );
-        let mut hooks = crate::hooks::Hooks::default();
-        crate::monitoring::diagnostics::register_handlers(&mut hooks);
         Self {
             id,
             cluster,
@@ -192,7 +190,7 @@ impl Node {
             group_lag: GroupLag::default(),
             rates: Rates::default(),
             balancing: Balancing::default(),
-            hooks: Arc::new(hooks),
+            hooks: Arc::default(),
             is_admin_only: false,
             admin_only_endpoints: Vec::new(),
             links,

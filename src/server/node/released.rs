@@ -2,16 +2,29 @@
 //!
 //! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
 
+use std::sync::Arc;
+
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 
-use crate::Node;
 use crate::clients::client_metrics::{Client, ClientMetrics, Wanted};
+use crate::hooks::Hooks;
+use crate::monitoring::diagnostics;
+use crate::node::{Node, NodeParts};
 use dohle_metadata_driver::peers::broker_connection::{ConnectionError, InterBrokerRequest};
 
 impl Node {
+    /// A node that serves the core's diagnostic queries, and has no services.
+    pub fn new(parts: NodeParts) -> Self {
+        let mut hooks = Hooks::default();
+        diagnostics::register_handlers(&mut hooks);
+        let mut node = Self::without_hooks(parts);
+        node.hooks = Arc::new(hooks);
+        node
+    }
+
     pub async fn ask_broker<R: InterBrokerRequest>(
         &self,
         to: NodeId,
