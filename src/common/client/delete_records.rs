@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Client, ClientError, Position, Refusal, To};
-use crate::by_broker::{self, ByBroker};
 use crate::log_position::Moment;
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::delete_records_request::{
     DeleteRecordsPartition, DeleteRecordsTopic,
@@ -36,7 +36,7 @@ pub async fn delete_before(
     offsets: &BTreeMap<TopicPartition, i64>,
 ) -> Result<StartOffsets, ClientError> {
     let mut results = StartOffsets::new();
-    let mut by_leader: ByBroker<Vec<DeleteRecordsTopic>> = Vec::new();
+    let mut by_leader: SmallMap<i32, Vec<DeleteRecordsTopic>> = SmallMap::new();
     let leaders = client.leaders_of(offsets.keys()).await?;
     for (partition, offset) in offsets {
         let Some(leader) = leaders.get(partition).filter(|leader| **leader >= 0) else {
@@ -50,7 +50,7 @@ pub async fn delete_before(
         let deletion = DeleteRecordsPartition::default()
             .with_partition_index(partition.partition.0)
             .with_offset(*offset);
-        let topics = by_broker::entry(&mut by_leader, *leader);
+        let topics = by_leader.entry(*leader).or_default();
         match topics.last_mut() {
             Some(last) if last.name.as_str() == &*partition.topic => last.partitions.push(deletion),
             _ => {

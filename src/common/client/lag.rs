@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 
 pub use dohle_explain::lag::{Lag, partition_lag};
 
-use crate::by_broker::{self, ByBroker};
 use crate::facts::soon;
 use crate::{Client, ClientError, Group, ListedGroup, Reads, Refusal, To, When};
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use dohle_protocol::messages::{DescribeShareGroupOffsetsRequest, GroupId, StrBytes};
@@ -82,13 +82,13 @@ pub fn summaries<'a, T>(
     summarize: impl Fn(PartitionLags) -> T + Send + 'a,
 ) -> BoxFuture<'a, BTreeMap<String, T>> {
     Box::pin(async move {
-        let mut by_coordinator: ByBroker<Vec<ListedGroup>> = Vec::new();
+        let mut by_coordinator: SmallMap<i32, Vec<ListedGroup>> = SmallMap::new();
         for group in groups {
-            let same = by_broker::entry(&mut by_coordinator, group.coordinator);
+            let same = by_coordinator.entry(group.coordinator).or_default();
             same.push(group.clone());
         }
         let mut requests = Vec::new();
-        for (_, groups) in by_coordinator {
+        for groups in by_coordinator.into_values() {
             requests.push(read_coordinator(client, groups));
         }
         let found: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
@@ -236,7 +236,7 @@ pub(crate) async fn leaders(
 }
 
 /// Each leader's partitions, keyed by broker id. The inner values repeat that id.
-type ByLeader = ByBroker<BTreeMap<TopicPartition, i32>>;
+type ByLeader = SmallMap<i32, BTreeMap<TopicPartition, i32>>;
 
 /// The start and end offsets that the lag of some groups depends on.
 struct LogBounds {
@@ -261,10 +261,10 @@ impl LogBounds {
                         .get(&partition)
                         .is_none_or(|state| state.offset.is_none())
                     {
-                        let led = by_broker::entry(&mut uncommitted, *leader);
+                        let led = uncommitted.entry(*leader).or_default();
                         led.insert(partition.clone(), *leader);
                     }
-                    by_broker::entry(&mut all, *leader).insert(partition, *leader);
+                    all.entry(*leader).or_default().insert(partition, *leader);
                 }
             }
         }
@@ -316,7 +316,7 @@ async fn offsets(
     when: When,
 ) -> BTreeMap<TopicPartition, i64> {
     let mut requests = Vec::new();
-    for (_, partitions) in by_leader {
+    for partitions in by_leader.values() {
         requests.push(soon(client.offsets(partitions, when, false)));
     }
     let mut offsets = BTreeMap::new();

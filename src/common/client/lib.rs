@@ -7,7 +7,6 @@
 //! The body of an `async fn` is compiled again in every crate that awaits it. Large entry points therefore return a `BoxFuture`, which is
 //! compiled once, here.
 
-mod by_broker;
 mod call;
 pub mod config_units;
 pub mod configs;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, To};
-use crate::by_broker::{self, ByBroker};
 use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use dohle_protocol::messages::{BrokerId, ListOffsetsRequest, StrBytes, TopicName};
@@ -143,10 +143,10 @@ impl Client {
     ) -> BoxFuture<'a, Result<FoundOffsets, ClientError>> {
         Box::pin(async move {
             let mut found = FoundOffsets::new();
-            let mut by_leader: ByBroker<Vec<&TopicPartition>> = Vec::new();
+            let mut by_leader: SmallMap<i32, Vec<&TopicPartition>> = SmallMap::new();
             for (partition, leader) in leaders {
                 match *leader >= 0 {
-                    true => by_broker::entry(&mut by_leader, *leader).push(partition),
+                    true => by_leader.entry(*leader).or_default().push(partition),
                     false => {
                         let refusal = Refusal {
                             code: ErrorCode::LeaderNotAvailable,

@@ -13,9 +13,9 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep};
 
 use super::{Client, ClientError, Fetched, Refusal, To, When};
-use crate::by_broker::{self, ByBroker};
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use dohle_protocol::messages::fetch_response::PartitionData;
@@ -160,14 +160,14 @@ impl<'a> Reader<'a> {
     }
 
     fn send_fetches(&mut self) {
-        let mut by_leader: ByBroker<Vec<(&TopicPartition, i64)>> = Vec::new();
+        let mut by_leader: SmallMap<i32, Vec<(&TopicPartition, i64)>> = SmallMap::new();
         for partition in &self.turns {
             let Some(position) = self.positions.get(partition) else {
                 continue;
             };
             let is_wanted = position.next < position.until && position.leader >= 0;
             if is_wanted && !self.busy.contains(&position.leader) {
-                let offsets = by_broker::entry(&mut by_leader, position.leader);
+                let offsets = by_leader.entry(position.leader).or_default();
                 offsets.push((partition, position.next));
             }
         }

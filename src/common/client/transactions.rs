@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::BoxFuture;
 
 use super::{Client, ClientError, Refusal, RetryDeadline, To};
-use crate::by_broker::{self, ByBroker};
 use crate::coordinator_retry::BriefRetry;
 use crate::own_transaction::{Transactions, settled};
 use dohle_base::cold::ColdSort;
 use dohle_base::error::ErrorCode;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_protocol::messages::describe_producers_request::TopicRequest;
 use dohle_protocol::messages::describe_producers_response::ProducerState;
@@ -152,7 +152,7 @@ impl Client {
     ) -> BoxFuture<'a, Result<Producers, ClientError>> {
         Box::pin(async move {
             let leaders = self.leaders_of(partitions.iter()).await?;
-            let mut by_broker: ByBroker<BTreeMap<&str, Vec<i32>>> = Vec::new();
+            let mut by_broker: SmallMap<i32, BTreeMap<&str, Vec<i32>>> = SmallMap::new();
             for partition in partitions {
                 let leader = leaders.get(partition).copied();
                 let Some(at) = broker.or(leader.filter(|leader| *leader >= 0)) else {
@@ -162,7 +162,7 @@ impl Client {
                     };
                     return Err(Refusal { code, told: None }.about(partition));
                 };
-                let topics = by_broker::entry(&mut by_broker, at);
+                let topics = by_broker.entry(at).or_default();
                 let indexes = topics.entry(&partition.topic).or_default();
                 indexes.push(partition.partition.0);
             }

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use futures_util::future::{BoxFuture, join3};
 
 use super::{query_diagnostics, soon};
-use crate::by_broker::{self, ByBroker};
 use crate::lag::{self, PartitionLags};
 use crate::{Client, ClientError, To, When};
 use dohle_base::cold::join_all;
+use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
 use dohle_explain::diagnostics::{ClientActivity, Question, merged};
 
@@ -35,18 +35,18 @@ pub fn snapshot(client: &Client) -> BoxFuture<'_, Result<Snapshot, ClientError>>
     Box::pin(async move {
         let metadata = soon(client.metadata(None, false)).await?;
         let mut snapshot = Snapshot::default();
-        let mut by_leader: ByBroker<BTreeMap<TopicPartition, i32>> = Vec::new();
+        let mut by_leader: SmallMap<i32, BTreeMap<TopicPartition, i32>> = SmallMap::new();
         for topic in &metadata.topics {
             let name = topic.name.as_ref().map_or("", |name| name.as_str());
             for state in &topic.partitions {
                 let partition = TopicPartition::new(name, state.partition_index);
                 snapshot.ends.insert(partition.clone(), None);
-                let led = by_broker::entry(&mut by_leader, state.leader_id.0);
+                let led = by_leader.entry(state.leader_id.0).or_default();
                 led.insert(partition, state.leader_id.0);
             }
         }
         let (mut ends, mut clients) = (Vec::new(), Vec::new());
-        for (_, leaders) in &by_leader {
+        for leaders in by_leader.values() {
             ends.push(soon(client.offsets(leaders, When::End, false)));
         }
         for broker in &metadata.brokers {
