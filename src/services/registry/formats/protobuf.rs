@@ -14,6 +14,7 @@ mod builtin;
 mod codec;
 mod compatibility;
 mod decimal;
+mod deterministic;
 mod from_descriptor;
 mod from_json;
 mod options;

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use prost_reflect::bytes::Bytes;
-use prost_reflect::prost::Message;
 use prost_reflect::prost::encoding::WireType;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, ExtensionDescriptor, FieldDescriptor, Kind, MessageDescriptor,
@@ -15,7 +14,7 @@ use prost_reflect::{
 
 use super::binary::{Raw, read_field, read_value};
 use super::types::Types;
-use super::{from_json, to_descriptor, to_json};
+use super::{deterministic, from_json, to_descriptor, to_json};
 use crate::ValueError;
 use crate::limits::{MAX_DECODED_BYTES, MAX_DEPTH, MAX_STEPS};
 
@@ -74,7 +73,7 @@ impl Codec {
 
     pub(super) fn encode(&self, name: &str, json: &str) -> Result<Vec<u8>, ValueError> {
         check_size(json.len())?;
-        let payload = from_json::read(&self.message(name)?, json)?.encode_to_vec();
+        let payload = deterministic::encode(&from_json::read(&self.message(name)?, json)?)?;
         self.validate(name, &payload)?;
         Ok(payload)
     }

@@ -12,8 +12,8 @@ use serde_json::value::RawValue;
 use super::ast::MAX_FIELD_NUMBER;
 use super::binary::{Buffer, Raw, from_base64};
 use super::codec::{Checker, Member, check_depth, check_steps};
-use super::decimal;
 use super::to_json::WellKnown;
+use super::{decimal, deterministic};
 use crate::ValueError;
 
 type Object<'a> = BTreeMap<String, &'a RawValue>;
@@ -120,7 +120,7 @@ impl Reader {
         }
         let fields = [
             (1, Value::String(url.to_owned())),
-            (2, Value::Bytes(packed.encode_to_vec().into())),
+            (2, Value::Bytes(deterministic::encode(&packed)?.into())),
         ];
         set_all(any, fields.into()).ok_or_else(unknown)
     }

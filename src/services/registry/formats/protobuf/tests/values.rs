@@ -102,6 +102,47 @@ fn fields_keep_the_order_and_names_of_the_schema() {
 }
 
 #[test]
+fn map_entries_are_sorted_by_key() {
+    let schema = with_field("map<sint32, bool>");
+    let json = r#"{"a":{"10":false,"2":false,"0":true,"-3":false,"1":false}}"#;
+    let sorted =
+        b"\0\x0a\x02\x08\x05\x0a\x02\x10\x01\x0a\x02\x08\x02\x0a\x02\x08\x04\x0a\x02\x08\x14";
+    assert_eq!(schema.encode(json, None).unwrap(), sorted);
+}
+
+#[test]
+fn a_nested_map_has_one_encoding() {
+    let schema = parse(
+        r#"syntax = "proto2"; import "google/protobuf/any.proto"; import "google/protobuf/struct.proto";
+        message M {
+          map<string, M> m = 1;
+          map<string, M> n = 2;
+          repeated M list = 3;
+          optional group G = 4 { map<string, M> m = 4; }
+          optional google.protobuf.Any any = 5;
+          optional google.protobuf.Struct struct = 6;
+          extensions 9;
+        }
+        extend M { optional M extra = 9; }"#,
+    );
+    let entries = Vec::from_iter(('a'..='z').map(|key| format!(r#""{key}":{{}}"#)));
+    for template in [
+        r#"{"m":{ENTRIES},"n":{ENTRIES}}"#,
+        r#"{"m":{"":{"m":{ENTRIES}}}}"#,
+        r#"{"list":[{"m":{ENTRIES}},{}]}"#,
+        r#"{"g":{"m":{ENTRIES}}}"#,
+        r#"{"any":{"@type":"x/M","m":{ENTRIES}}}"#,
+        r#"{"struct":{ENTRIES}}"#,
+        r#"{"[extra]":{"m":{ENTRIES}}}"#,
+    ] {
+        let json = template.replace("ENTRIES", &entries.join(","));
+        let payload = schema.encode(&json, None).unwrap();
+        assert_eq!(schema.encode(&json, None).unwrap(), payload, "{template}");
+        assert_eq!(schema.decode(&payload, None).unwrap(), json);
+    }
+}
+
+#[test]
 fn fields_may_have_similar_names() {
     let schema = proto3(
         "message M { optional int32 id = 1; string _id = 2; repeated bool a_b = 3; bool aB = 4; }",

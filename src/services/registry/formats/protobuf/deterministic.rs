@@ -1,0 +1,69 @@
+//! Encodes a message with the entries of every map sorted by key.
+//!
+//! `prost-reflect` writes map entries in random order. Partitioning and compaction compare bytes, so equal record keys need equal encodings.
+
+use std::collections::BTreeMap;
+
+use prost_reflect::prost::Message;
+use prost_reflect::{DynamicMessage, MapKey, MessageDescriptor, ReflectMessage};
+
+use super::binary::{Buffer, Raw, read_field};
+use super::codec::Member;
+use crate::ValueError;
+
+pub(super) fn encode(message: &DynamicMessage) -> Result<Vec<u8>, ValueError> {
+    let (descriptor, unsorted) = (message.descriptor(), message.encode_to_vec());
+    let sorted = sort_maps(Some(&descriptor), &mut unsorted.as_slice());
+    sorted.map(|buffer| buffer.0).ok_or_else(|| {
+        let name = descriptor.full_name();
+        ValueError(format!("the message '{name}' has a malformed field"))
+    })
+}
+
+/// Copies fields to the end of `rest` or of the current group. An unknown group has no descriptor.
+fn sort_maps(descriptor: Option<&MessageDescriptor>, rest: &mut &[u8]) -> Option<Buffer> {
+    let mut out = Buffer::default();
+    while !rest.is_empty() {
+        let (number, value) = read_field(rest)?;
+        let member = descriptor.and_then(|message| Member::by_number(message, number));
+        let kind = member.as_ref().map(Member::kind);
+        match (value, kind.as_ref().and_then(|kind| kind.as_message())) {
+            (Raw::Bytes(mut bytes), Some(entry)) if member.as_ref().is_some_and(Member::is_map) => {
+                // The entries of one map are adjacent.
+                let mut entries = BTreeMap::new();
+                entries.insert(key_of(entry, bytes)?, sort_maps(Some(entry), &mut bytes)?);
+                let mut ahead = *rest;
+                while let Some((next, Raw::Bytes(mut bytes))) = read_field(&mut ahead)
+                    && next == number
+                {
+                    entries.insert(key_of(entry, bytes)?, sort_maps(Some(entry), &mut bytes)?);
+                    *rest = ahead;
+                }
+                for entry in entries.values() {
+                    out.message(number, entry);
+                }
+            }
+            (Raw::Bytes(mut bytes), Some(nested)) => {
+                out.message(number, &sort_maps(Some(nested), &mut bytes)?);
+            }
+            (Raw::StartGroup, nested) => {
+                out.raw(number, Raw::StartGroup);
+                out.0.extend(sort_maps(nested, rest)?.0);
+                out.raw(number, Raw::EndGroup);
+            }
+            (Raw::EndGroup, _) => break,
+            _ => out.raw(number, value),
+        }
+    }
+    Some(out)
+}
+
+/// Decodes only the key, which is the entry's first field unless it has the default value.
+fn key_of(entry: &MessageDescriptor, mut bytes: &[u8]) -> Option<MapKey> {
+    let mut key = Buffer::default();
+    if let Some((1, value)) = read_field(&mut bytes) {
+        key.raw(1, value);
+    }
+    let decoded = DynamicMessage::decode(entry.clone(), key.0.as_slice()).ok()?;
+    decoded.get_field_by_number(1)?.into_owned().into_map_key()
+}
