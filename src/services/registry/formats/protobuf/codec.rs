@@ -230,12 +230,7 @@ impl Checker<'_> {
 
     fn value(&mut self, member: &Member, value: Raw<'_>, depth: usize) -> Result<(), ValueError> {
         let kind = member.kind();
-        let wire_type = match kind {
-            Kind::Double | Kind::Fixed64 | Kind::Sfixed64 => WireType::SixtyFourBit,
-            Kind::Float | Kind::Fixed32 | Kind::Sfixed32 => WireType::ThirtyTwoBit,
-            Kind::String | Kind::Bytes | Kind::Message(_) => WireType::LengthDelimited,
-            _ => WireType::Varint,
-        };
+        let wire_type = kind.wire_type();
         match (value, wire_type) {
             (Raw::Varint(_), WireType::Varint)
             | (Raw::Fixed32(_), WireType::ThirtyTwoBit)

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use prost_reflect::prost::Message;
 use prost_reflect::{DynamicMessage, MapKey, MessageDescriptor, ReflectMessage};
 
-use super::binary::{Buffer, Raw, read_field};
+use super::binary::{Buffer, Raw, read_field, read_value};
 use super::codec::Member;
 use crate::ValueError;
 
@@ -28,15 +28,14 @@ fn sort_maps(descriptor: Option<&MessageDescriptor>, rest: &mut &[u8]) -> Option
         let member = descriptor.and_then(|message| Member::by_number(message, number));
         let kind = member.as_ref().map(Member::kind);
         match (value, kind.as_ref().and_then(|kind| kind.as_message())) {
-            (Raw::Bytes(mut bytes), Some(entry)) if member.as_ref().is_some_and(Member::is_map) => {
+            (Raw::Bytes(bytes), Some(entry)) if member.as_ref().is_some_and(Member::is_map) => {
                 // The entries of one map are adjacent.
-                let mut entries = BTreeMap::new();
-                entries.insert(key_of(entry, bytes)?, sort_maps(Some(entry), &mut bytes)?);
+                let mut entries = BTreeMap::from([complete_entry(entry, bytes)?]);
                 let mut ahead = *rest;
-                while let Some((next, Raw::Bytes(mut bytes))) = read_field(&mut ahead)
+                while let Some((next, Raw::Bytes(bytes))) = read_field(&mut ahead)
                     && next == number
                 {
-                    entries.insert(key_of(entry, bytes)?, sort_maps(Some(entry), &mut bytes)?);
+                    entries.extend([complete_entry(entry, bytes)?]);
                     *rest = ahead;
                 }
                 for entry in entries.values() {
@@ -58,12 +57,30 @@ fn sort_maps(descriptor: Option<&MessageDescriptor>, rest: &mut &[u8]) -> Option
     Some(out)
 }
 
-/// Decodes only the key, which is the entry's first field unless it has the default value.
-fn key_of(entry: &MessageDescriptor, mut bytes: &[u8]) -> Option<MapKey> {
-    let mut key = Buffer::default();
-    if let Some((1, value)) = read_field(&mut bytes) {
-        key.raw(1, value);
+/// Returns an entry's key and encoding. Google's encoders write the key and the value even if they are zero; `prost-reflect` omits them.
+fn complete_entry(entry: &MessageDescriptor, mut rest: &[u8]) -> Option<(MapKey, Buffer)> {
+    let zero = |number| {
+        read_value(
+            entry.get_field(number)?.kind().wire_type(),
+            &mut &[0; 8][..],
+        )
+    };
+    let mut out = Buffer::default();
+    let mut ahead = rest;
+    if let Some((1, key)) = read_field(&mut ahead) {
+        out.raw(1, key);
+        rest = ahead;
+    } else {
+        out.raw(1, zero(1)?);
     }
-    let decoded = DynamicMessage::decode(entry.clone(), key.0.as_slice()).ok()?;
-    decoded.get_field_by_number(1)?.into_owned().into_map_key()
+    let decoded = DynamicMessage::decode(entry.clone(), out.0.as_slice()).ok()?;
+    let key = decoded
+        .get_field_by_number(1)?
+        .into_owned()
+        .into_map_key()?;
+    if rest.is_empty() {
+        out.raw(2, zero(2)?);
+    }
+    out.0.extend(sort_maps(Some(entry), &mut rest)?.0);
+    Some((key, out))
 }

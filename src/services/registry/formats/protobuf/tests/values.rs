@@ -105,9 +105,31 @@ fn fields_keep_the_order_and_names_of_the_schema() {
 fn map_entries_are_sorted_by_key() {
     let schema = with_field("map<sint32, bool>");
     let json = r#"{"a":{"10":false,"2":false,"0":true,"-3":false,"1":false}}"#;
-    let sorted =
-        b"\0\x0a\x02\x08\x05\x0a\x02\x10\x01\x0a\x02\x08\x02\x0a\x02\x08\x04\x0a\x02\x08\x14";
-    assert_eq!(schema.encode(json, None).unwrap(), sorted);
+    let payload = schema.encode(json, None).unwrap();
+    let zigzag_keys = Vec::from_iter(payload[1..].chunks(6).map(|entry| entry[3]));
+    assert_eq!(zigzag_keys, [5, 0, 2, 4, 20]);
+}
+
+/// The expected bytes are those of Google's Python package.
+#[test]
+fn a_map_entry_keeps_a_zero_key_and_value() {
+    for (field, entry, expected) in [
+        (
+            "map<string, int32>",
+            r#""a":0"#,
+            &b"\x05\x0a\x01a\x10\0"[..],
+        ),
+        ("map<string, int32>", r#""":1"#, b"\x04\x0a\0\x10\x01"),
+        ("map<bool, bytes>", r#""false":"""#, b"\x04\x08\0\x12\0"),
+        (
+            "map<fixed32, double>",
+            r#""0":0"#,
+            b"\x0e\x0d\0\0\0\0\x11\0\0\0\0\0\0\0\0",
+        ),
+    ] {
+        let payload = with_field(field).encode(&format!(r#"{{"a":{{{entry}}}}}"#), None);
+        assert_eq!(payload.unwrap(), [b"\0\x0a", expected].concat(), "{field}");
+    }
 }
 
 #[test]
