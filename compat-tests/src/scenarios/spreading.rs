@@ -99,7 +99,9 @@ fn settled(cluster: &Cluster) -> Result<Vec<u32>> {
         if !said.contains("\npartitions moving: 0, pending: 0,") {
             return Ok(None);
         }
-        let rows = said.lines().skip(1).filter(|line| line.contains("  -  "));
+        // The plan follows the brokers, and can still list completed moves.
+        let lines = said.lines().skip(1);
+        let rows = lines.take_while(|line| !line.starts_with("partitions moving"));
         let counts = rows.map(|row| {
             let replicas = row.split_whitespace().nth(2).context("no replicas")?;
             Ok(replicas.parse()?)
