@@ -1,13 +1,14 @@
 //! One partition on this node: its log behind a briefly held lock, its leadership, the offsets up to which it may be read, and its waiting requests.
 //!
-//! Invariants: the lock is never held across an await or a flush; log_start ≤ last_stable ≤ high_watermark ≤ log_end; the high watermark never
-//! decreases; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed metadata.
+//! Invariants: the lock is never held across an await or a flush; log_start ≤ high_watermark ≤ log_end whenever the lock is free; only a
+//! truncation lowers the high watermark; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed
+//! metadata.
 
 mod admission;
 pub mod backup;
 pub(crate) mod damage;
 mod flush;
-mod flushed_bytes;
+
 pub mod following;
 mod lagging;
 mod leadership;
@@ -25,19 +26,19 @@ mod subscribers;
 pub mod table;
 mod tier;
 mod unflushed_acks;
+mod waiters;
 mod yielding;
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
 use self::damage::Health;
 pub(crate) use self::flush::FlushStep;
-use self::flushed_bytes::FlushedBytes;
+
 use self::following::TruncationState;
 use self::leading::Leading;
 use self::log_start::StoredStart;
@@ -45,25 +46,29 @@ use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
 pub use self::statistics::{PartitionOffsets, TopicCounters};
 use self::subscribers::{StateGuard, StateLock, Subscribers};
-use self::tier::Tier;
-use self::unflushed_acks::UnflushedAcks;
-use super::fetch_waiter::FetchWaiter;
+use self::tier::Tiering;
+use self::waiters::Waiters;
+
 use super::isr_changes::IsrChanges;
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::log_dirs::Place;
-use crate::storage::write_window::WritePermit;
+
 use crate::table_wait::TableWait;
 use dohle_base::config::TopicConfig;
 use dohle_base::disk::{LogDir, is_disk_full};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{
-    AppendOrigin, LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
+    AppendOrigin, LeaderEpoch, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
 };
 use dohle_log::{
     AppendError, AppendInfo, AppendSource, LogConfig, NewTransaction, PartitionLog, ProducerEntry,
     VerificationGuard,
 };
+use dohle_partition_logic::assignment::Assignment;
+use dohle_partition_logic::byte_counts::ByteCounts;
+use dohle_partition_logic::flush_state::FlushState;
+use dohle_partition_logic::role::Role;
 use dohle_partition_logic::trust::Trust;
 
 pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
@@ -89,75 +94,36 @@ pub struct Appended {
 struct State {
     log: PartitionLog,
     place: Place,
+    config: Arc<TopicConfig>,
     /// The copy in another log directory, during a move.
     future: Option<Arc<FutureLog>>,
-    /// Flushes are suspended while a copy replaces the log.
-    flushes_held: bool,
+
+    assignment: Assignment,
+    role: Role<Leading>,
+    trust: Trust,
+    health: Health,
+    quorum: quorum::QuorumState,
+    /// The queue for this replica's requests to the controller.
+    changes: Option<Arc<IsrChanges>>,
+
+    high_watermark: Offset,
+    flush: FlushState,
     cut: TruncationState,
     stored_start: StoredStart,
-    trust: Trust,
-    quorum: quorum::QuorumState,
-    health: Health,
-    tier: Option<Box<Tier>>,
+    bytes: ByteCounts,
+    /// The time of the last append as the leader.
+    appended_at: Option<Instant>,
+
+    tiering: Tiering,
     /// Set if the topic has an Iceberg table.
     table_wait: Option<Box<TableWait>>,
     /// The offset up to which the next cleaning may run, while the backup copies the log.
     cleaner_limit: Option<Offset>,
-    /// The remote tier is ahead of this leader's log. The leader serves no requests until `restart_after_tier` has run.
-    is_behind_tier: bool,
-    /// This leader serves no requests while it commits a tier head that is ahead of its log.
-    awaits_tier: bool,
-    /// `None` while another node leads.
-    leading: Option<LeaderEpoch>,
-    leader: NodeId,
-    /// This node's id.
-    me: NodeId,
-    /// This replica is being added by automatic rebalancing.
-    is_rebalance_target: bool,
-    is_out_of_sync: bool,
-    is_under_replicated: bool,
-    /// Present if this node is not a replica.
-    observer_copy: Option<Box<dohle_partition_logic::observer_copy::ObserverCopy>>,
-    /// The partition mirrors one in another cluster.
-    mirrors: bool,
-    /// The log start offset that the source cluster last reported.
+    /// The log start offset that a mirror's source cluster last reported.
     source_start: Offset,
-    /// The current leader epoch, whichever broker leads.
-    leader_epoch: LeaderEpoch,
-    /// The epoch in which the current leadership term began (`PartitionState::reign`). Waiting requests are tied to it.
-    reign: LeaderEpoch,
-    /// Set while this node leads a partition that has followers.
-    replicated: Option<Box<Leading>>,
-    /// The queue for the leader's ISR change requests.
-    changes: Option<Arc<IsrChanges>>,
-    config: Arc<TopicConfig>,
-    /// The log end offset when this node's leadership term began.
-    leading_from: Offset,
-    high_watermark: Offset,
-    /// The last stable offset of which waiting readers were last notified.
-    notified_last_stable: Offset,
-    /// The total bytes appended, and how many of them are below the high watermark.
-    appended_bytes: u64,
-    /// The time of the last append.
-    appended_at: Option<Instant>,
-    readable_bytes: u64,
-    flushed_bytes: FlushedBytes,
-    unflushed_acks: Option<UnflushedAcks>,
-    queued_to_flush: bool,
-    /// See `FlushStep::Files`.
-    is_flushing_files: bool,
-    /// Each is released when the log is durable up to its offset.
-    write_permits: Vec<(Offset, WritePermit)>,
-    /// The `flush.ms` timer is running.
-    flush_timer: bool,
-    /// Waiters for the high watermark or, on a follower, for the flush.
-    commits: VecDeque<(Offset, oneshot::Sender<CommitOutcome>)>,
-    /// The fetcher that waits for the next flush of this follower.
-    flush_listener: Option<Arc<Notify>>,
-    readers: Vec<Arc<FetchWaiter>>,
+
+    waiters: Waiters,
     subscribers: Subscribers,
-    /// Set once, when the partition is deleted or its disk fails.
-    closed: Option<ErrorCode>,
 }
 
 pub struct Partition {
@@ -192,48 +158,25 @@ impl Partition {
                 stored_start: StoredStart::new(log.log_start_offset()),
                 log,
                 place,
+                config,
                 future: None,
-                flushes_held: false,
-                cut: TruncationState::default(),
+                assignment: Assignment::UNKNOWN,
+                role: Role::Follower,
                 trust: Trust::default(),
-                quorum: quorum::QuorumState::default(),
                 health: Health::default(),
-                tier: None,
+                quorum: quorum::QuorumState::default(),
+                changes: None,
+                high_watermark: bounded,
+                flush: FlushState::default(),
+                cut: TruncationState::default(),
+                bytes: ByteCounts::default(),
+                appended_at: None,
+                tiering: Tiering::default(),
                 table_wait: None,
                 cleaner_limit: None,
-                is_behind_tier: false,
-                awaits_tier: false,
-                leading: None,
-                leader: NodeId::NONE,
-                me: NodeId::NONE,
-                is_rebalance_target: false,
-                is_out_of_sync: false,
-                is_under_replicated: false,
-                observer_copy: None,
-                mirrors: false,
                 source_start: Offset::ZERO,
-                leader_epoch: LeaderEpoch::UNKNOWN,
-                reign: LeaderEpoch::UNKNOWN,
-                replicated: None,
-                changes: None,
-                config,
-                leading_from: Offset::ZERO,
-                high_watermark: bounded,
-                notified_last_stable: bounded,
-                appended_bytes: 0,
-                appended_at: None,
-                readable_bytes: 0,
-                flushed_bytes: FlushedBytes::default(),
-                unflushed_acks: None,
-                queued_to_flush: false,
-                is_flushing_files: false,
-                write_permits: Vec::new(),
-                flush_timer: false,
-                commits: VecDeque::new(),
-                flush_listener: None,
-                readers: Vec::new(),
+                waiters: Waiters::new(bounded),
                 subscribers: Subscribers::default(),
-                closed: None,
             }),
         }
     }
@@ -283,7 +226,7 @@ impl Partition {
         now: TimestampMs,
     ) -> Result<Appended, ProduceError> {
         let state = self.state.lock();
-        if state.leading != Some(epoch) || state.log.log_end_offset() != end {
+        if state.own_epoch() != Some(epoch) || state.log.log_end_offset() != end {
             return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
         }
         self.append_locked(state, records, AppendOrigin::Client.into(), true, now)
@@ -302,7 +245,7 @@ impl Partition {
         if state.log.are_producers_unknown() {
             return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
         }
-        if state.mirrors {
+        if state.assignment.is_mirrored {
             return Err(ProduceError::Mirrored);
         }
         let admitted = state.check_admission(source.origin, wait);
@@ -350,17 +293,14 @@ impl Partition {
             state.on_early_ack();
         }
         let target = info.last_offset.plus(1);
-        let commit = (wait && state.high_watermark < target).then(|| {
-            let (sender, receiver) = oneshot::channel();
-            state.commits.push_back((target, sender));
-            receiver
-        });
+        let commit =
+            (wait && state.high_watermark < target).then(|| state.waiters.wait_for(target));
         Ok(Appended { info, commit })
     }
 
     /// Updates the counters after a leader append, and wakes waiters.
     fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
-        state.appended_bytes += info.bytes as u64;
+        state.bytes.on_append(info.bytes as u64);
         state.appended_at = Some(Instant::now());
         let TopicCounters {
             messages_in,
@@ -370,8 +310,8 @@ impl Partition {
         messages_in.fetch_add(info.records as u64, Ordering::Relaxed);
         self.count_produced(info.bytes as u64);
         bytes_in.fetch_add(info.bytes as u64, Ordering::Relaxed);
-        let (end, all_bytes) = (state.log.log_end_offset(), state.appended_bytes);
-        if let Some(leading) = &mut state.replicated {
+        let (end, all_bytes) = (state.log.log_end_offset(), state.bytes.appended());
+        if let Some(leading) = state.role.followers_mut() {
             leading.appended(end, all_bytes, info.bytes);
         }
         self.advance_high_watermark(state);
@@ -386,7 +326,7 @@ impl Partition {
     ) -> Result<Option<VerificationGuard>, ErrorCode> {
         let mut state = self.state.lock();
         state.leading_epoch()?;
-        if state.mirrors {
+        if state.assignment.is_mirrored {
             // Reject the transaction now, because its markers could not be written to a mirror partition either.
             return Err(ProduceError::Mirrored.code());
         }
@@ -422,7 +362,7 @@ impl Partition {
         let (high_watermark, last_stable_offset, leading_from) = (
             state.high_watermark,
             state.last_stable_offset(),
-            state.leading_from,
+            state.role.inherited_end(),
         );
         let seen = read(LogView {
             log: &mut state.log,
@@ -463,7 +403,10 @@ impl Partition {
 
     /// Runs a short closure on the log, whether or not this node leads.
     pub fn with_log<T>(&self, read: impl FnOnce(&mut PartitionLog) -> T) -> T {
-        read(&mut self.state.lock().log)
+        let mut state = self.state.lock();
+        let result = read(&mut state.log);
+        state.clamp_high_watermark();
+        result
     }
 
     pub fn count_failed_produce(&self) {
@@ -479,7 +422,7 @@ impl Partition {
     /// The epoch in which this node's leadership term began. Fails unless this node is the leader.
     pub fn reign(&self) -> Result<LeaderEpoch, ErrorCode> {
         let state = self.state.lock();
-        state.leading_epoch().map(|_| state.reign)
+        state.leading_epoch().map(|_| state.assignment.term)
     }
 
     pub fn offsets(&self) -> PartitionOffsets {
@@ -497,7 +440,7 @@ impl Partition {
     /// Creates the directory of a new log, unless it exists or the partition is closed.
     pub(crate) fn create_log(&self) {
         let mut state = self.state.lock();
-        if state.closed.is_some() {
+        if state.role.closed().is_some() {
             return;
         }
         if let Err(error) = state.log.ensure_made() {
@@ -512,7 +455,7 @@ impl Partition {
 
     pub fn is_online(&self) -> bool {
         let state = self.state.lock();
-        state.closed != Some(ErrorCode::KafkaStorageError) && state.place.dir.is_online()
+        state.role.closed() != Some(ErrorCode::KafkaStorageError) && state.place.dir.is_online()
     }
 
     /// Closes the log permanently. Waiting requests fail with `code`.
@@ -534,27 +477,38 @@ pub struct LogView<'a> {
 impl State {
     /// Does not check leadership.
     fn usable(&self) -> Result<(), ErrorCode> {
-        match self.closed {
+        match self.role.closed() {
             Some(code) => Err(code),
             None if !self.place.dir.is_online() => Err(ErrorCode::KafkaStorageError),
             None => Ok(()),
         }
     }
 
+    /// The leader epoch, if the metadata names this node as the leader.
+    fn own_epoch(&self) -> Option<LeaderEpoch> {
+        self.role.leads().then_some(self.assignment.leader_epoch)
+    }
+
+    /// The leader epoch, if this node leads and may serve its followers.
+    fn replicating_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
+        self.usable()?;
+        let is_paused =
+            self.trust.yields().is_some() || self.role.is_behind_tier() || self.tiering.is_paused;
+        let epoch = self.own_epoch().filter(|_| !is_paused);
+        epoch.ok_or(ErrorCode::NotLeaderOrFollower)
+    }
+
+    /// The leader epoch, if this node leads and may serve clients.
     fn leading_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        let leading = Some(self.replicating_epoch()?).filter(|_| !self.quorum.is_unconfirmed);
+        let leading = Some(self.replicating_epoch()?).filter(|_| !self.assignment.is_unconfirmed());
         leading.ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
-    /// KIP-320: a client whose leader epoch differs from this replica's must refresh its metadata or retry.
+    /// A closed partition accepts any epoch, so that the client gets the error with which it was closed.
     fn check_epoch(&self, client: LeaderEpoch) -> Result<(), ErrorCode> {
-        let mine = self.leader_epoch;
-        if self.closed.is_some() || client == LeaderEpoch::UNKNOWN || client == mine {
-            Ok(())
-        } else if client < mine {
-            Err(ErrorCode::FencedLeaderEpoch)
-        } else {
-            Err(ErrorCode::UnknownLeaderEpoch)
+        match self.role.closed() {
+            Some(_) => Ok(()),
+            None => self.assignment.check_epoch(client),
         }
     }
 
@@ -570,50 +524,42 @@ impl State {
             .map_or(self.high_watermark, |first| first.min(self.high_watermark))
     }
 
-    /// Wakes `read_committed` readers if the last stable offset has moved.
-    fn notify_last_stable(&mut self) {
-        let last_stable = self.last_stable_offset();
-        if last_stable != self.notified_last_stable {
-            self.notified_last_stable = last_stable;
-            for reader in &self.readers {
-                reader.on_last_stable_advanced();
-            }
-        }
+    /// Call this after the log's start or end offset may have passed the high watermark.
+    fn clamp_high_watermark(&mut self) {
+        let (start, end) = (self.log.log_start_offset(), self.log.log_end_offset());
+        self.high_watermark = self.high_watermark.clamp(start, end);
     }
 
-    /// Completes the waiters whose target offset is at most `reached`.
-    fn answer_commits(&mut self, reached: Offset) {
-        while let Some((target, _)) = self.commits.front() {
-            if *target > reached {
-                break;
-            }
-            if let Some((_, sender)) = self.commits.pop_front() {
-                // The producer may have disconnected.
-                dohle_host::wakeups::wake(move || _ = sender.send(Ok(())));
-            }
-        }
+    fn assert_offsets(&self) {
+        let (start, end) = (self.log.log_start_offset(), self.log.log_end_offset());
+        assert!(
+            (start..=end).contains(&self.high_watermark) || self.role.closed().is_some(),
+            "{}: the high watermark {} is outside the log, which has offsets {start} to {end}",
+            self.log.topic_partition(),
+            self.high_watermark
+        );
     }
 
     /// Whether the ISR is smaller than `min.insync.replicas`, in which case `acks=all` requests are rejected.
     fn is_under_min_isr(&self) -> bool {
         let min_insync = self.config.min_insync_replicas;
-        let replicated = self.replicated.as_ref();
+        let replicated = self.role.followers();
         replicated.is_some_and(|leading| leading.replicas.is_under_min_isr(min_insync))
     }
 
     fn fail_waiters(&mut self, code: ErrorCode) {
-        for (_, sender) in self.commits.drain(..) {
-            let _ = sender.send(Err(code));
-        }
-        self.notify_flush_listener();
+        self.waiters.fail_commits(code);
         self.wake_readers();
     }
 
     /// Wakes waiting consumers and followers.
     fn wake_readers(&mut self) {
         self.subscribers.invalidate();
-        self.readers.drain(..).for_each(|reader| reader.wake());
-        if let Some(leading) = &mut self.replicated {
+        self.waiters
+            .readers
+            .drain(..)
+            .for_each(|reader| reader.wake());
+        if let Some(leading) = self.role.followers_mut() {
             leading.wake_followers();
         }
     }
@@ -625,7 +571,7 @@ impl State {
             self.place.flusher.monitor().on_no_space();
             dohle_base::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
         } else if error.kind() == io::ErrorKind::NotFound
-            && self.closed.is_none()
+            && self.role.closed().is_none()
             && self.log.restore_folder().unwrap_or(false)
         {
             partition.note_damage(self);
@@ -638,16 +584,14 @@ impl State {
     }
 
     fn flush_failed(&mut self, error: &io::Error) {
-        if self.closed.is_none() {
+        if self.role.closed().is_none() {
             self.place.dir.fail("a flush failed", error);
             self.close(ErrorCode::KafkaStorageError);
         }
     }
 
     fn close(&mut self, code: ErrorCode) {
-        self.closed = Some(code);
-        self.leading = None;
-        self.replicated = None;
+        self.role = Role::Closed(code);
         self.log.abort_cleaning();
         self.fail_waiters(code);
     }

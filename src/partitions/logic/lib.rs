@@ -2,12 +2,15 @@
 
 pub mod active_partitions;
 pub mod admission;
+pub mod assignment;
+pub mod byte_counts;
 pub mod copied_producers;
 pub mod diverging;
 pub mod fetch_interrupt;
 pub mod fetch_session;
 pub mod fetcher;
 pub mod flush_pipeline;
+pub mod flush_state;
 pub mod high_watermark;
 pub mod mirror_rules;
 pub mod observer_copy;
@@ -17,5 +20,7 @@ pub mod quota;
 mod released;
 pub mod repair;
 pub mod replicas;
+pub mod role;
 pub mod stall_detector;
+pub mod truncation_check;
 pub mod trust;

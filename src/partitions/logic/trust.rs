@@ -7,6 +7,7 @@
 use crate::repair::FollowerAlert;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::Offset;
+use dohle_controller::PartitionState;
 use dohle_controller::command::Lack;
 
 /// A leader that has held unreplicated records (`acks=1`) for this long no longer resigns on suspicion alone, because resigning would lose those
@@ -35,6 +36,19 @@ pub enum Elected {
     ByItsMemory,
     /// It was elected regardless of its log's contents: it is the only replica, or the election was unclean.
     AsItIs,
+}
+
+impl Elected {
+    /// The basis on which the partition's leader was elected. `is_durable` is the topic's `durable.acks`.
+    pub fn of(committed: &PartitionState, is_durable: bool) -> Self {
+        if committed.recovering || committed.replicas.len() < 2 {
+            Self::AsItIs
+        } else if is_durable && !committed.volatile {
+            Self::ByItsDisk
+        } else {
+            Self::ByItsMemory
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -25,7 +25,7 @@ impl State {
         origin: AppendOrigin,
         acks_all: bool,
     ) -> Result<(), ErrorCode> {
-        let (Some(leading), AppendOrigin::Client) = (&mut self.replicated, origin) else {
+        let (Some(leading), AppendOrigin::Client) = (self.role.followers_mut(), origin) else {
             return Ok(());
         };
         let admits = leading.admission.admits(acks_all, monotonic_clock);
@@ -48,25 +48,22 @@ impl Partition {
         }
         // Pause a partition with a single replica too, because its produce requests wait for the flush.
         state.ensure_leader_state();
-        state.replicated.as_mut()?.admission.pause(handover, until);
+        state.role.followers_mut()?.admission.pause(handover, until);
         let end = state.log.log_end_offset();
         if state.may_have_quorum_set() && !state.is_under_min_isr() {
             let high_watermark = state.high_watermark;
-            return state.replicated.as_mut()?.drain(end, high_watermark);
+            return state.role.followers_mut()?.drain(end, high_watermark);
         }
         // Do not wait if the ISR is below `min.insync.replicas`, because the high watermark cannot advance.
-        (state.high_watermark < end && !state.is_under_min_isr()).then(|| {
-            let (sender, receiver) = oneshot::channel();
-            state.commits.push_back((end, sender));
-            receiver
-        })
+        (state.high_watermark < end && !state.is_under_min_isr())
+            .then(|| state.waiters.wait_for(end))
     }
 
     /// Accepts producers again after a handover that did not take place.
     pub fn resume_appends(&self, term_epoch: LeaderEpoch, handover: HandoverId) {
         let mut state = self.state.lock();
-        if state.reign == term_epoch
-            && let Some(leading) = &mut state.replicated
+        if state.assignment.term == term_epoch
+            && let Some(leading) = state.role.followers_mut()
         {
             leading.admission.resume(handover);
         }
@@ -75,7 +72,7 @@ impl Partition {
     /// Whether producers are refused because of a handover.
     pub fn is_paused(&self) -> bool {
         let mut state = self.state.lock();
-        let leading = state.replicated.as_mut();
+        let leading = state.role.followers_mut();
         leading.is_some_and(|leading| leading.admission.is_paused(monotonic_clock))
     }
 
@@ -89,7 +86,7 @@ impl Partition {
     ) -> Option<Option<Isolated>> {
         let mut state = self.state.try_lock_for(LOCK_WITHIN)?;
         let is_internal = dohle_controller::topics::is_internal(&self.topic);
-        let Some(leading) = &mut state.replicated else {
+        let Some(leading) = state.role.followers_mut() else {
             return Some(None);
         };
         let (replicas, now) = (&leading.replicas, monotonic_clock());
@@ -115,7 +112,7 @@ impl Partition {
         let min_insync = state.config.min_insync_replicas;
         state.place.dir.space().refused() == Refused::CoordinatorsToo
             && state.changes.as_ref().is_some_and(|changes| {
-                changes.is_sidelined(self.topic_id, self.index, state.me, min_insync)
+                changes.is_sidelined(self.topic_id, self.index, state.assignment.me, min_insync)
             })
     }
 }

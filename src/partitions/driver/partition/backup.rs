@@ -38,7 +38,7 @@ impl Partition {
         let view = state.backup_view(now)?;
         state.cleaner_limit = Some(view.cleaner_limit());
         state.forbid_second_cleaning();
-        let (partition, reign) = (Arc::clone(self), state.reign);
+        let (partition, reign) = (Arc::clone(self), state.assignment.term);
         Some((view, BackupPin { partition, reign }))
     }
 }
@@ -60,7 +60,7 @@ impl State {
 
     fn backup_view(&self, now: TimestampMs) -> Option<BackupView> {
         let leader_epoch = self.leading_epoch().ok()?;
-        if self.is_behind_tier || self.check_settled().is_err() {
+        if self.check_settled().is_err() {
             return None;
         }
         let (log, head) = (&self.log, self.tier_head());

@@ -28,9 +28,6 @@ pub(super) struct Health {
     /// `None` while no damage is known.
     damage: Option<Box<KnownDamage>>,
     repairs: Option<Arc<RepairSignals>>,
-    is_in_sync: bool,
-    /// This replica is in the ISR, the ELR or the quorum set.
-    may_lead: bool,
     refuses_truncation: bool,
 }
 
@@ -43,31 +40,13 @@ struct KnownDamage {
 }
 
 impl Health {
-    pub(super) fn on_metadata(
-        &mut self,
-        committed: &PartitionState,
-        me: NodeId,
-        is_new_epoch: bool,
-    ) {
-        self.is_in_sync = committed.isr.contains(&me);
-        self.may_lead = committed.is_electable(me);
-        self.refuses_truncation &= !is_new_epoch;
-    }
-
-    pub(super) fn is_in_sync(&self) -> bool {
-        self.is_in_sync
-    }
-
-    pub(super) fn may_lead(&self) -> bool {
-        self.may_lead
-    }
-
     /// Records that this follower refuses to truncate committed records. Returns whether this is the first refusal.
     pub(super) fn refuse_truncation(&mut self) -> bool {
         !std::mem::replace(&mut self.refuses_truncation, true)
     }
 
-    pub(super) fn on_log_matches_leader(&mut self) {
+    /// Call this when the log matches the leader's, and in a new leader epoch.
+    pub(super) fn forget_refusal(&mut self) {
         self.refuses_truncation = false;
     }
 
@@ -129,7 +108,9 @@ impl Partition {
             .flat_map(|segment| segment.ranges)
             .collect();
         let health = &mut state.health;
-        if ranges.is_empty() && (!state.log.are_producers_unknown() || state.closed.is_some()) {
+        if ranges.is_empty()
+            && (!state.log.are_producers_unknown() || state.role.closed().is_some())
+        {
             if health.damage.take().is_some() {
                 state.log.resume_cleaning();
             }
@@ -181,7 +162,8 @@ impl Partition {
     /// Makes this follower forget that it is in the ISR or ELR, so that it truncates whatever its leader requests.
     #[cfg(any(test, feature = "test-hooks"))]
     pub fn forget_eligibility(&self) {
-        self.state.lock().health.may_lead = false;
+        self.state.lock().assignment.membership =
+            dohle_partition_logic::assignment::Membership::OutOfSync;
     }
 
     pub fn damage_report(&self) -> Option<DamageReport> {
@@ -260,7 +242,7 @@ impl Partition {
     ) -> Option<RepairActions> {
         let mut state = self.state.lock();
         self.note_damage(&mut state);
-        let (me, leads) = (state.me, state.replicating_epoch().is_ok());
+        let (me, leads) = (state.assignment.me, state.replicating_epoch().is_ok());
         let repair = &mut state.health.damage.as_mut()?.repair;
         let mut actions = repair.review(me, committed, monotonic_clock());
         actions.attempt &= may_attempt;
@@ -289,20 +271,23 @@ impl Partition {
         }
         // With `min.insync.replicas=1`, records above the checkpointed high watermark may have been committed on this replica alone.
         let needs_two_copies = state.config.min_insync_replicas > 1 && state.config.durable_acks;
-        let is_inherited = state.log.log_end_offset() == state.leading_from && !state.mirrors;
+        let is_inherited = state.log.log_end_offset() == state.role.inherited_end()
+            && !state.assignment.is_mirrored;
         if range.first < state.high_watermark || !needs_two_copies || !is_inherited {
             return false;
         }
         dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged records were never replicated or committed; truncating the log");
         // The high watermark may come from a stale checkpoint, so save the intact records after the damage in a stray directory.
-        if let Ok(Some(_)) = state.log.copy_to_stray(range.end..state.leading_from) {
+        if let Ok(Some(_)) = state
+            .log
+            .copy_to_stray(range.end..state.role.inherited_end())
+        {
             state.place.dir.strays_added(1);
         }
         let truncated =
             self.truncate_locked(&mut state, |state| Ok(state.log.cut_to(range.first)?));
         let end = state.log.log_end_offset();
-        state.log.assign_epoch_start(epoch, end);
-        state.leading_from = end;
+        state.restart_term_at(epoch, end);
         truncated.is_ok()
     }
 
@@ -417,8 +402,9 @@ impl Partition {
     fn swap_repaired(&self, logs: &LogManager, new: Rewritten) -> Result<(), CleanError> {
         let (segment, update) = {
             let mut state = self.state.lock();
-            let segment = state.log.prepare_swap(new)?;
-            state.high_watermark = state.high_watermark.max(state.log.log_start_offset());
+            let segment = state.log.prepare_swap(new);
+            state.clamp_high_watermark();
+            let segment = segment?;
             let update = state.log.announce_swap(&segment)?;
             (segment, update)
         };
@@ -467,9 +453,8 @@ impl Partition {
         // Only a leader declares damage unrepairable. A follower can wait, because its log may still be truncated or fetched again.
         let is_final =
             |shortfall: &Shortfall| shortfall.unreachable.is_empty() && !attempt.is_incomplete;
-        let is_hopeless =
-            state.leading.is_some() && attempt.shortfall.as_ref().is_some_and(is_final);
-        let has_other_leader = state.replicated.as_ref().is_some_and(|leading| {
+        let is_hopeless = state.role.leads() && attempt.shortfall.as_ref().is_some_and(is_final);
+        let has_other_leader = state.role.followers().is_some_and(|leading| {
             let no_better = |node: &NodeId| {
                 attempt
                     .shortfall

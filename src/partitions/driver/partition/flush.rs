@@ -41,24 +41,24 @@ impl State {
     /// Removes the partition from its flusher's queue. Returns false while a copy replaces the log: the partition then stays marked as queued, until the end
     /// of the swap queues it for whichever directory holds the log.
     fn dequeue(&mut self) -> bool {
-        if !self.flushes_held {
-            (self.queued_to_flush, self.flush_timer) = (false, false);
-            self.flushed_bytes
-                .begin(self.log.log_end_offset(), self.appended_bytes);
+        let may_flush = self.flush.begin();
+        if may_flush {
+            self.bytes.on_flush_begun(self.log.log_end_offset());
         }
-        !self.flushes_held
+        may_flush
     }
 
     /// A commit by a quorum counts as a flush, so that producers do not queue for a leader's slow disk.
     pub(super) fn release_write_permits(&mut self) {
         let (durable, log_end) = (self.log.durable_offset(), self.log.log_end_offset());
-        self.write_permits
+        self.waiters
+            .write_permits
             .extract_if(.., |(end, _)| {
                 log_end.min(*end) <= durable.max(self.high_watermark)
             })
             .for_each(|(_, permit)| permit.on_flushed());
-        if self.write_permits.is_empty() {
-            self.write_permits.shrink_to_fit();
+        if self.waiters.write_permits.is_empty() {
+            self.waiters.write_permits.shrink_to_fit();
         }
     }
 
@@ -90,7 +90,8 @@ impl State {
     fn is_kept(&self) -> bool {
         self.place.dir.is_online()
             && self
-                .closed
+                .role
+                .closed()
                 .is_none_or(|code| code == ErrorCode::KafkaStorageError)
     }
 }
@@ -108,7 +109,7 @@ impl Partition {
         let mut state = self.state.lock();
         let end = state.log.log_end_offset();
         if state.usable().is_ok() && state.log.durable_offset().max(state.high_watermark) < end {
-            state.write_permits.push((end, permit));
+            state.waiters.write_permits.push((end, permit));
         }
     }
 
@@ -123,7 +124,7 @@ impl Partition {
     ) -> Option<FlushStep> {
         self.begin(|state| {
             if !state.dequeue()
-                || state.is_flushing_files
+                || state.flush.is_flushing_files()
                 || state.log.durable_offset() >= state.log.log_end_offset()
             {
                 return Ok(None);
@@ -133,8 +134,7 @@ impl Partition {
             {
                 return Ok(Some(FlushStep::Journal(part)));
             }
-            state.is_flushing_files = true;
-            Ok(Some(FlushStep::Files))
+            Ok(state.flush.begin_files().then_some(FlushStep::Files))
         })
     }
 
@@ -147,7 +147,7 @@ impl Partition {
                 .transpose()
         })?;
         let written = tail.map_or(Ok(()), TailWrite::run);
-        self.begin(|state| match state.flushes_held {
+        self.begin(|state| match state.flush.is_held() {
             true => Ok(None),
             false => written.and_then(|()| state.log.begin_flush_of_written(Offset(i64::MAX))),
         })
@@ -155,7 +155,7 @@ impl Partition {
 
     pub(crate) fn end_file_flush(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        state.is_flushing_files = false;
+        state.flush.end_files();
         if state.usable().is_ok() {
             let durable = state.config.durable_acks;
             self.queue_flush(&mut state, durable);
@@ -177,7 +177,7 @@ impl Partition {
         self.write_tail()?;
         let mut state = self.state.lock();
         // Until a move's swap is durable, a crash restores the old log, which needs its entries even though the new log is flushed.
-        if state.flushes_held && state.is_kept() {
+        if state.flush.is_held() && state.is_kept() {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
         state.unless_removed(self, |log| log.begin_flush_of_written(log.durable_offset()))
@@ -188,14 +188,14 @@ impl Partition {
         gather: impl FnOnce(&mut State) -> io::Result<Option<T>>,
     ) -> Option<T> {
         let mut state = self.state.lock();
-        if state.closed.is_some() || !state.place.dir.is_online() {
+        if state.role.closed().is_some() || !state.place.dir.is_online() {
             return None;
         }
         gather(&mut state).unwrap_or_else(|error| {
             if state.on_flush_not_started(self, &error)
                 && let Some(due) = Instant::now().checked_add(FLUSH_RETRY)
             {
-                state.queued_to_flush = true;
+                state.flush.on_retry_queued();
                 state.place.flusher.enqueue_at(due, self);
             }
             None
@@ -229,7 +229,7 @@ impl Partition {
     pub(crate) fn abandon_journal(&self) -> bool {
         let mut state = self.state.lock();
         state.log.abandon_flush();
-        !std::mem::replace(&mut state.is_flushing_files, true)
+        state.flush.begin_files()
     }
 
     /// Adds the partition's entry to its directory's checkpoint.
@@ -270,7 +270,7 @@ impl Partition {
     pub fn may_delay_flush(&self) -> bool {
         let state = self.state.lock();
         state.log.durable_offset() == Offset::ZERO
-            && state.write_permits.is_empty()
+            && state.waiters.write_permits.is_empty()
             && dohle_base::internal_topics::find(&self.topic).is_none()
     }
 
@@ -303,13 +303,12 @@ impl Partition {
 
     /// `flush.ms` counts from the first unflushed record.
     pub(super) fn start_flush_timer(self: &Arc<Self>, state: &mut State) {
-        if state.flush_timer || state.queued_to_flush || state.config.flush_ms == i64::MAX {
+        if state.config.flush_ms == i64::MAX || !state.flush.request_later() {
             return;
         }
         let wait = Duration::from_millis(u64::try_from(state.config.flush_ms).unwrap_or(0));
         // A deadline that overflows never expires.
         if let Some(due) = Instant::now().checked_add(wait) {
-            state.flush_timer = true;
             state.place.flusher.enqueue_at(due, self);
         }
     }

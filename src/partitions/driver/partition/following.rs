@@ -20,6 +20,7 @@ use dohle_partition_logic::flush_pipeline::FlushProgress;
 use dohle_partition_logic::observer_copy::{Fetched, compacted_range};
 use dohle_partition_logic::quota::Throttled;
 use dohle_partition_logic::repair::FollowerAlert;
+use dohle_partition_logic::role::Role;
 
 /// Resolves when the appended data is durable.
 pub type OnDisk = oneshot::Receiver<CommitOutcome>;
@@ -53,9 +54,9 @@ pub enum FollowError {
 impl State {
     /// A response for an earlier epoch of the same leadership term is valid, because it comes from the same leader.
     fn follows(&self, epoch: LeaderEpoch) -> Result<(), FollowError> {
-        let is_in_term = (self.reign..=self.leader_epoch).contains(&epoch);
         // The leader of a mirror partition follows the source cluster.
-        if self.closed.is_none() && (self.leading.is_none() || self.mirrors) && is_in_term {
+        let follows = self.role.follows() || self.role.leads() && self.assignment.is_mirrored;
+        if follows && self.assignment.is_in_term(epoch) {
             Ok(())
         } else {
             Err(FollowError::Stale)
@@ -63,7 +64,10 @@ impl State {
     }
 
     pub(super) fn position(&self) -> Position {
-        let log_start = match (self.leading, self.health.alert().or(self.quorum_alert())) {
+        let log_start = match (
+            self.own_epoch(),
+            self.health.alert().or(self.quorum_alert()),
+        ) {
             // The leader of a mirror partition confirms nothing to the source cluster.
             (Some(_), _) => self.log.log_start_offset(),
             (None, alert) => alert.map_or(self.stored_start.offset, FollowerAlert::as_log_start),
@@ -72,7 +76,7 @@ impl State {
             offset: self.log.log_end_offset(),
             log_start,
             last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
-            leader_epoch: self.leader_epoch,
+            leader_epoch: self.assignment.leader_epoch,
         }
     }
 
@@ -93,12 +97,6 @@ impl State {
         batch < end && (is_empty || end <= leaders_start)
     }
 
-    pub(super) fn notify_flush_listener(&mut self) {
-        if let Some(listener) = self.flush_listener.take() {
-            dohle_host::wakeups::wake(move || listener.notify_one());
-        }
-    }
-
     /// Adopts the leader's high watermark and log start offset, as far as this log reaches.
     fn take_marks(&mut self, high_watermark: Offset, log_start: Offset) -> std::io::Result<()> {
         let reached = high_watermark.min(self.log.log_end_offset());
@@ -106,10 +104,10 @@ impl State {
             self.high_watermark = reached;
             self.log.on_high_watermark_updated(reached);
             // Wake the consumers that fetch from this follower.
-            self.readers.iter().for_each(|reader| reader.wake());
+            self.waiters.readers.iter().for_each(|reader| reader.wake());
         }
         if log_start > self.log.log_start_offset() {
-            if self.leading.is_none() && self.config.remote_storage_enable {
+            if !self.role.leads() && self.config.remote_storage_enable {
                 // The leader may have applied the tier head from the metadata before this broker has.
                 self.log.set_tiered(true);
             }
@@ -156,8 +154,7 @@ impl Partition {
     /// The fetch position, or `None` if the replica is not following.
     pub fn position(&self) -> Option<Position> {
         let state = self.state.lock();
-        let follows = state.closed.is_none() && state.leading.is_none();
-        follows.then(|| state.position())
+        state.role.follows().then(|| state.position())
     }
 
     /// Why replication to this replica is throttled, if it is.
@@ -165,8 +162,8 @@ impl Partition {
         let state = self.state.lock();
         let listed = &state.config.follower_replication_throttled_replicas;
         Throttled {
-            by_topic: listed.has(self.index, state.me),
-            by_plan: state.is_rebalance_target,
+            by_topic: listed.has(self.index, state.assignment.me),
+            by_plan: state.assignment.is_rebalance_target,
         }
     }
 
@@ -174,8 +171,7 @@ impl Partition {
     /// have been written in an earlier leadership term, and may not be durable yet. Returns `None` if the replica is not following.
     pub fn begin_following(self: &Arc<Self>) -> Option<(Position, Option<OnDisk>)> {
         let mut state = self.state.lock();
-        let follows = state.closed.is_none() && state.leading.is_none();
-        follows.then(|| {
+        state.role.follows().then(|| {
             let on_disk = self.request_flush(&mut state);
             (state.position(), on_disk)
         })
@@ -187,11 +183,7 @@ impl Partition {
         let durable = state.config.durable_acks;
         self.queue_flush(state, durable);
         let waits = durable && state.log.durable_offset() < target;
-        waits.then(|| {
-            let (sender, receiver) = oneshot::channel();
-            state.commits.push_back((target, sender));
-            receiver
-        })
+        waits.then(|| state.waiters.wait_for(target))
     }
 
     /// How much of the log may be acknowledged to the leader of `epoch`, or `None` if that leadership term has ended or the disk has
@@ -202,7 +194,7 @@ impl Partition {
         listener: &Arc<Notify>,
     ) -> Option<FlushProgress> {
         let mut state = self.state.lock();
-        if state.follows(epoch).is_err() || state.leading.is_some() || state.usable().is_err() {
+        if state.follows(epoch).is_err() || state.role.leads() || state.usable().is_err() {
             return None;
         }
         let log_end = state.log.log_end_offset();
@@ -213,7 +205,7 @@ impl Partition {
         if durable < log_end {
             self.queue_flush(&mut state, true);
             // After a move between directories, the previous fetcher may still be listening.
-            let other = state.flush_listener.replace(Arc::clone(listener));
+            let other = state.waiters.flush_listener.replace(Arc::clone(listener));
             if let Some(other) = other.filter(|other| !Arc::ptr_eq(other, listener)) {
                 other.notify_one();
             }
@@ -233,15 +225,15 @@ impl Partition {
         }
         let end = state.log.log_end_offset();
         let fetched = Fetched {
-            term: state.reign,
+            term: state.assignment.term,
             high_watermark: sent.high_watermark,
             compacted: compacted_range(end, sent.records),
             is_copy_empty: state.log.log_start_offset() == end,
         };
-        state
-            .observer_copy
-            .as_mut()
-            .is_some_and(|copy| copy.on_fetched(&fetched, monotonic_clock()))
+        match &mut state.role {
+            Role::ObserverCopy(copy) => copy.on_fetched(&fetched, monotonic_clock()),
+            _ => false,
+        }
     }
 
     /// Appends the leader's batches, but only if the log still ends at `fetch_offset`. The log itself accepts gaps, because compaction leaves them.
@@ -287,9 +279,9 @@ impl Partition {
             }
         }
         state.take_marks(sent.high_watermark, sent.log_start)?;
-        state.health.on_log_matches_leader();
+        state.health.forget_refusal();
         let (end, has_got) = (state.log.log_end_offset(), !sent.records.is_empty());
-        match state.quorum.is_unconfirmed {
+        match state.assignment.is_unconfirmed() {
             true => state.trust.on_followed_unconfirmed(),
             false => state.trust.on_followed(end, sent.high_watermark, has_got),
         }
@@ -324,8 +316,8 @@ impl Partition {
     /// Only an unclean election justifies that, and it leaves no other replica in the ISR or ELR. A replica in either set therefore refuses the truncation. Any
     /// other replica cannot tell whether it is justified, and saves a copy of the records first.
     fn before_losing_committed(&self, state: &mut State, end: Offset) -> Result<(), FollowError> {
-        let (leader, high_watermark) = (state.leader.0, state.high_watermark);
-        if state.health.may_lead() && !state.mirrors {
+        let (leader, high_watermark) = (state.assignment.leader.0, state.high_watermark);
+        if state.assignment.is_electable() && !state.assignment.is_mirrored {
             if state.health.refuse_truncation() {
                 dohle_base::error!(partition = %self, leader, offset = end.0, high_watermark = high_watermark.0, "refusing to truncate committed records; asking the leader to step down");
             }
@@ -335,7 +327,7 @@ impl Partition {
             partition = %self, offset = end.0, high_watermark = high_watermark.0,
             "truncating committed records that the leader does not have; they were compacted away, the leader was elected uncleanly, or its disk lost them"
         );
-        let is_expected = state.mirrors
+        let is_expected = state.assignment.is_mirrored
             || !state.config.durable_acks
             || state.config.unclean_leader_election_enable;
         if !is_expected {
@@ -355,11 +347,11 @@ impl Partition {
 
     /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
     pub fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
-        let epoch = self.state.lock().leader_epoch;
+        let epoch = self.state.lock().assignment.leader_epoch;
         let discard = |state: &mut State| {
             let first = state
                 .first_damaged_records()
-                .filter(|_| state.leading.is_none() && !state.health.is_in_sync());
+                .filter(|_| !state.role.leads() && !state.assignment.is_in_sync());
             let range = first.ok_or(FollowError::Stale)?;
             dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
             state.trust.on_discarded(state.log.log_end_offset());
@@ -398,7 +390,10 @@ impl Partition {
         state: &mut State,
         cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
-        match cut(state) {
+        let truncated = cut(state);
+        // A truncation that fails may still have shortened the log.
+        state.clamp_high_watermark();
+        match truncated {
             Ok(Some(cut)) => state.cut = TruncationState::NeedsSync(cut),
             Ok(None) => {}
             Err(FollowError::Disk(error)) => {
@@ -407,15 +402,12 @@ impl Partition {
             }
             Err(error) => return Err(error),
         }
-        state.health.on_log_matches_leader();
+        state.health.forget_refusal();
         self.note_damage(state);
-        for (_, waiting) in state.commits.drain(..) {
-            let _ = waiting.send(Err(ErrorCode::NotLeaderOrFollower));
-        }
-        state.notify_flush_listener();
-        let (start, end) = (state.log.log_start_offset(), state.log.log_end_offset());
-        state.stored_start.on_truncated(start);
-        state.high_watermark = state.high_watermark.clamp(start, end);
+        state.waiters.fail_commits(ErrorCode::NotLeaderOrFollower);
+        state
+            .stored_start
+            .on_truncated(state.log.log_start_offset());
         Ok(state.position())
     }
 }

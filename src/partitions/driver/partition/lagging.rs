@@ -27,7 +27,7 @@ pub(super) fn review_time(changes: &IsrChanges, due: Tick, now: Tick) -> Tick {
 impl State {
     /// Makes followers leave the ISR early. That is also the only way to move the clients of a proxy, because proxies follow from the metadata.
     pub(super) fn expire_followers(&mut self) {
-        let (Some(leading), Some(changes)) = (&mut self.replicated, &self.changes) else {
+        let (Some(leading), Some(changes)) = (self.role.followers_mut(), &self.changes) else {
             return;
         };
         let (now, log_end) = (monotonic_clock(), self.log.log_end_offset());
@@ -36,7 +36,10 @@ impl State {
         let mut expired =
             silent_ms.map_or_else(Vec::new, |ms| replicas.silent_followers(log_end, now, ms));
         expired.retain(|node| changes.silent.report(*node, now));
-        if self.quorum.has_set && !self.quorum.is_unconfirmed && leading.has_reading_followers() {
+        if self.assignment.has_quorum_set()
+            && !self.assignment.is_unconfirmed()
+            && leading.has_reading_followers()
+        {
             let lag_ms = |node| replicas.member_lag_ms(node, self.high_watermark, now);
             expired.extend(
                 replicas
@@ -54,12 +57,15 @@ impl State {
 
     /// Whether the leader may have committed records beyond this log's end, even if this replica is in sync.
     pub(super) fn may_lag(&self) -> bool {
-        self.quorum.has_set && self.leading.is_none()
+        self.assignment.has_quorum_set() && !self.role.leads()
     }
 
     /// A member that misses a committed tombstone for this long has left the ISR, which suspends the expiry of tombstones.
     pub(super) fn min_delete_retention_ms(&self) -> i64 {
-        let changes = self.changes.as_ref().filter(|_| self.quorum.has_set);
+        let changes = self
+            .changes
+            .as_ref()
+            .filter(|_| self.assignment.has_quorum_set());
         changes.map_or(0, |changes| changes.lag_ms().saturating_mul(2))
     }
 }

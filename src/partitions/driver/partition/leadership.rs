@@ -12,8 +12,11 @@ use crate::isr_changes::IsrChanges;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_controller::PartitionState;
+use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::high_watermark::{self, ReplicaProgress};
 use dohle_partition_logic::replicas::Replicas;
+use dohle_partition_logic::role::Transition;
+use dohle_partition_logic::trust::Elected;
 
 impl Partition {
     /// Applies the committed leader, leader epoch and ISR.
@@ -23,52 +26,51 @@ impl Partition {
         me: NodeId,
         changes: &Arc<IsrChanges>,
     ) {
-        let mut state = self.state.lock();
-        let epoch = committed.leader_epoch;
-        let is_new_reign = state.reign != committed.reign();
-        let is_new_epoch = std::mem::replace(&mut state.leader_epoch, epoch) != epoch;
-        (state.leader, state.me) = (committed.leader, me);
-        state.reign = committed.reign();
-        state.mirrors = committed.is_mirrored();
-        state.health.on_metadata(committed, me, is_new_epoch);
-        state.is_rebalance_target =
-            committed.is_throttled() && committed.adding_replicas().contains(&me);
-        state.is_out_of_sync = committed.replicas.contains(&me) && !committed.isr.contains(&me);
-        state.is_under_replicated = committed.isr.len() < committed.replicas.len();
-        let copy = state.observer_copy.take();
-        state.observer_copy = (!committed.replicas.contains(&me)).then(|| copy.unwrap_or_default());
-        state.subscribers.invalidate();
-        if is_new_reign {
-            // On a follower, the waiters are those that wait for a flush.
-            state.fail_waiters(ErrorCode::NotLeaderOrFollower);
-            state.replicated = None;
-            state.unflushed_acks = None;
-            let elected = state.elected(committed);
-            state.trust.on_reign(elected);
-        } else if is_new_epoch {
-            state.wake_readers();
-        }
+        let state = &mut *self.state.lock();
+        let had_alert = state.quorum_alert().is_some();
+        let after = Assignment::of(committed, me);
+        let before = std::mem::replace(&mut state.assignment, after);
+        let end = state.log.log_end_offset();
+        let transition = state.role.on_metadata(&before, &after, end);
+        let is_new_epoch = transition != Transition::SameEpoch;
         state.changes = Some(Arc::clone(changes));
-        let was_unconfirmed = state.quorum.is_unconfirmed;
-        state.apply_quorum_set(committed);
-        if committed.leader != me {
-            (state.leading, state.is_behind_tier) = (None, false);
+        state.subscribers.invalidate();
+        match transition {
+            Transition::NewTerm => {
+                // On a follower, the waiters are those that wait for a flush.
+                state.fail_waiters(ErrorCode::NotLeaderOrFollower);
+                state.waiters.unflushed_acks = None;
+                let elected = Elected::of(committed, state.config.durable_acks);
+                state
+                    .trust
+                    .on_reign((committed.leader == me).then_some(elected));
+            }
+            Transition::NewEpoch => state.wake_readers(),
+            Transition::SameEpoch => {}
+        }
+        if is_new_epoch {
+            state.health.forget_refusal();
+        }
+        if !after.is_unconfirmed() {
+            state.quorum.has_stale_alert |= had_alert;
+            if after.is_in_sync() {
+                state.trust.on_in_sync();
+            }
+        }
+        if !state.role.leads() {
             return;
         }
-        if state.leading.replace(epoch) != Some(epoch) || was_unconfirmed {
-            let end = state.log.log_end_offset();
-            // Mirrored records keep the source cluster's epochs. An empty epoch would make the log of an unconfirmed leader look newer than it is.
-            if !state.mirrors && !state.quorum.is_unconfirmed {
-                state.log.assign_epoch_start(epoch, end);
-            }
-            if is_new_reign {
-                state.leading_from = end;
-            }
+        // Mirrored records keep the source cluster's epochs. An empty epoch would make the log of an unconfirmed leader look newer than it is.
+        if (is_new_epoch || before.is_unconfirmed())
+            && !after.is_mirrored
+            && !after.is_unconfirmed()
+        {
+            state.log.assign_epoch_start(after.leader_epoch, end);
         }
         state.check_tier();
         state.lead_replicas(committed, changes, is_new_epoch);
-        self.schedule_yield(&state);
-        self.advance_high_watermark(&mut state);
+        self.schedule_yield(state);
+        self.advance_high_watermark(state);
     }
 
     /// Like `on_metadata`, for a partition with a single replica.
@@ -91,18 +93,18 @@ impl Partition {
             log_end: state.log.log_end_offset(),
             durable: state.log.durable_offset(),
         };
-        let flushed_bytes = state.flushed_bytes.below(own_progress.durable);
+        let flushed_bytes = state.bytes.flushed_below(own_progress.durable);
         let durable = state.config.durable_acks;
         self.queue_flush(state, durable);
-        if state.leading.is_none() {
-            state.answer_commits(own_progress.durable);
-            state.notify_flush_listener();
+        if !state.role.leads() {
+            state.waiters.complete_commits(own_progress.durable);
+            state.waiters.notify_flush_listener();
             return;
         }
         self.schedule_review(state);
         let min_insync = state.config.min_insync_replicas;
         let by_quorum = state.with_quorum(self, Replicas::quorum_high_watermark);
-        let reached = by_quorum.unwrap_or_else(|| match &state.replicated {
+        let reached = by_quorum.unwrap_or_else(|| match state.role.followers() {
             Some(leading) => leading.high_watermark(
                 self,
                 state.high_watermark,
@@ -116,11 +118,11 @@ impl Partition {
         self.assert_advance(state, reached, durable && by_quorum.is_none());
         Self::track_members(state, reached);
         if reached == state.high_watermark {
-            state.notify_last_stable();
+            state.waiters.notify_last_stable(state.last_stable_offset());
             return;
         }
         // The byte counters cover only what this node appended as the leader, not the records that it inherited from an earlier leader.
-        let is_inherited = state.high_watermark < state.leading_from;
+        let is_inherited = state.high_watermark < state.role.inherited_end();
         state.high_watermark = reached;
         state.log.on_high_watermark_updated(reached);
         if reached > own_progress.durable {
@@ -129,25 +131,24 @@ impl Partition {
         if let Err(error) = state.begin_with_source() {
             state.on_failed_write(self, &error);
         }
-        let readable = match &mut state.replicated {
+        let readable = match state.role.followers_mut() {
             Some(leading) => {
                 leading.notify_high_watermark();
                 leading.bytes_below(reached)
             }
-            None if reached == own_progress.log_end => state.appended_bytes,
+            None if reached == own_progress.log_end => state.bytes.appended(),
             None => flushed_bytes,
         };
-        let more = readable.saturating_sub(state.readable_bytes);
-        state.readable_bytes = readable.max(state.readable_bytes);
-        for reader in &state.readers {
+        let more = state.bytes.on_readable(readable);
+        for reader in &state.waiters.readers {
             // Far behind the log end, byte counts are only approximate.
             match is_inherited || more == 0 {
                 true => reader.wake(),
                 false => reader.bytes_readable(more),
             }
         }
-        state.notify_last_stable();
-        state.answer_commits(reached);
+        state.waiters.notify_last_stable(state.last_stable_offset());
+        state.waiters.complete_commits(reached);
     }
 
     fn assert_advance(&self, state: &State, reached: Offset, needs_flush: bool) {
@@ -167,11 +168,7 @@ impl Partition {
         if state.log.durable_offset() >= state.log.log_end_offset() {
             return;
         }
-        if (durable || state.log.flush_is_due())
-            && !state.queued_to_flush
-            && !state.is_flushing_files
-        {
-            state.queued_to_flush = true;
+        if (durable || state.log.flush_is_due()) && state.flush.request() {
             state.place.flusher.enqueue(Arc::clone(self));
         }
         if !durable {

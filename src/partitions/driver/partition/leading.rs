@@ -191,7 +191,15 @@ impl Drop for Leading {
 
 impl State {
     pub(super) fn leads_since(&self, term_epoch: LeaderEpoch) -> bool {
-        self.leading_epoch().is_ok() && self.reign == term_epoch
+        self.leading_epoch().is_ok() && self.assignment.term == term_epoch
+    }
+
+    /// Moves the start of the term to `end`, after the leader has truncated or restarted its own log.
+    pub(super) fn restart_term_at(&mut self, epoch: LeaderEpoch, end: Offset) {
+        self.log.assign_epoch_start(epoch, end);
+        if let Some(term) = self.role.term_mut() {
+            (term.start, term.is_behind_tier) = (end, false);
+        }
     }
 
     /// Applies the committed replica set.
@@ -201,8 +209,13 @@ impl State {
         changes: &Arc<IsrChanges>,
         is_new_epoch: bool,
     ) {
-        match &mut self.replicated {
-            _ if committed.replicas.len() < 2 && !self.quorum.has_set => self.replicated = None,
+        let Some(term) = self.role.term_mut() else {
+            return;
+        };
+        match &mut term.followers {
+            _ if committed.replicas.len() < 2 && !self.assignment.has_quorum_set() => {
+                term.followers = None
+            }
             Some(leading) => {
                 if is_new_epoch {
                     leading.replicas.epoch_begins();
@@ -217,9 +230,11 @@ impl State {
     }
 
     fn begin_leading(&mut self, committed: &PartitionState, changes: &Arc<IsrChanges>) {
-        let mut leading = Leading::new(self.me, committed, changes);
-        leading.appended(self.log.log_end_offset(), self.appended_bytes, 0);
-        self.replicated = Some(Box::new(leading));
+        if let Some(term) = self.role.term_mut() {
+            let mut leading = Leading::new(self.assignment.me, committed, changes);
+            leading.appended(self.log.log_end_offset(), self.bytes.appended(), 0);
+            term.followers = Some(Box::new(leading));
+        }
     }
 
     /// Fails if another broker may now be the leader. Call this after reading the state that is to be reported (`dohle_metadata_driver::lease`).
@@ -229,7 +244,7 @@ impl State {
     }
 
     fn sole_leader_duration(&self) -> Option<Duration> {
-        let replicated = self.replicated.as_ref();
+        let replicated = self.role.followers();
         replicated.map_or(Some(Duration::MAX), |leading| {
             leading.sole_leader_duration()
         })
@@ -237,9 +252,10 @@ impl State {
 
     /// Creates the leader state for a partition with no other replica. The state is needed when an observer follows the partition, for example.
     pub(super) fn ensure_leader_state(&mut self) {
-        if let (Some(epoch), None, Some(changes)) = (self.leading, &self.replicated, &self.changes)
+        if let (Some(epoch), None, Some(changes)) =
+            (self.own_epoch(), self.role.followers(), &self.changes)
         {
-            let alone = PartitionState::alone(self.leader, epoch);
+            let alone = PartitionState::alone(self.assignment.leader, epoch);
             self.begin_leading(&alone, &Arc::clone(changes));
         }
     }
@@ -248,7 +264,7 @@ impl State {
         LeaderLog {
             log_end: self.log.log_end_offset(),
             high_watermark: self.high_watermark,
-            reign_start: self.leading_from,
+            reign_start: self.role.inherited_end(),
             is_on_disk: self.config.durable_acks
                 && self.log.durable_offset() >= self.high_watermark,
         }
@@ -269,7 +285,7 @@ impl Partition {
     pub fn heirs(&self) -> Option<(LeaderEpoch, Vec<NodeId>)> {
         let state = self.state.lock();
         let epoch = state.leading_epoch().ok()?;
-        let leading = state.replicated.as_ref()?;
+        let leading = state.role.followers()?;
         let is_unsure = leading.sole_leader_duration().is_none();
         is_unsure.then(|| (epoch, leading.replicas.heirs().collect()))
     }
@@ -286,12 +302,12 @@ impl Partition {
         if leads && is_committed && state.is_sole_leader().is_ok() {
             return None;
         }
-        let (sender, receiver) = oneshot::channel();
         // The commit also confirms the leadership, because a follower that acknowledges the log end knows of no other leader.
-        if leads && !is_committed {
-            state.commits.push_back((end, sender));
-        }
-        Some(receiver)
+        Some(match leads && !is_committed {
+            true => state.waiters.wait_for(end),
+            // The receiver fails at once.
+            false => oneshot::channel().1,
+        })
     }
 
     /// Records a follower's fetch, which implies that it has everything below the fetch offset. Returns why it is throttled, if it is, and
@@ -304,8 +320,8 @@ impl Partition {
         let mut state = self.state.lock();
         self.take_progress(&mut state, fetch, durable);
         let listed = &state.config.leader_replication_throttled_replicas;
-        let by_topic = listed.has(self.index, state.me);
-        let replicas = state.replicated.as_ref().map(|leading| &leading.replicas);
+        let by_topic = listed.has(self.index, state.assignment.me);
+        let replicas = state.role.followers().map(|leading| &leading.replicas);
         let throttled = Throttled {
             by_topic,
             by_plan: replicas.is_some_and(|all| all.moves_to(fetch.node)),
@@ -323,7 +339,7 @@ impl Partition {
     ) {
         let log = state.leader_log();
         state.ensure_leader_state();
-        let Some(leading) = &mut state.replicated else {
+        let Some(leading) = state.role.followers_mut() else {
             return;
         };
         let now = monotonic_clock();
@@ -342,7 +358,7 @@ impl Partition {
     pub fn on_flush_report(self: &Arc<Self>, node: NodeId, durable: Durable) {
         let mut state = self.state.lock();
         if state.replicating_epoch().is_ok()
-            && let Some(leading) = &mut state.replicated
+            && let Some(leading) = state.role.followers_mut()
         {
             leading.replicas.on_flush_report(node, durable);
             self.on_follower_progress(&mut state, node);
@@ -351,7 +367,7 @@ impl Partition {
 
     fn on_follower_progress(self: &Arc<Self>, state: &mut State, node: NodeId) {
         let log = state.leader_log();
-        if let Some(leading) = &state.replicated {
+        if let Some(leading) = state.role.followers() {
             let replicas = &leading.replicas;
             if replicas.can_join(node, log) || replicas.must_leave(node) || replicas.can_prove(log)
             {
@@ -372,7 +388,7 @@ impl Partition {
         let min_insync = state.config.min_insync_replicas;
         let Leading {
             replicas, changes, ..
-        } = &mut **state.replicated.as_mut()?;
+        } = state.role.followers_mut()?;
         let may_join = |node| {
             may_join(node) && !changes.is_sidelined(self.topic_id, self.index, node, min_insync)
         };
@@ -391,7 +407,7 @@ impl Partition {
     /// Called when the controller has responded, and all its decisions up to then have been applied here.
     pub fn isr_answered(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        if let Some(leading) = &mut state.replicated {
+        if let Some(leading) = state.role.followers_mut() {
             leading.replicas.answered();
         }
         state.trust.on_refused();
@@ -401,7 +417,7 @@ impl Partition {
 
     /// Called when no response arrived. The requested ISR may still have been committed.
     pub fn isr_unanswered(&self) {
-        if let Some(leading) = &mut self.state.lock().replicated {
+        if let Some(leading) = self.state.lock().role.followers_mut() {
             leading.replicas.unanswered();
         }
     }
@@ -409,7 +425,7 @@ impl Partition {
     /// Sets the timer for the next review. A timer is only ever moved to an earlier time, so a busy partition sets it once per lag time.
     pub(super) fn schedule_review(self: &Arc<Self>, state: &mut State) {
         let (log, min_insync) = (state.leader_log(), state.config.min_insync_replicas);
-        let Some(leading) = &mut state.replicated else {
+        let Some(leading) = state.role.followers_mut() else {
             return;
         };
         let (now, brokers) = (monotonic_clock(), leading.changes.broker_version());
@@ -431,7 +447,7 @@ impl Partition {
     /// Advances the high watermark past the followers that no longer count, and sets the next timer. Call `propose_change` afterwards.
     pub fn review(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        if let Some(leading) = &mut state.replicated {
+        if let Some(leading) = state.role.followers_mut() {
             leading
                 .changes
                 .move_timer(self, leading.review_at.take(), None);
@@ -442,20 +458,20 @@ impl Partition {
 
     /// Sends every new high watermark to the followers at once, until the leadership term ends.
     pub fn serve_from_followers(&self) {
-        if let Some(leading) = &mut self.state.lock().replicated {
+        if let Some(leading) = self.state.lock().role.followers_mut() {
             leading.has_proxies = true;
         }
     }
 
     pub(crate) fn has_reading_followers(&self) -> bool {
         let state = self.state.lock();
-        let leading = state.replicated.as_ref();
+        let leading = state.role.followers();
         leading.is_some_and(|leading| leading.has_reading_followers())
     }
 
     /// Whether this node leads the partition, and it has followers.
     pub fn leads_replicas(&self) -> bool {
-        self.state.lock().replicated.is_some()
+        self.state.lock().role.followers().is_some()
     }
 
     /// Resolves when no live replica has records below `offset`. Returns the lowest log start offset among them.
@@ -464,7 +480,7 @@ impl Partition {
             let mut news = {
                 let mut state = self.state.lock();
                 let start = state.log.log_start_offset();
-                let Some(leading) = &mut state.replicated else {
+                let Some(leading) = state.role.followers_mut() else {
                     return start;
                 };
                 let low = leading.replicas.low_watermark(start, &is_alive);
@@ -486,11 +502,11 @@ impl Partition {
         is_near: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         let state = self.state.lock();
-        let replicas = &state.replicated.as_ref()?.replicas;
+        let replicas = &state.role.followers()?.replicas;
         let now = monotonic_clock();
         replicas.nearest(offset, |node| {
-            let lags = state.quorum.has_set
-                && node != state.me
+            let lags = state.assignment.has_quorum_set()
+                && node != state.assignment.me
                 && replicas.member_lag_ms(node, state.high_watermark, now) > MAX_READER_LAG_MS;
             replicas.is_in_sync(node, now) && !lags && is_near(node)
         })
@@ -500,7 +516,7 @@ impl Partition {
     /// The ISR cannot shrink while this node is cut off from the ensemble, so then only replicas that still fetch are counted.
     pub fn under_replicated(&self) -> (bool, bool) {
         let state = self.state.lock();
-        let Some(leading) = &state.replicated else {
+        let Some(leading) = state.role.followers() else {
             return (false, state.is_under_min_isr());
         };
         let replicas = &leading.replicas;

@@ -67,7 +67,7 @@ impl Partition {
         let state = self.state.try_lock_for(LOCK_WITHIN)?;
         let produced_bytes = self.load.produced_bytes.swap(0, Ordering::SeqCst);
         let consumed_bytes = self.load.consumed_bytes.swap(0, Ordering::SeqCst);
-        let has_led = state.leading.is_some() || produced_bytes > 0;
+        let has_led = state.role.leads() || produced_bytes > 0;
         has_led.then(|| Sample {
             local_bytes: state.log.size_bytes(),
             produced_bytes,

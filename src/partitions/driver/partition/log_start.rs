@@ -36,7 +36,7 @@ impl Partition {
     pub(crate) fn has_unstored_start(&self) -> bool {
         let state = self.state.lock();
         state.stored_start.offset < state.log.log_start_offset()
-            && state.leading.is_none()
+            && !state.role.leads()
             && state.usable().is_ok()
     }
 
@@ -62,7 +62,7 @@ impl Partition {
     /// Whether every follower, live or not, has reported a log start offset of at least `offset`.
     pub fn have_all_deleted(&self, offset: Offset) -> bool {
         let state = self.state.lock();
-        let leading = state.replicated.as_ref();
+        let leading = state.role.followers();
         leading.is_none_or(|leading| leading.replicas.have_all_deleted(offset))
     }
 
@@ -84,6 +84,6 @@ impl Partition {
         );
         // This changes only memory, and cannot fail.
         let _ = state.log.delete_records_before(start);
-        state.high_watermark = state.high_watermark.max(state.log.log_start_offset());
+        state.clamp_high_watermark();
     }
 }

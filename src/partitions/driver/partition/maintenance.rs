@@ -34,7 +34,7 @@ impl Partition {
         step: impl FnOnce(&mut State) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.state.lock();
-        match state.closed {
+        match state.role.closed() {
             Some(_) => Ok(T::default()),
             None => step(&mut state),
         }
@@ -60,7 +60,8 @@ impl Partition {
             let mut plan = state.log.begin_cleaning(bound, now)?;
             // An out-of-sync replica or observer may have a record without its tombstone or transaction marker, and must still be able to fetch those.
             if let Some(plan) = &mut plan
-                && (state.is_under_replicated || state.is_observer_before(plan.first_uncleanable()))
+                && (state.assignment.is_under_replicated
+                    || state.is_observer_before(plan.first_uncleanable()))
             {
                 plan.suspend_expiry();
             }
@@ -93,7 +94,7 @@ impl Partition {
 
 impl State {
     fn is_observer_before(&self, offset: Offset) -> bool {
-        self.replicated.as_ref().is_some_and(|leading| {
+        self.role.followers().is_some_and(|leading| {
             leading
                 .replicas
                 .is_observer_before(offset, monotonic_clock())

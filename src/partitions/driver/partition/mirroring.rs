@@ -48,7 +48,7 @@ pub enum MirrorError {
 impl State {
     /// Whether the log may be a mirror. That is unknown until the partition has seen its metadata.
     fn may_be_mirrored(&self) -> bool {
-        self.mirrors || self.leader_epoch == LeaderEpoch::UNKNOWN
+        self.assignment.is_mirrored || self.assignment.leader_epoch == LeaderEpoch::UNKNOWN
     }
 
     pub(super) fn applies_retention(&self) -> bool {
@@ -57,8 +57,11 @@ impl State {
 
     /// Whether this node appends mirrored batches, and those fetched in `epoch` are still valid.
     fn mirrors_under(&self, epoch: LeaderEpoch) -> bool {
-        let is_in_term = (self.reign..=self.leader_epoch).contains(&epoch);
-        self.mirrors && is_in_term && self.leading_epoch().is_ok() && self.check_settled().is_ok()
+        let is_in_term = self.assignment.is_in_term(epoch);
+        self.assignment.is_mirrored
+            && is_in_term
+            && self.leading_epoch().is_ok()
+            && self.check_settled().is_ok()
     }
 
     /// Advances a mirror's log start offset toward the source's, up to the high watermark. A fetched batch may contain records that are already
@@ -66,7 +69,7 @@ impl State {
     /// response from the source.
     pub(super) fn begin_with_source(&mut self) -> std::io::Result<()> {
         let start = self.source_start.min(self.high_watermark);
-        match self.mirrors {
+        match self.assignment.is_mirrored {
             true => self.log.delete_records_before(start),
             false => Ok(()),
         }
@@ -109,7 +112,7 @@ impl Partition {
 
     /// Whether a DeleteRecords request may move the log start offset.
     pub fn may_delete_records(&self) -> bool {
-        mirror_rules::may_delete_records(self.state.lock().mirrors)
+        mirror_rules::may_delete_records(self.state.lock().assignment.is_mirrored)
     }
 
     pub(crate) fn may_compact(&self) -> bool {
@@ -126,7 +129,7 @@ impl Partition {
     /// The position to fetch from the source, or `None` if this node is not mirroring the partition.
     pub fn mirrored_position(&self) -> Option<Position> {
         let state = self.state.lock();
-        let epoch = state.leader_epoch;
+        let epoch = state.assignment.leader_epoch;
         state.mirrors_under(epoch).then(|| state.position())
     }
 
@@ -145,7 +148,7 @@ impl Partition {
             if !state.place.dir.space().admits(AppendOrigin::Client) {
                 return Err(MirrorError::DiskFull);
             }
-            let epoch = state.leader_epoch;
+            let epoch = state.assignment.leader_epoch;
             match state.log.append_as_follower(sent.records, epoch, now) {
                 Ok(Some(info)) => self.appended(&mut state, &info),
                 Ok(None) => {
@@ -184,7 +187,9 @@ impl Partition {
     ) -> Option<Offset> {
         let (own_from, markers) = {
             let state = self.state.lock();
-            if state.mirrors || state.leading_epoch().is_err() || state.log.are_producers_unknown()
+            if state.assignment.is_mirrored
+                || state.leading_epoch().is_err()
+                || state.log.are_producers_unknown()
             {
                 return None;
             }

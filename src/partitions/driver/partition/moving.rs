@@ -256,13 +256,13 @@ impl Partition {
         if state.future.is_none() {
             return Err(MoveError::Over);
         }
-        state.flushes_held = true;
+        state.flush.hold();
         Ok(!state.log.is_flushing())
     }
 
     /// Whether flushes are suspended for a swap.
     pub(crate) fn is_swap_pending(&self) -> bool {
-        self.state.lock().flushes_held
+        self.state.lock().flush.is_held()
     }
 
     /// Flushes stay suspended after `Swap::InUse`. Call this unless the next attempt follows promptly.
@@ -274,9 +274,7 @@ impl Partition {
     }
 
     fn release_flushes(self: &Arc<Self>, state: &mut State) {
-        if std::mem::take(&mut state.flushes_held) {
-            state.queued_to_flush = false;
-            state.flush_timer = false;
+        if state.flush.release() {
             self.advance_high_watermark(state);
         }
     }
@@ -324,7 +322,7 @@ impl Partition {
                 return Ok(Swap::InUse);
             }
             // If the move was canceled and restarted, flushes have resumed, and `durable` is stale.
-            if !state.flushes_held || state.log.is_flushing() || state.check_settled().is_err() {
+            if !state.flush.is_held() || state.log.is_flushing() || state.check_settled().is_err() {
                 return Ok(Swap::InUse);
             }
             if !state.copy_last_piece(&mut copy, durable, now)? {
@@ -362,7 +360,7 @@ impl State {
     fn unmovable(&self, future: &Arc<FutureLog>) -> bool {
         let same = |mine: &Arc<FutureLog>| Arc::ptr_eq(mine, future);
         !self.future.as_ref().is_some_and(same)
-            || self.closed.is_some()
+            || self.role.closed().is_some()
             || !self.place.dir.is_online()
             || !future.place.dir.is_online()
     }

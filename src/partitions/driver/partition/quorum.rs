@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use super::leading::WantedIsr;
 use super::{Partition, State};
-use dohle_base::error::ErrorCode;
+
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
-use dohle_controller::PartitionState;
+
 use dohle_controller::quorum::QuorumChange;
 use dohle_host::monotonic_clock;
 use dohle_partition_logic::repair::FollowerAlert;
@@ -20,50 +20,30 @@ use dohle_partition_logic::replicas::{
 pub(super) struct QuorumState {
     /// The topic has `quorum.acks`, and every broker supports it.
     pub(super) is_requested: bool,
-    pub(super) has_set: bool,
-    /// The leader is unconfirmed, whichever broker leads.
-    pub(super) is_unconfirmed: bool,
     /// The fetcher's position has an alert that no longer applies.
-    has_stale_alert: bool,
+    pub(super) has_stale_alert: bool,
 }
 
 impl State {
-    pub(super) fn apply_quorum_set(&mut self, committed: &PartitionState) {
-        let had_alert = self.quorum_alert().is_some();
-        self.quorum.has_set = committed.quorum_set().is_some();
-        self.quorum.is_unconfirmed = committed.is_unconfirmed();
-        if !self.quorum.is_unconfirmed {
-            self.quorum.has_stale_alert |= had_alert;
-            if committed.isr.contains(&self.me) {
-                self.trust.on_in_sync();
-            }
-        }
-    }
-
     /// Tells an unconfirmed leader how far it can rely on this follower's log.
     pub(super) fn quorum_alert(&self) -> Option<FollowerAlert> {
-        self.trust.alert().filter(|_| self.quorum.is_unconfirmed)
-    }
-
-    /// Like `leading_epoch`, but also succeeds on an unconfirmed leader.
-    pub(super) fn replicating_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        self.usable()?;
-        let leading = self
-            .leading
-            .filter(|_| self.trust.yields().is_none() && !self.is_behind_tier && !self.awaits_tier);
-        leading.ok_or(ErrorCode::NotLeaderOrFollower)
+        self.trust
+            .alert()
+            .filter(|_| self.assignment.is_unconfirmed())
     }
 
     /// The high watermark, without the records that a quorum has committed before this replica's flush.
     pub(super) fn flushed_high_watermark(&self) -> Offset {
-        match self.quorum.has_set || self.quorum.is_requested && self.config.durable_acks {
+        match self.assignment.has_quorum_set()
+            || self.quorum.is_requested && self.config.durable_acks
+        {
             true => self.high_watermark.min(self.log.durable_offset()),
             false => self.high_watermark,
         }
     }
 
     pub(super) fn may_have_quorum_set(&self) -> bool {
-        let leading = self.replicated.as_ref();
+        let leading = self.role.followers();
         leading.is_some_and(|leading| leading.replicas.may_have_quorum_set())
     }
 
@@ -82,7 +62,7 @@ impl State {
         if !is_enabled && !self.may_have_quorum_set() {
             return None;
         }
-        let (leading, log) = (self.replicated.as_ref()?, self.leader_log());
+        let (leading, log) = (self.role.followers()?, self.leader_log());
         let (changes, now) = (self.changes.as_ref()?, monotonic_clock());
         let inputs = QuorumInputs {
             log,
@@ -116,11 +96,11 @@ impl Partition {
 
     /// Completes drains, and updates the members' lag. `high_watermark` is about to be stored.
     pub(super) fn track_members(state: &mut State, high_watermark: Offset) {
-        let Some(leading) = &mut state.replicated else {
+        let Some(leading) = state.role.followers_mut() else {
             return;
         };
         leading.complete_drains(high_watermark);
-        if state.quorum.has_set && state.config.durable_acks {
+        if state.assignment.has_quorum_set() && state.config.durable_acks {
             let (durable, now) = (state.log.durable_offset(), monotonic_clock());
             leading.replicas.before_commit(state.high_watermark, now);
             leading
@@ -147,13 +127,13 @@ impl Partition {
 
     fn propose_quorum_change(&self) -> Option<(WantedIsr, Option<QuorumChange>)> {
         let mut state = self.state.lock();
-        let (request, leader_epoch) = (state.wanted_quorum(self)?, state.leading?);
+        let (request, leader_epoch) = (state.wanted_quorum(self)?, state.own_epoch()?);
         if let Some(QuorumChange::HandOver(successor)) = request.change
-            && !state.quorum.is_unconfirmed
+            && !state.assignment.is_unconfirmed()
         {
             dohle_base::warn!(partition = %self, follower = successor.0, "the leader's disk is far behind the committed records; handing over leadership");
         }
-        let replicas = &mut state.replicated.as_mut()?.replicas;
+        let replicas = &mut state.role.followers_mut()?.replicas;
         replicas.on_quorum_requested(&request);
         let wanted = WantedIsr {
             leader_epoch,
@@ -173,7 +153,7 @@ impl Partition {
     /// The local log start offset, if this node is the unconfirmed leader of `epoch`. A member whose log ends before that offset needs it to catch up.
     pub fn unconfirmed_log_start(&self, epoch: LeaderEpoch) -> Option<Offset> {
         let state = self.state.lock();
-        (state.quorum.is_unconfirmed && state.replicating_epoch() == Ok(epoch))
+        (state.assignment.is_unconfirmed() && state.replicating_epoch() == Ok(epoch))
             .then(|| state.log.log_start_offset())
     }
 
@@ -184,12 +164,12 @@ impl Partition {
             return false;
         }
         let state = self.state.lock();
-        let (leading, log) = (state.replicated.as_ref(), state.leader_log());
+        let (leading, log) = (state.role.followers(), state.leader_log());
         leading.is_some_and(|leading| leading.replicas.withholds_records(fetch.node, log))
     }
 
     pub fn has_unconfirmed_leader(&self) -> bool {
-        self.state.lock().quorum.is_unconfirmed
+        self.state.lock().assignment.is_unconfirmed()
     }
 
     /// Returns whether the fetcher must read this follower's position again.
@@ -200,7 +180,7 @@ impl Partition {
     /// See `Replicas::could_replace_leader`.
     pub(crate) fn could_be_replaced_by(&self, successors: &[NodeId]) -> bool {
         let state = self.state.lock();
-        let leading = state.replicated.as_ref();
+        let leading = state.role.followers();
         leading.is_none_or(|leading| leading.replicas.could_replace_leader(successors))
     }
 }

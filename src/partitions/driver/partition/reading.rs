@@ -17,13 +17,14 @@ impl Partition {
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
         let mut state = self.state.lock();
         state.check_epoch(request.current_leader_epoch)?;
-        if !request.is_repair() && (!request.any_replica || state.leader == NodeId::NONE) {
+        if !request.is_repair() && (!request.any_replica || state.assignment.leader == NodeId::NONE)
+        {
             match request.isolation {
                 Isolation::LogEnd => state.replicating_epoch()?,
                 _ => state.leading_epoch()?,
             };
         }
-        let is_unconfirmed_leader = state.leading.is_some() && state.quorum.is_unconfirmed;
+        let is_unconfirmed_leader = state.role.is_unconfirmed_leader();
         if is_unconfirmed_leader && request.isolation != Isolation::LogEnd {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
@@ -59,7 +60,7 @@ impl Partition {
             return Err(ErrorCode::OffsetOutOfRange.into());
         }
         if request.last_fetched_epoch != LeaderEpoch::UNKNOWN {
-            let led_in = state.leading.unwrap_or(LeaderEpoch::UNKNOWN);
+            let led_in = state.own_epoch().unwrap_or(LeaderEpoch::UNKNOWN);
             let (epoch, end) = state
                 .log
                 .end_offset_up_to(request.last_fetched_epoch, led_in)
@@ -95,7 +96,7 @@ impl Partition {
         // any leader.
         outcome.is_unsure = outcome.slice.is_none()
             && request.isolation != Isolation::LogEnd
-            && state.leading.is_some()
+            && state.role.leads()
             && state.is_sole_leader().is_err();
         Ok(outcome)
     }
@@ -115,7 +116,7 @@ impl Partition {
         if waiter.isolation() == Isolation::LogEnd {
             let news = seen.log_end_offset != state.log.log_end_offset();
             let has_advanced = seen.high_watermark != state.high_watermark;
-            match &mut state.replicated {
+            match state.role.followers_mut() {
                 Some(leading) if has_advanced && leading.has_reading_followers() => waiter.wake(),
                 Some(leading) if !news => leading.wait(waiter),
                 _ => waiter.wake(),
@@ -124,23 +125,28 @@ impl Partition {
         }
         let news = (seen.high_watermark, seen.last_stable_offset)
             != (state.high_watermark, state.last_stable_offset());
-        if news || state.usable().is_err() || state.leader == NodeId::NONE {
+        if news || state.usable().is_err() || state.assignment.leader == NodeId::NONE {
             waiter.wake();
         } else {
-            state.readers.push(Arc::clone(waiter));
+            state.waiters.readers.push(Arc::clone(waiter));
         }
     }
 
     #[cfg(test)]
     pub(crate) fn waiting_readers(&self) -> usize {
-        self.state.lock().readers.len()
+        self.state.lock().waiters.readers.len()
     }
 
     pub fn unwatch(&self, waiter: &Arc<FetchWaiter>) {
         let mut state = self.state.lock();
-        if let Some(at) = state.readers.iter().position(|r| Arc::ptr_eq(r, waiter)) {
-            state.readers.swap_remove(at);
-        } else if let Some(leading) = &mut state.replicated {
+        if let Some(at) = state
+            .waiters
+            .readers
+            .iter()
+            .position(|r| Arc::ptr_eq(r, waiter))
+        {
+            state.waiters.readers.swap_remove(at);
+        } else if let Some(leading) = state.role.followers_mut() {
             leading.leave(waiter);
         }
     }

@@ -4,6 +4,7 @@
 //!
 //! * Acquiring the lock applies the heartbeats of the followers' sessions, so the followers' fetch times are always current.
 //! * Releasing the lock notifies the subscribers if the `Visible` state has changed. `dohle_partition_logic::partition_changes` decides.
+//!   It also asserts the order of the offsets.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -95,15 +96,21 @@ impl DerefMut for StateGuard<'_> {
 
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
-        if self.may_have_changed && !self.state.subscribers.list.is_empty() {
+        if !self.may_have_changed {
+            return;
+        }
+        if !self.state.subscribers.list.is_empty() {
             self.state.publish();
+        }
+        if !std::thread::panicking() {
+            self.state.assert_offsets();
         }
     }
 }
 
 impl State {
     fn apply_heartbeats(&mut self) {
-        let Some(leading) = &mut self.replicated else {
+        let Some(leading) = self.role.followers_mut() else {
             return;
         };
         for subscriber in &mut self.subscribers.list {
@@ -120,10 +127,10 @@ impl State {
     }
 
     fn visible(&self) -> Visible {
-        let leading = self.replicated.as_ref();
+        let leading = self.role.followers();
         Visible {
             version: self.subscribers.version,
-            is_open: self.closed.is_none(),
+            is_open: self.role.closed().is_none(),
             is_leader: self.leading_epoch().is_ok(),
             has_reading_followers: leading.is_some_and(|leading| leading.has_reading_followers()),
             last_epoch: self.log.latest_epoch(),
@@ -132,10 +139,10 @@ impl State {
             last_stable: self.last_stable_offset(),
             high_watermark: self.high_watermark,
             log_end: self.log.log_end_offset(),
-            acknowledged_end: self.unflushed_acks.map(|acks| acks.end),
-            appended_bytes: self.appended_bytes,
-            readable_bytes: self.readable_bytes,
-            has_inherited_records: self.high_watermark < self.leading_from,
+            acknowledged_end: self.waiters.unflushed_acks.map(|acks| acks.end),
+            appended_bytes: self.bytes.appended(),
+            readable_bytes: self.bytes.readable(),
+            has_inherited_records: self.high_watermark < self.role.inherited_end(),
         }
     }
 
@@ -185,6 +192,6 @@ impl Partition {
 
     /// Whether this broker has a replica that is outside the ISR. An observer's copy is not a replica.
     pub(crate) fn is_out_of_sync(&self) -> bool {
-        self.state.lock().is_out_of_sync
+        self.state.lock().assignment.is_out_of_sync()
     }
 }

@@ -44,13 +44,16 @@ impl State {
             return Ok(None);
         }
         let log_end = self.log.log_end_offset();
-        let end = match self.log.end_offset_up_to(epoch, self.leader_epoch) {
+        let end = match self
+            .log
+            .end_offset_up_to(epoch, self.assignment.leader_epoch)
+        {
             _ if epoch.0 < 0 => log_end,
             Some((_, end)) => end,
             None => return Err(ErrorCode::UnknownLeaderEpoch),
         };
         // A mirror that is merely too short may copy the same records again.
-        if end >= offset || self.mirrors && end >= log_end {
+        if end >= offset || self.assignment.is_mirrored && end >= log_end {
             return Ok(None);
         }
         if self.is_log_end_unconfirmed() {
@@ -77,7 +80,7 @@ impl Partition {
     pub fn table_epochs(&self) -> Result<(BTreeMap<i32, Range<i64>>, bool), ErrorCode> {
         let state = self.state.lock();
         let (current, mut end) = (state.leading_epoch()?, state.log.log_end_offset().0);
-        if state.mirrors {
+        if state.assignment.is_mirrored {
             return Ok((BTreeMap::new(), false));
         }
         let mut epochs = BTreeMap::new();
@@ -94,7 +97,7 @@ impl Partition {
         let state = self.state.lock();
         state.leading_epoch()?;
         Ok(TableView {
-            leader_epoch: state.leader_epoch,
+            leader_epoch: state.assignment.leader_epoch,
             readable: state.log_start()..state.last_stable_offset(),
             truncated_to: state.truncated_to(offset, epoch)?,
         })
@@ -147,7 +150,7 @@ mod tests {
         assert_eq!(check(6, 0), Ok(None));
         assert_eq!(check(7, -1), Ok(Some(Offset(6))));
         assert_eq!(check(7, 1), Err(ErrorCode::UnknownLeaderEpoch));
-        partition.state.lock().mirrors = true;
+        partition.state.lock().assignment.is_mirrored = true;
         assert_eq!(check(7, 0), Ok(None));
         partition.with_log(|log| log.assign_epoch_start(LeaderEpoch(3), Offset(4)));
         assert_eq!(check(6, 0), Ok(Some(Offset(4))));

@@ -20,8 +20,15 @@ use dohle_partition_logic::fetcher::Position;
 use dohle_tiered_logic::policy::{self, LeaderView, LocalSegment};
 use dohle_tiered_logic::{TierHead, TierKey};
 
+#[derive(Debug, Default)]
+pub(super) struct Tiering {
+    tier: Option<Box<Tier>>,
+    /// The leader serves no requests while it commits a tier head that is ahead of its log.
+    pub(super) is_paused: bool,
+}
+
 #[derive(Debug)]
-pub(super) struct Tier {
+struct Tier {
     head: Arc<TierHead>,
     remote: RemoteLogSlot,
 }
@@ -35,12 +42,13 @@ pub(super) enum TierRead {
 impl State {
     /// The head of the tier, unless there is none or it is retired.
     pub(super) fn tier_head(&self) -> Option<&Arc<TierHead>> {
-        let head = self.tier.as_ref().map(|tier| &tier.head);
+        let head = self.tiering.tier.as_ref().map(|tier| &tier.head);
         head.filter(|head| !head.is_retired)
     }
 
     fn tier_ahead_of_log(&self) -> Option<&Arc<TierHead>> {
-        let is_due = self.is_behind_tier && self.usable().is_ok() && self.trust.yields().is_none();
+        let is_due =
+            self.role.is_behind_tier() && self.usable().is_ok() && self.trust.yields().is_none();
         self.tier_head().filter(|_| is_due)
     }
 
@@ -68,11 +76,13 @@ impl State {
     pub(super) fn check_tier(&mut self) {
         let is_tiered = self.tier_head().is_some();
         self.log.set_tiered(is_tiered);
-        let head = self
-            .tier_head()
-            .filter(|_| self.leading.is_some() && !self.mirrors && !self.quorum.is_unconfirmed);
-        let Some(head) = head.cloned() else {
-            self.is_behind_tier = false;
+        let is_checked = !self.assignment.is_mirrored && !self.role.is_unconfirmed_leader();
+        let head = self.tier_head().filter(|_| is_checked).cloned();
+        let Some(term) = self.role.term_mut() else {
+            return;
+        };
+        let Some(head) = head else {
+            term.is_behind_tier = false;
             return;
         };
         let log = &self.log;
@@ -80,8 +90,8 @@ impl State {
             log.epoch_of(end.plus(-1))
                 .filter(|_| end > log.log_start_offset())
         };
-        self.is_behind_tier = policy::is_behind_tier(&head, log.log_end_offset(), epoch_before);
-        if !self.is_behind_tier {
+        term.is_behind_tier = policy::is_behind_tier(&head, log.log_end_offset(), epoch_before);
+        if !term.is_behind_tier {
             // Raise the high watermark to the head's log start offset. That is safe, because a former leader's high watermark had reached it.
             self.high_watermark = self.high_watermark.max(head.start);
             // This changes only memory, and cannot fail.
@@ -118,7 +128,7 @@ impl State {
         }
         let local_start = self.log.log_start_offset();
         // A follower may not have applied the head yet.
-        let may_lag = self.leading.is_none() && self.config.remote_storage_enable;
+        let may_lag = !self.role.leads() && self.config.remote_storage_enable;
         let is_tiered = self.tier_head().is_some() || may_lag;
         if !is_tiered || request.is_repair() || request.offset >= local_start.max(self.log_start())
         {
@@ -133,13 +143,17 @@ impl State {
         }
         let range = self.remote_range(key);
         let range = range.filter(|range| range.offsets.contains(&request.offset));
-        let read = match (range, self.tier.as_ref().and_then(|tier| tier.remote.get())) {
+        let read = match (
+            range,
+            self.tiering
+                .tier
+                .as_ref()
+                .and_then(|tier| tier.remote.get()),
+        ) {
             (Some(range), Some(remote)) => remote.read(&range, request),
             (Some(_), None) => RemoteRead::Failed(ErrorCode::KafkaStorageError),
             // A follower's metadata may be older than the log start offset that it got from its leader.
-            (None, _) if self.leading.is_none() => {
-                RemoteRead::Failed(ErrorCode::NotLeaderOrFollower)
-            }
+            (None, _) if !self.role.leads() => RemoteRead::Failed(ErrorCode::NotLeaderOrFollower),
             (None, _) if request.offset < self.log_start() => {
                 RemoteRead::Failed(ErrorCode::OffsetOutOfRange)
             }
@@ -154,7 +168,7 @@ impl State {
             }
             RemoteRead::TooLarge => {}
             RemoteRead::Loading => outcome.hold_back(),
-            RemoteRead::Exhausted if self.leading.is_none() => {
+            RemoteRead::Exhausted if !self.role.leads() => {
                 return Err(ErrorCode::NotLeaderOrFollower);
             }
             RemoteRead::Exhausted => return Ok(TierRead::Local(local_start)),
@@ -173,7 +187,7 @@ impl Partition {
     pub fn set_tier(&self, head: Option<&Arc<TierHead>>, remote: &RemoteLogSlot) {
         let mut state = self.state.lock();
         let before = state.log.log_start_offset();
-        state.tier = head.map(|head| {
+        state.tiering.tier = head.map(|head| {
             Box::new(Tier {
                 head: Arc::clone(head),
                 remote: Arc::clone(remote),
@@ -196,9 +210,9 @@ impl Partition {
         let mut state = self.state.lock();
         // Coordinators load only the local log, so internal topics are never tiered.
         let is_enabled = state.config.remote_storage_enable && !is_internal(&self.topic);
-        let is_relevant = is_enabled || state.tier.is_some();
+        let is_relevant = is_enabled || state.tiering.tier.is_some();
         if !is_relevant
-            || state.mirrors
+            || state.assignment.is_mirrored
             || state.leading_epoch().is_err()
             || state.check_settled().is_err()
         {
@@ -219,10 +233,14 @@ impl Partition {
         let bound = state.cleanup_bound(now);
         let (expired_below, oversized_below) = state.log.retention_offsets(bound, now)?;
         Ok(Some(LeaderView {
-            leader_epoch: state.reign,
+            leader_epoch: state.assignment.term,
             now,
             config: Arc::clone(&state.config),
-            head: state.tier.as_ref().map(|tier| Arc::clone(&tier.head)),
+            head: state
+                .tiering
+                .tier
+                .as_ref()
+                .map(|tier| Arc::clone(&tier.head)),
             local_start: state.log.log_start_offset(),
             last_stable_offset: state.last_stable_offset(),
             segments,
@@ -249,7 +267,7 @@ impl Partition {
         };
         let offset = offset.min(head.end()).min(state.high_watermark);
         state.log.delete_records_before(offset)?;
-        if let Some(leading) = &mut state.replicated {
+        if let Some(leading) = state.role.followers_mut() {
             leading.wake_followers();
         }
         Ok(())
@@ -268,7 +286,7 @@ impl Partition {
     pub fn may_have_tier_work(&self) -> bool {
         self.has_released_segments() || {
             let state = self.state.lock();
-            state.leading.is_some() && !state.mirrors
+            state.role.leads() && !state.assignment.is_mirrored
         }
     }
 
@@ -276,13 +294,13 @@ impl Partition {
     /// partition.
     pub fn pause_for_tier(&self, log_end: Offset) -> bool {
         let mut state = self.state.lock();
-        let can_pause = !state.awaits_tier && state.log.log_end_offset() == log_end;
-        state.awaits_tier |= can_pause;
+        let can_pause = !state.tiering.is_paused && state.log.log_end_offset() == log_end;
+        state.tiering.is_paused |= can_pause;
         can_pause
     }
 
     pub fn resume_after_tier(&self) {
-        self.state.lock().awaits_tier = false;
+        self.state.lock().tiering.is_paused = false;
     }
 
     /// The head of the tier, if this leader must call `restart_after_tier`.
@@ -297,7 +315,7 @@ impl Partition {
         let is_due = state
             .tier_ahead_of_log()
             .is_some_and(|head| head.end() == end);
-        let Some(epoch) = state.leading.filter(|_| is_due) else {
+        let Some(epoch) = state.own_epoch().filter(|_| is_due) else {
             return false;
         };
         dohle_base::warn!(
@@ -318,8 +336,7 @@ impl Partition {
             dohle_base::error!(partition = %self, %error, "failed to restart the local log");
             return false;
         }
-        state.log.assign_epoch_start(epoch, end);
-        (state.leading_from, state.is_behind_tier) = (end, false);
+        state.restart_term_at(epoch, end);
         true
     }
 
@@ -346,7 +363,12 @@ impl Partition {
     /// Wakes `waiter` when the download for a held-back read has finished. Returns how long a fetch should wait for the download.
     pub fn watch_download(&self, waiter: &Arc<FetchWaiter>, offset: Offset) -> Duration {
         let state = self.state.lock();
-        let Some(remote) = state.tier.as_ref().and_then(|tier| tier.remote.get()) else {
+        let Some(remote) = state
+            .tiering
+            .tier
+            .as_ref()
+            .and_then(|tier| tier.remote.get())
+        else {
             return Duration::ZERO;
         };
         remote.watch(self.tier_key(), offset, waiter);
@@ -364,7 +386,11 @@ impl Partition {
             let Some(range) = state.remote_range(self.tier_key()) else {
                 return Ok(None);
             };
-            let remote = state.tier.as_ref().and_then(|tier| tier.remote.get());
+            let remote = state
+                .tiering
+                .tier
+                .as_ref()
+                .and_then(|tier| tier.remote.get());
             remote
                 .ok_or(ErrorCode::KafkaStorageError)?
                 .search(range, timestamp)

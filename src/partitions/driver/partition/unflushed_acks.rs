@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Partition, State};
@@ -28,10 +27,11 @@ impl State {
         let (end, high_watermark) = (self.log.log_end_offset(), self.high_watermark);
         if high_watermark < end && self.commits_alone() {
             let earlier = self
+                .waiters
                 .unflushed_acks
                 .filter(|acks| acks.high_watermark == high_watermark);
             let since = earlier.map_or_else(Instant::now, |acks| acks.since);
-            self.unflushed_acks = Some(UnflushedAcks {
+            self.waiters.unflushed_acks = Some(UnflushedAcks {
                 end,
                 high_watermark,
                 since,
@@ -41,14 +41,15 @@ impl State {
 
     /// Whether the high watermark depends only on this node's disk.
     fn commits_alone(&self) -> bool {
-        let replicated = self.replicated.as_ref();
-        self.leading.is_some()
+        let replicated = self.role.followers();
+        self.role.leads()
             && replicated.is_none_or(|leading| leading.replicas.isr().len() == 1)
             && !self.is_under_min_isr()
     }
 
     fn acks_beyond(&self, offset: Offset) -> Option<UnflushedAcks> {
-        self.unflushed_acks
+        self.waiters
+            .unflushed_acks
             .filter(|acks| acks.end > offset && self.commits_alone())
     }
 }
@@ -63,6 +64,7 @@ impl Partition {
     pub(crate) fn flush_delay(&self) -> Duration {
         let state = self.state.lock();
         state
+            .waiters
             .unflushed_acks
             .filter(|acks| acks.high_watermark == state.high_watermark)
             .map_or(Duration::ZERO, |acks| acks.since.elapsed())
@@ -78,17 +80,12 @@ impl Partition {
             false => Instant::now(),
         };
         let high_watermark = state.high_watermark;
-        state.unflushed_acks = Some(UnflushedAcks {
+        state.waiters.unflushed_acks = Some(UnflushedAcks {
             high_watermark,
             since,
             ..acks
         });
-        if state.commits.len() == state.commits.capacity() {
-            state.commits.retain(|(_, waiter)| !waiter.is_closed());
-        }
-        let (sender, flushed) = oneshot::channel();
-        let at = state.commits.partition_point(|(end, _)| *end <= acks.end);
-        state.commits.insert(at, (acks.end, sender));
+        let flushed = state.waiters.insert(acks.end);
         Some(async move { timeout_at(since + STALLED_AFTER, flushed).await.is_ok() })
     }
 }

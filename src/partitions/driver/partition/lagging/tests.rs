@@ -54,10 +54,10 @@ async fn a_commit_before_the_leaders_flush_frees_the_write_window_but_allows_no_
         .acquire(Application::at([127_u8, 0, 0, 1].into()), 1 << 20);
     partition.hold_until_flushed(permit.await.unwrap());
     fetch(&partition, 2, 1);
-    assert_eq!(partition.state.lock().write_permits.len(), 1);
+    assert_eq!(partition.state.lock().waiters.write_permits.len(), 1);
     fetch(&partition, 3, 1);
     let mut state = partition.state.lock();
-    assert!(state.write_permits.is_empty());
+    assert!(state.waiters.write_permits.is_empty());
     assert_eq!(state.cleanup_bound(TimestampMs(0)), Offset::ZERO);
     assert_eq!(state.min_delete_retention_ms(), 60_000);
 }
@@ -127,6 +127,7 @@ fn an_unconfirmed_leader_is_reviewed_once_after_the_members_have_fetched() {
     testing::commit(&mut image, &[QuorumSet::to_record(&key, Some(&set))]);
     let partition = partition_of("t", &[("min.insync.replicas", "2")]);
     let changes = Arc::new(IsrChanges::default());
+    partition.become_led(NodeId::NONE, LeaderEpoch::UNKNOWN, ME);
     partition.on_metadata(image.partition("t", key.1).unwrap(), ME, &changes);
     partition.request_quorum_acks(true);
     assert!(changes.take_due(Tick(900)).is_empty());

@@ -430,6 +430,13 @@ fn no_acknowledgment_waits_for_a_sync_of_the_file_system() {
 fn logs_that_have_moved_are_synced_on_their_new_disk() {
     let (old, new) = (World::new(1, 100, &[]), World::new(MANY_FILES, 100, &[]));
     new.append_to_all(10);
+    for partition in &new.partitions {
+        assert!(
+            partition
+                .begin_round(&old.manual.flusher, u32::MAX)
+                .is_some()
+        );
+    }
     old.manual.flusher.files.add(new.partitions.clone());
     while old.manual.step_file_flushes() {}
     assert_eq!(new.high_watermarks(), [2; MANY_FILES]);
