@@ -28,7 +28,8 @@
 //! `sessions` has up to 100 brokers with many partitions, and counts the work of their fetch sessions and ISR timers.
 //! `health` adds slow, hanging and full disks, isolated leaders and planned handovers.
 //! `quorum` adds quorum acknowledgments.
-//! `damage` adds flipped bits, zeroed blocks, read errors, and truncated, missing and outdated files.
+//! `damage` adds flipped bits, zeroed blocks, read errors, and truncated, missing and outdated files. `damage::losses` adds the loss of whole
+//! replicas, and repeated restarts.
 //!
 //! Sockets and threads are not simulated.
 

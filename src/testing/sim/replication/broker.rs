@@ -1,10 +1,12 @@
 //! The storage side of one node process: the real log directories with their journals, checkpoints and recovery, and the real partition table
 //! that applies committed metadata. The simulation calls the background work directly instead of using threads.
 
+use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use super::versions::Version;
+use crate::runner::Check;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::crash::CrashStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
@@ -12,9 +14,9 @@ use dohle_base::types::{NodeId, PartitionId, TimestampMs, TopicId, Zxid};
 use dohle_broker::stop::close_logs;
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::DirectoryAssignment;
+use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
-use dohle_log::{CheckpointKind, LogConfig, LogManager, PartitionLog, RecoveryProgress};
-use dohle_metadata_driver::lease::HeldLease;
+use dohle_log::{CheckpointKind, FoundLog, LogConfig, LogManager, PartitionLog, RecoveryProgress};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::partitions::{Partitions, TopicConfigs};
 use dohle_partition_driver::storage::directory_assignments::NotAssigned;
@@ -31,32 +33,54 @@ pub(super) struct LogDirs<'a> {
     pub dirs: &'a [PathBuf],
 }
 
+impl LogDirs<'_> {
+    /// The part of a broker's startup that precedes its registration. `look` is called with each log as it was recovered.
+    pub(super) fn recover(
+        &self,
+        me: NodeId,
+        image: &MetadataImage,
+        before_registration: Option<&MetadataImage>,
+        mut look: impl FnMut(&PartitionLog),
+    ) -> Check<Partitions> {
+        let logs = self.open(me, image)?;
+        let ended_cleanly = logs.ended_cleanly();
+        let found = load(&logs, image)?;
+        let whole = found.iter().filter(|found| !found.is_future);
+        whole.for_each(|found| look(&found.log));
+        let partitions = Partitions::new(me, Arc::new(logs), found, JOURNAL_BYTES);
+        if let Some(image) = before_registration {
+            partitions.compare_stops(image, ended_cleanly);
+        }
+        Ok(partitions)
+    }
+
+    pub(super) fn open(&self, me: NodeId, image: &MetadataImage) -> Check<LogManager> {
+        let storage: Arc<dyn Storage> = Arc::new(self.disk.clone());
+        let logs = LogManager::open(storage, self.dirs.to_vec()).map_err(describe)?;
+        logs.claim(me, Some(image.cluster_id())).map_err(describe)?;
+        Ok(logs)
+    }
+}
+
+pub(super) fn load(logs: &LogManager, image: &MetadataImage) -> Check<Vec<FoundLog>> {
+    let configs = TopicConfigs::new(image, &CONFIG);
+    let config_of = |topic: &str| LogConfig::from(&*configs.of(topic));
+    let found = logs.load(&config_of, 1, &RecoveryProgress::default());
+    found.map_err(describe)
+}
+
+fn describe(error: impl Debug) -> String {
+    format!("{error:?}")
+}
+
 pub(super) struct SimBroker {
     partitions: Partitions,
     flushers: Vec<ManualFlusher>,
 }
 
 impl SimBroker {
-    /// Recovers the logs and applies the committed metadata. `look` is called with each log as it was recovered.
-    pub(super) fn start(
-        LogDirs { disk, dirs }: LogDirs<'_>,
-        me: NodeId,
-        version: &Version,
-        lag_ms: i64,
-        lease: &Arc<HeldLease>,
-        mut look: impl FnMut(&PartitionLog),
-    ) -> Self {
-        let storage: Arc<dyn Storage> = Arc::new(disk.clone());
-        let logs = LogManager::open(storage, dirs.to_vec()).unwrap();
-        logs.claim(me, Some(version.image.cluster_id())).unwrap();
-        let configs = TopicConfigs::new(&version.image, &CONFIG);
-        let config_of = |topic: &str| LogConfig::from(&*configs.of(topic));
-        let found = logs.load(&config_of, 1, &RecoveryProgress::default());
-        let found = found.unwrap();
-        let whole = found.iter().filter(|found| !found.is_future);
-        whole.for_each(|found| look(&found.log));
-        let partitions = Partitions::new(me, Arc::new(logs), found, JOURNAL_BYTES)
-            .with_replica_lag(lag_ms, false, lease);
+    /// Applies the committed metadata to the recovered logs.
+    pub(super) fn start(partitions: Partitions, version: &Version) -> Self {
         let places = partitions.log_dirs().places().iter();
         let flushers = places.map(|place| ManualFlusher::new(Arc::clone(&place.flusher)).unwrap());
         let broker = Self {

@@ -25,7 +25,7 @@ use dohle_controller::{MetadataDelta, PartitionState};
 use dohle_host::clock::testing::SIMULATED;
 
 pub(super) const NODES: i32 = 5;
-const LAG_MS: i64 = 200;
+pub(super) const LAG_MS: i64 = 200;
 /// A silent node is fenced after this time.
 pub(crate) const SESSION_MS: u64 = 100;
 
@@ -46,6 +46,8 @@ pub(crate) struct Cluster {
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
     pub(super) has_damage: bool,
+    /// Nodes may start from an old copy of their disks, so they compare their last clean shutdown with their last registration.
+    pub(super) restores_disks: bool,
     /// If set, leaders rely only on their leases. It has the expiry time of each node's lease.
     pub(crate) leases: Option<Vec<u64>>,
     /// Whether the topic is occasionally deleted and recreated.
@@ -111,6 +113,7 @@ impl Cluster {
             mixes_releases: false,
             loses_disks,
             has_damage: false,
+            restores_disks: false,
             leases: Some(vec![0; NODES as usize]),
             remakes_topics: false,
             is_unclean: false,
@@ -228,7 +231,7 @@ impl Cluster {
             match self.chance.below(20) {
                 0 if self.ensemble.is_some() || self.is_away(at) || self.refuses_disks(at) => {}
                 0 => self.start(at),
-                1..=5 => self.fence(at, true),
+                1..=5 if self.now >= self.nodes[at].session_until => self.fence(at, true),
                 _ => {}
             }
             return None;
@@ -287,7 +290,8 @@ impl Cluster {
     }
 
     fn is_away(&self, at: usize) -> bool {
-        self.nodes[at].away_until > self.now && !self.is_calm
+        let node = &self.nodes[at];
+        node.stays_down || node.away_until > self.now && !self.is_calm
     }
 
     pub(crate) fn disturb(&mut self, at: usize) {
@@ -359,7 +363,7 @@ impl Cluster {
     }
 
     /// Crashes a node, or sometimes stops it cleanly without a handover.
-    fn crash(&mut self, at: usize) {
+    pub(super) fn crash(&mut self, at: usize) {
         let outcome = match self.is_durable() {
             true => self.chance.pick(&[
                 CrashOutcome::Nothing,
@@ -557,6 +561,7 @@ impl Cluster {
 
     /// Starts a node's process, which registers again before it serves.
     pub(crate) fn start(&mut self, at: usize) {
+        self.nodes[at].before_registration = self.restores_disks.then(|| self.image.clone());
         if self.mutation != Mutation::ServeUnregistered {
             self.register(at);
         }

@@ -8,6 +8,7 @@
 
 mod episodes;
 mod harm;
+mod losses;
 mod runs;
 
 use std::path::PathBuf;

@@ -19,6 +19,7 @@ use dohle_base::types::{
     AppendOrigin, LeaderEpoch, NodeId, Offset, TimestampMs, TopicId, TopicPartition, Zxid,
 };
 use dohle_controller::command::DirectoryAssignment;
+use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_controller::testing::CLUSTER_ID;
 use dohle_log::integrity::DamagedRange;
@@ -103,6 +104,12 @@ pub(crate) struct SimNode {
     pub(super) paused_until: u64,
     /// The node does not restart before this time.
     pub(super) away_until: u64,
+    /// The node does not restart, even after the faults have ended.
+    pub(super) stays_down: bool,
+    /// While the node is down, it is not fenced before this time.
+    pub(super) session_until: u64,
+    /// The metadata from before the starting process has registered.
+    pub(super) before_registration: Option<MetadataImage>,
     /// The node's leadership lease. It never expires unless the simulation manages leases.
     pub(super) lease: Arc<HeldLease>,
     lag_ms: i64,
@@ -137,6 +144,9 @@ impl SimNode {
             found: None,
             paused_until: 0,
             away_until: 0,
+            stays_down: false,
+            session_until: 0,
+            before_registration: None,
             lease: Arc::default(),
             lag_ms,
             is_disk_busy: false,
@@ -162,10 +172,13 @@ impl SimNode {
         self.dirs.iter().map(|(_, id)| *id).collect()
     }
 
+    pub(super) fn paths(&self) -> Vec<PathBuf> {
+        self.dirs.iter().map(|(path, _)| path.clone()).collect()
+    }
+
     /// Opens the log directories, as at startup.
     fn logs(&self) -> LogManager {
-        let dirs = self.dirs.iter().map(|(path, _)| path.clone());
-        LogManager::open(Arc::new(self.disk.clone()), dirs.collect()).unwrap()
+        LogManager::open(Arc::new(self.disk.clone()), self.paths()).unwrap()
     }
 
     /// The previous process's broker epoch, if it closed its logs cleanly.
@@ -193,7 +206,7 @@ impl SimNode {
         }
         let (topic, owed) = std::mem::take(&mut self.owes);
         let (mut records, mut end) = (Vec::new(), -1);
-        let paths: Vec<PathBuf> = self.dirs.iter().map(|(path, _)| path.clone()).collect();
+        let paths = self.paths();
         let look = |log: &PartitionLog| {
             // An unfinished move leaves two copies of the log.
             if log.topic_id() == topic && log.log_end_offset().0 > end {
@@ -205,14 +218,11 @@ impl SimNode {
             disk: &self.disk,
             dirs: &paths,
         };
-        self.broker = Some(SimBroker::start(
-            dirs,
-            NodeId(self.id),
-            version,
-            self.lag_ms,
-            &self.lease,
-            look,
-        ));
+        let before = self.before_registration.take();
+        let recovered = dirs.recover(NodeId(self.id), &version.image, before.as_ref(), look);
+        let partitions = recovered.unwrap();
+        let partitions = partitions.with_replica_lag(self.lag_ms, false, &self.lease);
+        self.broker = Some(SimBroker::start(partitions, version));
         self.found = Some(CrashRemains {
             topic,
             owed,
