@@ -37,6 +37,8 @@ struct LossWorld {
     deletion: Deletion,
     /// The probability of a checkpoint in each step, in permille.
     checkpoint_rate: u64,
+    /// Without additional fetches, the followers can barely keep up with the producers.
+    has_fast_followers: bool,
     copies: Vec<Copies>,
     /// The losses of the current episode.
     losses: Vec<Loss>,
@@ -72,6 +74,7 @@ impl LossWorld {
             copies: cluster.nodes.iter().map(|_| Copies::default()).collect(),
             checked_version: cluster.versions.len() - 1,
             checkpoint_rate: chance.pick(&[10, 50, 200]).unwrap(),
+            has_fast_followers: chance.permille(750),
             base,
             chance,
             deletion,
@@ -166,6 +169,8 @@ impl LossWorld {
             (10..=14, _) => self.cluster_mut().fence(at, false),
             (15, Deletion::DeleteRecords) if is_deleting => self.base.world.delete_records(at),
             (15..=17, Deletion::Retention) if is_deleting => self.apply_retention(at),
+            (20..=59, _) if self.has_fast_followers => self.cluster_mut().fetch(at),
+            (60..=79, _) if self.has_fast_followers => self.cluster_mut().nodes[at].flush(),
             _ => {}
         }
     }

@@ -2,16 +2,32 @@
 //!
 //! Three replicas have roles. The *victim* loses its log. The *laggard* falls behind before that, so the *holder* may have the only copy of a record.
 
+use self::Lag::*;
 use super::LossWorld;
 use super::files::LossKind::{self, *};
 use crate::replication::cluster::{LAG_MS, SESSION_MS};
 use crate::runner::{Check, count};
 use dohle_base::types::NodeId;
 
+/// Why a replica falls behind or leaves the ISR.
+#[derive(Debug, Clone, Copy)]
+enum Lag {
+    Paused,
+    Down,
+    DownAndUnfenced,
+    /// The node continues to fetch, as in a controlled shutdown.
+    Fenced,
+}
+
 /// The probabilities of an episode's faults, in permille.
 #[derive(Debug, Clone, Copy)]
 struct Odds {
     kinds: &'static [LossKind],
+    lags: &'static [Lag],
+    /// The most steps from the beginning of a lag to the loss.
+    lag_steps: u64,
+    /// The producers pause until all replicas have every record.
+    idle: u64,
     laggard_lags: u64,
     victim_lags: u64,
     /// The holder goes down together with the victim.
@@ -30,6 +46,9 @@ const ANY: Odds = Odds {
         OldDisks,
         EmptyDisk,
     ],
+    lags: &[Paused, Down, DownAndUnfenced, Fenced],
+    lag_steps: 250,
+    idle: 100,
     laggard_lags: 500,
     victim_lags: 200,
     holder_fails: 400,
@@ -48,10 +67,14 @@ const ODDS: [Odds; 5] = [
         holder_fails: 800,
         second_loss: 0,
         restart: 750,
+        ..ANY
     },
     // The victim cannot be sure of its loss.
     Odds {
         kinds: &[DirectoryAndCheckpoint],
+        lags: &[Paused, DownAndUnfenced],
+        lag_steps: 150,
+        idle: 0,
         laggard_lags: 900,
         victim_lags: 0,
         holder_fails: 800,
@@ -61,6 +84,9 @@ const ODDS: [Odds; 5] = [
     // The leader still knows the progress of the victim's previous process.
     Odds {
         kinds: &[EmptyDisk, EmptyDisk, Directory, OldDisks],
+        lags: &[Fenced, Fenced, Fenced, Paused],
+        lag_steps: 120,
+        idle: 0,
         laggard_lags: 100,
         victim_lags: 900,
         holder_fails: 0,
@@ -69,6 +95,15 @@ const ODDS: [Odds; 5] = [
     },
     // Only the holder keeps its log.
     Odds {
+        kinds: &[
+            Directory,
+            Directory,
+            Directory,
+            DirectoryAndCheckpoint,
+            OldDirectory,
+            EmptyDisk,
+        ],
+        idle: 700,
         laggard_lags: 200,
         victim_lags: 0,
         holder_fails: 700,
@@ -82,33 +117,37 @@ const MAX_RESTARTS: u32 = 3;
 impl LossWorld {
     pub(super) fn episode(&mut self) -> Check {
         let odds = self.chance.pick(&ODDS).unwrap();
-        let mut replicas = self.replicas();
-        let mut draw = || {
-            let rank = self.chance.below(replicas.len() as u64) as usize;
-            (!replicas.is_empty()).then(|| replicas.remove(rank))
-        };
-        let (victim, holder, laggard) = (draw().unwrap(), draw().unwrap(), draw());
         self.cluster_mut().is_calm = false;
         self.run_between(50, 200)?;
-        for at in [victim].into_iter().chain(laggard) {
+        for at in self.replicas() {
             self.copy_directory(at);
-            if self.chance.permille(400) {
+            if self.chance.permille(300) {
                 self.copy_disks(at);
             }
         }
-        self.run_between(200, 500)?;
-        for (at, odds) in [
+        self.run_between(150, 400)?;
+        if self.chance.permille(800) {
+            self.run_until(1_000, Self::is_in_sync)?;
+        }
+        let is_idle = self.chance.permille(odds.idle);
+        if is_idle {
+            self.cluster_mut().is_calm = true;
+            self.run_until(1_000, |this| this.cluster().is_whole())?;
+        }
+        let (victim, holder, laggard) = self.assign_roles();
+        for (at, lags) in [
             (laggard, odds.laggard_lags),
             (Some(victim), odds.victim_lags),
         ] {
-            if let Some(at) = at.filter(|_| self.chance.permille(odds)) {
-                self.hold_back(at);
+            if let Some(at) = at.filter(|_| !is_idle && self.chance.permille(lags)) {
+                self.hold_back(at, odds);
             }
         }
         if self.chance.permille(200) {
             self.copy_directory(victim);
         }
-        self.run_between(30, 250)?;
+        self.run_between(50, odds.lag_steps)?;
+        self.cluster_mut().is_calm = false;
 
         let second = laggard.filter(|_| self.chance.permille(odds.second_loss));
         if self.chance.permille(odds.holder_fails) {
@@ -126,6 +165,23 @@ impl LossWorld {
         self.aftermath(&victims, odds)
     }
 
+    /// Whether the ISR is complete, and is a quorum set if the run has any.
+    fn is_in_sync(&self) -> bool {
+        let (cluster, state) = (self.cluster(), &self.cluster().latest().state);
+        let needs_set = cluster.quorum.is_some() && state.replicas.len() > 2;
+        state.isr.len() == state.replicas.len() && (state.quorum_set().is_some() || !needs_set)
+    }
+
+    /// Returns the victim, the holder and the laggard. The laggard is rarely the leader, because nothing would be committed without it.
+    fn assign_roles(&mut self) -> (usize, usize, Option<usize>) {
+        let mut replicas = self.replicas();
+        replicas.sort_by_cached_key(|_| self.chance.next());
+        if replicas.get(2).copied() == self.leader() && self.chance.permille(800) {
+            replicas.rotate_right(1);
+        }
+        (replicas[0], replicas[1], replicas.get(2).copied())
+    }
+
     fn run_between(&mut self, fewest: u64, most: u64) -> Check {
         (0..self.chance.between(fewest, most)).try_for_each(|_| self.step())
     }
@@ -137,22 +193,21 @@ impl LossWorld {
     }
 
     /// Makes a replica lag, or leave the ISR.
-    fn hold_back(&mut self, at: usize) {
-        let (fault, ms) = (self.chance.below(4), self.chance.between(100, 400));
+    fn hold_back(&mut self, at: usize, odds: Odds) {
+        let lag = self.chance.pick(odds.lags).unwrap();
+        let ms = self.chance.between(100, 400);
         let cluster = self.cluster_mut();
-        match fault {
-            0 => {
-                cluster.note(at, format_args!("pauses for {ms} ms"));
-                cluster.nodes[at].paused_until = cluster.now + ms;
-            }
-            1 => cluster.keep_away(at, ms),
-            2 => {
+        cluster.note(at, format_args!("lags: {lag:?} for {ms} ms"));
+        match lag {
+            Paused => cluster.nodes[at].paused_until = cluster.now + ms,
+            Down => cluster.keep_away(at, ms),
+            DownAndUnfenced => {
                 cluster.keep_away(at, ms);
                 cluster.nodes[at].session_until = cluster.now + ms;
             }
-            // The node continues to fetch, as in a controlled shutdown.
-            _ if cluster.leader() != cluster.nodes[at].id => cluster.fence(at, true),
-            _ => {}
+            // A leader must not be fenced while it has a lease.
+            Fenced if cluster.leader() == cluster.nodes[at].id => {}
+            Fenced => cluster.fence(at, true),
         }
     }
 
@@ -250,7 +305,7 @@ impl LossWorld {
             return;
         }
         match self.chance.below(3_000) {
-            0 | 1 => self.hold_back(at),
+            0 | 1 => self.hold_back(at, ANY),
             2..=4 => self.keep_down(self.leader().unwrap_or(at)),
             5 if odds.second_loss > 0 => {
                 let kind = self.chance.pick(odds.kinds).unwrap();

@@ -20,7 +20,7 @@ impl LossWorld {
     }
 
     /// Returns whether `is_done` held within the given number of steps.
-    fn run_until(&mut self, steps: u64, is_done: impl Fn(&Self) -> bool) -> Check<bool> {
+    pub(super) fn run_until(&mut self, steps: u64, is_done: impl Fn(&Self) -> bool) -> Check<bool> {
         for _ in 0..steps {
             if is_done(self) {
                 return Ok(true);

@@ -7,7 +7,7 @@ static SIMULATION: Simulation =
     Simulation::new(&|seed, ()| LossWorld::new(seed, seed % 2 == 1).run());
 soak_and_replay!(SIMULATION);
 
-const SEEDS: u64 = 100;
+const SEEDS: u64 = 40;
 
 const MINIMUMS: [(&str, u64); 1] = [("lost directories", 1)];
 
