@@ -60,5 +60,6 @@ pub mod returning {
 }
 
 pub mod trust {
-    pub use dohle_partition_logic::trust::{Elected, LogConfidence as Doubt, Trust};
+    pub use dohle_partition_logic::released::Doubt;
+    pub use dohle_partition_logic::trust::{Elected, Trust};
 }

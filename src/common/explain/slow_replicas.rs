@@ -152,7 +152,7 @@ fn unconfirmed(id: i32, count: usize) -> Option<Finding> {
     (count > 0).then(|| Finding {
         cause: format!("broker {id} is the unconfirmed leader of {count} of its partitions, which are unavailable"),
         evidence: vec!["with quorum.acks, a new leader serves clients only after another replica has confirmed its log".to_owned()],
-        next: format!("if this lasts, start the other replicas' brokers, or repair their network connections to broker {id}"),
+        next: format!("if this lasts, start the other replicas' brokers, or repair their network connections to broker {id}. If those replicas are lost or damaged, run kafka-leader-election with --election-type unclean, --topic and --partition, which can lose acknowledged records"),
     })
 }
 

@@ -27,7 +27,7 @@ use dohle_base::types::NodeId;
 use dohle_log::Reads;
 use dohle_partition_logic::fetch_session::{FetchKey, FetchPartition};
 use dohle_partition_logic::fetcher::FollowedPartition;
-use dohle_partition_logic::quota::Side;
+use dohle_partition_logic::quota::{Exceeded, Side};
 use dohle_partition_logic::repair::FollowerAlert;
 use dohle_partition_logic::replicas::{Durable, FollowerFetch};
 use dohle_protocol::durable_offsets::DurableOffsets;
@@ -201,27 +201,14 @@ pub(super) async fn read_all(
             outcome.slice = None;
         }
         if let Some(replica) = params.follower {
-            result =
-                result.and_then(|outcome| check_truncation(partition, target, replica, outcome));
-        }
-        if let (Some(replica), Ok(outcome)) = (params.follower, &mut result)
-            && outcome.diverging.is_none()
-        {
-            let fetch = FollowerFetch {
-                node: replica.node,
-                broker_epoch: replica.broker_epoch,
-                offset: request.offset,
-                log_start: target.request.log_start_offset,
-            };
             let durable = unflushed.get(&(partition.topic_id, partition.index));
-            let (throttled, in_sync) = partition.on_pipelined_fetch(fetch, durable.copied());
-            outcome.throttled = throttled;
-            if !in_sync && exceeded.until(throttled).is_some() {
-                outcome.hold_back();
-            }
-            if partition.withholds_records(fetch) {
-                result = Err(ErrorCode::NotLeaderOrFollower);
-            }
+            result = track_follower(
+                partition,
+                target,
+                (replica, durable.copied()),
+                exceeded,
+                result,
+            );
         }
         if let Ok(ReadOutcome {
             slice: Some(slice), ..
@@ -237,6 +224,41 @@ pub(super) async fn read_all(
         results.push(result);
     }
     results
+}
+
+/// Records a follower's progress, and removes the records that it must not get yet.
+fn track_follower(
+    partition: &Arc<Partition>,
+    target: &FetchTarget,
+    (replica, durable): (FetchingReplica<'_>, Option<Durable>),
+    exceeded: Exceeded,
+    result: FetchResult,
+) -> FetchResult {
+    let fetch = FollowerFetch {
+        node: replica.node,
+        broker_epoch: replica.broker_epoch,
+        offset: target.request.fetch_offset,
+        log_start: target.request.log_start_offset,
+    };
+    let mut outcome = match result {
+        Err(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage)
+            if partition.withholds_log_start(fetch) =>
+        {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        result => check_truncation(partition, target, replica, result?)?,
+    };
+    if outcome.diverging.is_none() {
+        let (throttled, in_sync) = partition.on_pipelined_fetch(fetch, durable);
+        outcome.throttled = throttled;
+        if !in_sync && exceeded.until(throttled).is_some() {
+            outcome.hold_back();
+        }
+        if partition.withholds_records(fetch) {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+    }
+    Ok(outcome)
 }
 
 /// Checks a result that would make a follower truncate its log. The leader may have to step down instead.

@@ -1,4 +1,4 @@
-//! Sends ISR changes to the controller for the partitions that this node leads (AlterPartition, KIP-497).
+//! Sends ISR changes to the controller for the partitions that this node leads (AlterPartition, KIP-497), and the reports of replicas that have lost records.
 //!
 //! A partition queues itself when a follower catches up, and sets a timer while a follower lacks records. All pending
 //! changes are sent in one command, and they arrive as committed metadata before the response does.
@@ -54,7 +54,8 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
         for partition in batch {
             partition.review();
             if let Some((wanted, change)) = partition.propose_change(|node| image.is_active(node)) {
-                requested.push((partition, wanted.isr.len(), change));
+                let size = wanted.lacks.is_none().then_some(wanted.isr.len());
+                requested.push((partition, size, change));
                 changes.push(change);
                 partitions.push(in_command(partition, wanted));
             }
@@ -100,8 +101,10 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
     for (partition, size_after, change) in requested {
         let hands_over = matches!(change, Some(QuorumChange::HandOver(_)));
         partition.isr_answered();
-        match results.next() {
-            Some(Ok(_)) => {
+        match (results.next(), size_after) {
+            // The leader counts the change that a follower's report causes.
+            (Some(Ok(_)), None) => continue,
+            (Some(Ok(_)), Some(size_after)) => {
                 replicas.partitions.events.emit(|| {
                     let before = image.partition(&partition.topic, partition.index);
                     let size_before = before.map_or(size_after, |state| state.isr.len());
@@ -112,13 +115,13 @@ async fn change(replicas: &Replicas, batch: &[Arc<Partition>]) -> bool {
                 });
                 continue;
             }
-            Some(Err(error)) if hands_over && error.error == ErrorCode::NewLeaderElected => {
+            (Some(Err(error)), _) if hands_over && error.error == ErrorCode::NewLeaderElected => {
                 continue;
             }
             // The metadata that explains the rejection has already arrived.
-            Some(Err(error)) if error.error == ErrorCode::FencedLeaderEpoch => {}
-            Some(Err(error)) => dohle_base::debug!(%partition, %error, "ISR change rejected"),
-            None => {}
+            (Some(Err(error)), _) if error.error == ErrorCode::FencedLeaderEpoch => {}
+            (Some(Err(error)), _) => dohle_base::debug!(%partition, %error, "ISR change rejected"),
+            (None, _) => {}
         }
         all_changed = false;
     }

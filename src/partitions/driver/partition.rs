@@ -15,6 +15,7 @@ mod leadership;
 pub mod leading;
 pub(crate) mod load;
 mod log_start;
+mod losses;
 mod maintenance;
 pub mod mirroring;
 pub mod moving;
@@ -27,7 +28,6 @@ pub mod table;
 mod tier;
 mod unflushed_acks;
 mod waiters;
-mod yielding;
 
 use std::io;
 use std::sync::Arc;
@@ -62,8 +62,8 @@ use dohle_base::types::{
     AppendOrigin, LeaderEpoch, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
 };
 use dohle_log::{
-    AppendError, AppendInfo, AppendSource, LogConfig, NewTransaction, PartitionLog, ProducerEntry,
-    VerificationGuard,
+    AppendError, AppendInfo, AppendSource, LogConfig, LossCheckpoint, NewTransaction, PartitionLog,
+    ProducerEntry, VerificationGuard,
 };
 use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
@@ -101,6 +101,8 @@ struct State {
     assignment: Assignment,
     role: Role<Leading>,
     trust: Trust,
+    /// Keeps a loss of records across a restart.
+    losses: Option<Arc<LossCheckpoint>>,
     health: Health,
     quorum: quorum::QuorumState,
     /// The queue for this replica's requests to the controller.
@@ -163,6 +165,7 @@ impl Partition {
                 assignment: Assignment::UNKNOWN,
                 role: Role::Follower,
                 trust: Trust::default(),
+                losses: None,
                 health: Health::default(),
                 quorum: quorum::QuorumState::default(),
                 changes: None,

@@ -6,12 +6,13 @@
 
 mod deleted;
 pub mod load;
+mod losses;
 mod lost_replicas;
 mod placement;
 mod quorum_acks;
 mod table_waits;
+mod topic_configs;
 
-use std::cell::{OnceCell, RefCell};
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
@@ -19,7 +20,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
+pub use self::losses::detect_old_copies;
 use self::lost_replicas::RecreatedReplicas;
+pub use self::topic_configs::TopicConfigs;
 use super::isr_changes::IsrChanges;
 use super::partition::{Partition, TopicCounters};
 use super::remote_log::RemoteLogSlot;
@@ -30,9 +33,7 @@ use crate::storage::log_dirs::LogDirs;
 use crate::storage::repair_signals::RepairSignals;
 use crate::storage::replica_mover::ReplicaMover;
 use crate::storage::upkeep::Upkeep;
-use dohle_base::config::{
-    BrokerConfig, ConfigOverrides, TopicConfig, TopicPattern, retention_hold, topic,
-};
+use dohle_base::config::{BrokerConfig, TopicConfig, TopicPattern};
 use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::metrics::events::Events;
@@ -81,7 +82,7 @@ struct Table {
 
 #[derive(Debug)]
 pub struct Partitions {
-    me: NodeId,
+    pub(crate) me: NodeId,
     table: RwLock<Table>,
     logs: Arc<LogManager>,
     /// Usually one log per partition. A crash during the swap of a move leaves two.
@@ -105,7 +106,7 @@ pub struct Partitions {
     recreated: RecreatedReplicas,
     deleted: deleted::Deleted,
     /// Set once the startup metadata has been applied. Any partition that appears later is new.
-    started: AtomicBool,
+    pub(crate) started: AtomicBool,
     pub events: Events,
 }
 
@@ -360,6 +361,7 @@ impl Partitions {
         }
         self.apply_configs(image, delta, &configs, |_, _| true);
         self.apply_quorum_acks(image, delta, config);
+        self.forget_settled_losses();
     }
 
     /// `is_due` receives a partition's old and new config.
@@ -511,7 +513,8 @@ impl Partitions {
         self.release_name(&name);
         let log_config = LogConfig::from(&*config);
         let found = self.found_log(&name, topic.id, state, now)?;
-        let confidence = self.confidence_in(&name, topic.id, found.as_ref());
+        let confidence =
+            self.confidence_in(&name, topic.id, found.as_ref().map(|found| &found.log));
         let (log, high_watermark) = match found {
             Some(mut found) => {
                 found.log.set_config(log_config);
@@ -526,10 +529,11 @@ impl Partitions {
         let place = self.dirs.place_of(log.directory()).cloned();
         let place = place
             .ok_or_else(|| io::Error::other("the log is outside all configured log directories"))?;
+        let losses = Arc::clone(self.logs.store_of(log.directory())?.losses());
         let counters = Arc::clone(&self.table.write().topic(topic).counters);
         let partition = Arc::new(Partition::new(log, config, counters, place, high_watermark));
         partition.with_log(|log| log.track(&self.upkeep.schedule));
-        partition.set_confidence(confidence);
+        partition.set_confidence(confidence, Some(losses));
         partition.set_tier(configs.image.tier((topic.id, index)), &self.remote_log);
         table_waits::update(configs.image, topic, std::slice::from_ref(&partition));
         partition.report_traffic_to(&self.load.busy);
@@ -627,77 +631,5 @@ impl Table {
             counters: Arc::default(),
             partitions: Vec::new(),
         })
-    }
-}
-
-/// Caches the resolved topic configs for one commit. Topics with the same overrides, or none, share one config.
-pub struct TopicConfigs<'a> {
-    image: &'a MetadataImage,
-    broker: &'a BrokerConfig,
-    defaults: OnceCell<Arc<TopicConfig>>,
-    others: RefCell<HashMap<ConfigOverrides, Arc<TopicConfig>>>,
-}
-
-impl<'a> TopicConfigs<'a> {
-    pub fn new(image: &'a MetadataImage, broker: &'a BrokerConfig) -> Self {
-        Self {
-            image,
-            broker,
-            defaults: OnceCell::new(),
-            others: RefCell::default(),
-        }
-    }
-
-    pub fn of(&self, topic: &str) -> Arc<TopicConfig> {
-        let own = self.image.configs(ConfigResourceType::Topic, topic);
-        // The retention hold does not apply to the coordinators' topics, whose old records are of no use.
-        if is_internal(topic) {
-            return Arc::new(topic::resolve(self.broker, own));
-        }
-        let resolve = |own| {
-            let mut config = topic::resolve(self.broker, own);
-            if self.image.is_retention_held() {
-                retention_hold::apply(&mut config);
-            }
-            Arc::new(config)
-        };
-        // A reverse link can start at any time, and must copy the tombstones too.
-        if self.image.links().topic(topic).is_some() {
-            let mut config = resolve(own);
-            Arc::make_mut(&mut config).delete_retention_ms = i64::MAX;
-            return config;
-        }
-        if own.is_empty() {
-            return Arc::clone(self.defaults.get_or_init(|| resolve(own)));
-        }
-        if let Some(known) = self.others.borrow().get(own) {
-            return Arc::clone(known);
-        }
-        let config = resolve(own);
-        let mut others = self.others.borrow_mut();
-        others.insert(own.clone(), Arc::clone(&config));
-        config
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use dohle_controller::records::Record;
-    use dohle_controller::testing::{cluster_of, commit};
-
-    #[test]
-    fn topics_without_options_of_their_own_share_one_set() {
-        let mut image = cluster_of(&[(1, None)]);
-        commit(
-            &mut image,
-            &[Record::topic_config("own", "retention.ms", "7")],
-        );
-        let broker = BrokerConfig::default();
-        let configs = TopicConfigs::new(&image, &broker);
-        assert!(Arc::ptr_eq(&configs.of("one"), &configs.of("two")));
-        assert!(Arc::ptr_eq(&configs.of("own"), &configs.of("own")));
-        assert_eq!(configs.of("own").retention_ms, 7);
-        assert_ne!(configs.of("one").retention_ms, 7);
     }
 }

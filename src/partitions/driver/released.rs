@@ -5,11 +5,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, TimestampMs, Zxid};
+use dohle_controller::MetadataImage;
+use dohle_log::Loss;
 use dohle_partition_logic::fetcher::{FollowedPartition, Position};
 use dohle_partition_logic::quota::Throttled;
+use dohle_partition_logic::released::Doubt;
 use dohle_partition_logic::replicas::FollowerFetch;
-use dohle_partition_logic::trust::LogConfidence;
 
 use crate::partition::Partition;
 use crate::partition::following::{FollowError, FromLeader, OnDisk};
@@ -18,6 +20,17 @@ use crate::partitions::Partitions;
 use crate::storage::checkpoints::Beginning;
 
 impl Partitions {
+    /// `ended_cleanly` is the broker epoch of the process that closed the logs.
+    pub fn compare_stops(&self, image: &MetadataImage, ended_cleanly: Option<Zxid>) {
+        let last = image.broker(self.me).map(|broker| broker.epoch);
+        if ended_cleanly.is_some() && ended_cleanly < last {
+            for store in self.logs().stores() {
+                // The next checkpoint retries the write.
+                let _ = store.losses().record([(None, Loss::Certain(Offset::ZERO))]);
+            }
+        }
+    }
+
     pub fn start_again(&self, logs: Vec<Beginning>) -> Vec<(FollowedPartition, Option<Position>)> {
         self.restart_logs(logs, &HashMap::new())
     }
@@ -32,8 +45,8 @@ impl Partition {
         self.review();
     }
 
-    pub fn doubt(&self, confidence: LogConfidence) {
-        self.set_confidence(confidence);
+    pub fn doubt(&self, confidence: Doubt) {
+        self.set_confidence(confidence.into(), None);
     }
 
     pub fn append_from_leader(

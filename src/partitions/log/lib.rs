@@ -24,6 +24,7 @@ pub use directory::journal_preparation::Urgency;
 pub use directory::journal_replay::has_unreplayed_journal;
 pub use directory::log_manager::{LogManager, OpenError, ZAB_DIR};
 pub use directory::replica_store::inventory::LogFolder;
+pub use directory::replica_store::losses::{Loss, LossCheckpoint};
 pub use directory::replica_store::stopped::StoppedLogs;
 pub use directory::replica_store::summary::SummaryWriter;
 pub use directory::replica_store::{

@@ -35,6 +35,7 @@ pub struct Assignment {
     pub leader_epoch: LeaderEpoch,
     /// The epoch in which the current leadership term began. Waiting requests are tied to it.
     pub term: LeaderEpoch,
+    pub partition_epoch: i32,
     pub membership: Membership,
     pub commit_rule: CommitRule,
     /// The partition mirrors one in another cluster.
@@ -51,6 +52,7 @@ impl Assignment {
         leader: NodeId::NONE,
         leader_epoch: LeaderEpoch::UNKNOWN,
         term: LeaderEpoch::UNKNOWN,
+        partition_epoch: -1,
         membership: Membership::None,
         commit_rule: CommitRule::Isr,
         is_mirrored: false,
@@ -73,6 +75,7 @@ impl Assignment {
             leader: committed.leader,
             leader_epoch: committed.leader_epoch,
             term: committed.reign(),
+            partition_epoch: committed.partition_epoch,
             membership,
             commit_rule: match committed.quorum_set() {
                 None => CommitRule::Isr,

@@ -17,7 +17,7 @@ pub mod observer_copy;
 pub mod pace;
 pub mod partition_changes;
 pub mod quota;
-mod released;
+pub mod released;
 pub mod repair;
 pub mod replicas;
 pub mod role;

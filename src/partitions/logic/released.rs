@@ -1,4 +1,4 @@
-//! Methods of release 0.1 that the broker does not call.
+//! Types and methods of release 0.1 that the broker does not call.
 //!
 //! They belong in the facade of the `dohle` crate, but Rust allows inherent methods only in the crate of their type.
 
@@ -10,6 +10,35 @@ use crate::fetch_session::{
 };
 use crate::fetcher::{Fetcher, FollowedPartition, Position};
 use crate::replicas::{FollowerFetch, Replicas};
+use crate::trust::{Elected, LogConfidence, Trust};
+
+/// `LogConfidence` as release 0.1 has it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Doubt {
+    #[default]
+    None,
+    Unproven,
+    Short(Offset),
+}
+
+impl From<Doubt> for LogConfidence {
+    fn from(doubt: Doubt) -> Self {
+        match doubt {
+            Doubt::None => Self::Trusted,
+            Doubt::Unproven => Self::Unproven,
+            Doubt::Short(end) => Self::Short(end),
+        }
+    }
+}
+
+impl Trust {
+    pub fn on_reign(&mut self, elected: Option<Elected>) {
+        self.on_term(elected);
+        if elected == Some(Elected::ByItsMemory) && self.confidence().is_loss() {
+            self.settle_loss();
+        }
+    }
+}
 
 impl Replicas {
     pub fn asked(&mut self, isr: &[(NodeId, i64)]) {

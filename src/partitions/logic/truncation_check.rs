@@ -14,6 +14,7 @@ pub struct Divergence {
     pub truncate_to: Offset,
     /// A clean election can choose the follower.
     pub is_electable: bool,
+    pub is_in_sync: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -35,7 +36,7 @@ pub enum Verdict {
     Wait,
     /// The follower keeps its log, and the unconfirmed leader may have to hand over to it.
     LongerLog,
-    /// An electable follower has more records. It truncates them only if the leader's own log is trusted.
+    /// An electable follower may have committed records that the leader lacks. It truncates them only if the leader's own log is trusted.
     ElectableAhead,
 }
 
@@ -43,7 +44,8 @@ pub fn check(leader: LeaderView, fetch: Divergence) -> Verdict {
     let (inherited, theirs) = (leader.inherited, fetch.follower);
     // If the leader's log ends in an epoch that has not begun yet, a batch header must be damaged.
     let is_from_future = leader.leader_epoch.is_some_and(|now| inherited.0 > now);
-    let is_ahead = (theirs > inherited || is_from_future) && fetch.truncate_to < theirs.1;
+    let loses_records = fetch.truncate_to < theirs.1;
+    let is_ahead = (theirs > inherited || is_from_future) && loses_records;
     if leader.is_unconfirmed {
         // An empty log has no epoch, and may still start beyond the leader's.
         let starts_later = theirs.0 == LeaderEpoch::UNKNOWN && theirs.1 > inherited.1;
@@ -53,10 +55,15 @@ pub fn check(leader: LeaderView, fetch: Divergence) -> Verdict {
             false => Verdict::Truncate,
         };
     }
-    match (is_ahead, fetch.is_electable) {
-        (true, true) => Verdict::ElectableAhead,
-        (true, false) if leader.awaits_isr => Verdict::Wait,
-        _ => Verdict::Truncate,
+    // A leader with a short log may have appended to it in an earlier term, so a newer epoch proves nothing until the ISR has fetched. If an in-sync
+    // follower diverges, the leader's newer records are not committed.
+    let is_in_doubt = leader.awaits_isr && loses_records;
+    if is_ahead && fetch.is_electable || is_in_doubt && fetch.is_in_sync {
+        Verdict::ElectableAhead
+    } else if is_in_doubt {
+        Verdict::Wait
+    } else {
+        Verdict::Truncate
     }
 }
 
@@ -74,7 +81,10 @@ mod tests {
             ((2, 20), (true, false, false), Verdict::ElectableAhead),
             ((2, 20), (false, false, true), Verdict::Wait),
             ((2, 20), (false, false, false), Verdict::Truncate),
-            ((1, 20), (true, false, true), Verdict::Truncate),
+            ((1, 20), (true, false, true), Verdict::ElectableAhead),
+            ((1, 20), (false, false, true), Verdict::Wait),
+            ((1, 20), (true, false, false), Verdict::Truncate),
+            ((1, 5), (true, false, true), Verdict::Truncate),
         ] {
             let leader = LeaderView {
                 inherited: (LeaderEpoch(2), Offset(10)),
@@ -86,6 +96,7 @@ mod tests {
                 follower: (LeaderEpoch(follower.0), Offset(follower.1)),
                 truncate_to: Offset(5),
                 is_electable,
+                is_in_sync: is_electable,
             };
             assert_eq!(check(leader, fetch), expected, "{leader:?} {fetch:?}");
         }

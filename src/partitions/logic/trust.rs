@@ -1,14 +1,28 @@
-//! Tracks whether a restarted replica still has every record that it acknowledged. The controller assumes so, but cannot see the replica's files.
+//! Tracks whether a replica still has every record that it acknowledged. The controller assumes so, but cannot see the replica's files.
 //!
-//! A log may have been damaged, deleted, or restored from an old copy. If that replica led, the others would truncate their logs to match it. It
-//! therefore resigns if its log is known to lack committed records, or if another eligible replica has more records. The log is trusted again once it
-//! has caught up with another leader.
+//! A log may have been damaged, deleted, or restored from an old copy. If that replica led, the others would truncate their logs to match it.
+//!
+//! | from | to | when |
+//! | --- | --- | --- |
+//! | | `Unproven`, `MaybeShort`, `Short` | the process starts, depending on what it finds |
+//! | `Unproven` | `MaybeShort` | the leader has committed records that this replica should have, and lacks |
+//! | any | `Short` | the replica discards damaged records |
+//! | `MaybeShort`, `Short` | `Unproven` | the controller knows of the loss, or the loss does not matter (`is_settled_by`) |
+//! | `MaybeShort`, `Short` | `Trusted` | a controller of an earlier release has rejected the report, and the replica has caught up |
+//! | `Unproven` | `Trusted` | the replica has caught up with a confirmed leader |
+//! | any | `Trusted` | the replica is elected regardless of its log |
+//!
+//! In `MaybeShort` and `Short`, the replica reports its loss to the controller, neither leads nor confirms a leader, and is listed in its log
+//! directory's loss checkpoint. An `Unproven` leader resigns if another eligible replica has more records. Every process starts at least as `Unproven`, so
+//! a restart never makes a replica more trusted.
 
+use crate::assignment::{Assignment, CommitRule};
 use crate::repair::FollowerAlert;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::Offset;
+use dohle_base::types::{NodeId, Offset};
 use dohle_controller::PartitionState;
 use dohle_controller::command::Lack;
+use dohle_controller::quorum::MEMBERS_TO_CONFIRM;
 
 /// A leader that has held unreplicated records (`acks=1`) for this long no longer resigns on suspicion alone, because resigning would lose those
 /// records.
@@ -16,15 +30,23 @@ const ALONE_FOR_MS: i64 = 5_000;
 /// The maximum number of attempts to resign on suspicion. A controller of an earlier release rejects all of them.
 const ATTEMPTS: u8 = 20;
 
-/// Whether a replica's log is known to hold every committed record.
+/// Whether a replica's log is known to hold every record that the replica has acknowledged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum LogConfidence {
     #[default]
-    None,
-    /// The log was on disk when the process started, or should have been.
+    Trusted,
+    /// The log was on disk when the process started, and shows no sign of a loss.
     Unproven,
+    /// There is a sign of a loss, such as a missing directory. It may have a harmless cause, so it never takes the partition offline by itself.
+    MaybeShort,
     /// The log lacks committed records. As far as is known, they extend to this offset.
     Short(Offset),
+}
+
+impl LogConfidence {
+    pub fn is_loss(self) -> bool {
+        matches!(self, Self::MaybeShort | Self::Short(_))
+    }
 }
 
 /// The basis on which a replica was elected.
@@ -54,75 +76,167 @@ impl Elected {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Trust {
     confidence: LogConfidence,
+    /// The log has recovered from a loss, but a crash would undo that until it is durable up to this offset.
+    unflushed_recovery: Option<Offset>,
+    term: TermTrust,
+}
+
+/// The part of `Trust` that ends with the leadership term.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct TermTrust {
     yields: bool,
     refusals: u8,
-    /// This follower has fetched from an unconfirmed leader in this leadership term.
+    /// This follower has fetched from an unconfirmed leader.
     awaits_confirmation: bool,
-    /// When this leader first acknowledged an unreplicated record in this leadership term.
+    /// When this leader first acknowledged an unreplicated record.
     unreplicated_since: Option<Tick>,
+    /// The partition epoch in which this follower has reported its loss.
+    reported_in: Option<i32>,
+    is_report_rejected: bool,
+    /// The log end at which this follower has caught up after its loss.
+    caught_up_at: Option<Offset>,
 }
 
 impl Trust {
-    pub fn new(confidence: LogConfidence) -> Self {
+    pub fn new(confidence: impl Into<LogConfidence>) -> Self {
         Self {
-            confidence,
+            confidence: confidence.into(),
             ..Self::default()
         }
     }
 
-    /// Starts a leadership term. `elected` is `None` if another replica leads.
-    pub fn on_reign(&mut self, elected: Option<Elected>) {
-        *self = Self::new(match (elected, self.confidence) {
-            (Some(Elected::AsItIs), _) => LogConfidence::None,
-            (Some(Elected::ByItsMemory), LogConfidence::Short(_)) => LogConfidence::Unproven,
-            (_, confidence) => confidence,
-        });
-        self.yields = elected.is_some() && matches!(self.confidence, LogConfidence::Short(_));
+    /// Starts a leadership term. `elected` is `None` if another replica leads. `on_metadata` must follow.
+    pub fn on_term(&mut self, elected: Option<Elected>) {
+        if elected == Some(Elected::AsItIs) {
+            *self = Self::default();
+        }
+        self.term = TermTrust {
+            yields: elected.is_some() && self.confidence.is_loss(),
+            ..TermTrust::default()
+        };
+    }
+
+    /// Applies a committed change of the partition. `is_durable` is the topic's `durable.acks`.
+    pub fn on_metadata(&mut self, committed: &PartitionState, me: NodeId, is_durable: bool) {
+        if self.confidence.is_loss() && self.is_settled_by(committed, me, is_durable) {
+            self.settle_loss();
+        }
+        // An idle partition gets no further fetch response after its leader is confirmed.
+        if !committed.is_unconfirmed()
+            && committed.isr.contains(&me)
+            && std::mem::take(&mut self.term.awaits_confirmation)
+            && !self.confidence.is_loss()
+        {
+            self.confidence = LogConfidence::Trusted;
+        }
+    }
+
+    /// Whether a report of the loss would gain nothing.
+    fn is_settled_by(&self, committed: &PartitionState, me: NodeId, is_durable: bool) -> bool {
+        // Without flushed acknowledgments, every crash may shorten the log, and the controller accounts for that.
+        let was_flushed = is_durable && !committed.volatile;
+        if !committed.is_electable(me) {
+            // The mark makes an unclean election prefer other replicas.
+            return committed.emptied().contains(&me)
+                || !committed.replicas.contains(&me)
+                || !was_flushed;
+        }
+        let is_dispensable = match committed.quorum_set() {
+            Some(members) => members.len() > MEMBERS_TO_CONFIRM,
+            None => committed
+                .isr
+                .iter()
+                .chain(committed.elr().iter())
+                .any(|node| *node != me),
+        };
+        let is_certain = was_flushed && matches!(self.confidence, LogConfidence::Short(_));
+        !is_certain && !is_dispensable
+    }
+
+    pub(crate) fn settle_loss(&mut self) {
+        self.confidence = LogConfidence::Unproven;
+        self.unflushed_recovery = None;
+        self.term = TermTrust::default();
+    }
+
+    pub fn confidence(&self) -> LogConfidence {
+        self.confidence
+    }
+
+    /// Whether a restart must not forget that this replica has lost records.
+    pub fn has_loss(&self) -> bool {
+        self.confidence.is_loss() || self.unflushed_recovery.is_some()
     }
 
     /// Why this leader serves no requests, and asks the controller to elect another.
     pub fn yields(&self) -> Option<Lack> {
-        self.yields.then_some(match self.confidence {
-            LogConfidence::Short(_) => Lack::Certain,
-            LogConfidence::Unproven | LogConfidence::None => Lack::Suspected,
+        self.term.yields.then_some(match self.confidence.is_loss() {
+            true => Lack::Certain,
+            false => Lack::Suspected,
         })
     }
 
+    /// Whether this follower must report its loss. It reports once per partition epoch, because a controller of an earlier release rejects every report.
+    pub fn is_report_due(&self, partition_epoch: i32) -> bool {
+        self.confidence.is_loss() && self.term.reported_in != Some(partition_epoch)
+    }
+
+    /// `None` means that the outcome of the last report is unknown.
+    pub fn set_reported(&mut self, partition_epoch: Option<i32>) {
+        self.term.reported_in = partition_epoch;
+    }
+
     pub fn is_unconfirmed(&self) -> bool {
-        self.confidence != LogConfidence::None
+        self.confidence != LogConfidence::Trusted
     }
 
     pub fn on_answered_alone(&mut self, now: impl FnOnce() -> Tick) {
-        if self.confidence != LogConfidence::None {
-            self.unreplicated_since.get_or_insert_with(now);
+        if self.is_unconfirmed() {
+            self.term.unreplicated_since.get_or_insert_with(now);
         }
     }
 
     /// Reports that an eligible replica has records that this leader lacked at the start of its term.
     pub fn on_heir_ahead(&mut self, now: Tick) {
-        let since = self.unreplicated_since;
+        let since = self.term.unreplicated_since;
         let is_early = since.is_none_or(|since| now < since.plus_ms(ALONE_FOR_MS));
-        self.yields |= self.confidence != LogConfidence::None && is_early;
+        self.term.yields |= self.is_unconfirmed() && is_early;
     }
 
     /// Reports that this leader's log is damaged, or that an eligible replica has committed records that this leader lacks.
     pub fn on_better_replica(&mut self) {
-        self.yields = true;
+        self.term.yields = true;
     }
 
     /// Reports that this follower has removed records up to `end` that it had acknowledged.
     pub fn on_discarded(&mut self, end: Offset) {
         self.confidence = LogConfidence::Short(end);
-        self.awaits_confirmation = false;
+        self.term = TermTrust {
+            yields: self.term.yields,
+            ..TermTrust::default()
+        };
+    }
+
+    /// Compares this follower's log end with its leader's high watermark, before an append. Returns whether that reveals a loss: without a quorum set, an
+    /// electable replica has every committed record. The loss is not certain, because the assignment may be stale.
+    pub fn detect_loss(&mut self, assignment: &Assignment, end: Offset, committed: Offset) -> bool {
+        let is_loss = self.confidence == LogConfidence::Unproven
+            && end < committed
+            && assignment.is_electable()
+            && assignment.commit_rule == CommitRule::Isr;
+        if is_loss {
+            self.confidence = LogConfidence::MaybeShort;
+        }
+        is_loss
     }
 
     /// The controller has responded, but this replica still leads. If it only suspected a loss, it resumes serving until it has a new reason to resign.
     pub fn on_refused(&mut self) {
         if self.yields() == Some(Lack::Suspected) {
-            self.yields = false;
-            self.refusals = self.refusals.saturating_add(1);
-            if self.refusals >= ATTEMPTS {
-                self.confidence = LogConfidence::None;
+            self.term.yields = false;
+            self.term.refusals = self.term.refusals.saturating_add(1);
+            if self.term.refusals >= ATTEMPTS {
+                self.confidence = LogConfidence::Trusted;
             }
         }
     }
@@ -130,114 +244,56 @@ impl Trust {
     /// The alert for an unconfirmed leader. A log that has lost records must not confirm that leader's log end.
     pub fn alert(&self) -> Option<FollowerAlert> {
         match self.confidence {
-            LogConfidence::None => None,
+            LogConfidence::Trusted => None,
             LogConfidence::Unproven => Some(FollowerAlert::Unproven),
-            LogConfidence::Short(_) => Some(FollowerAlert::Damaged),
+            LogConfidence::MaybeShort | LogConfidence::Short(_) => Some(FollowerAlert::Damaged),
         }
     }
 
     /// Like `on_followed`, for an unconfirmed leader. Catching up with it proves nothing yet.
     pub fn on_followed_unconfirmed(&mut self) {
-        self.awaits_confirmation = true;
-    }
-
-    /// Reports that this replica is in the ISR of a confirmed leader. An idle partition gets no further fetch response.
-    pub fn on_in_sync(&mut self) {
-        if std::mem::take(&mut self.awaits_confirmation) {
-            self.confidence = LogConfidence::None;
-        }
+        self.term.awaits_confirmation = true;
     }
 
     /// Handles a fetch response from the leader, with or without records. `end` is the resulting log end.
     pub fn on_followed(&mut self, end: Offset, committed: Offset, has_got_records: bool) {
         let lacks =
             matches!(self.confidence, LogConfidence::Short(owed) if end < owed && has_got_records);
-        if end >= committed && !lacks {
-            self.confidence = LogConfidence::None;
+        if end < committed || lacks {
+            return;
         }
+        if self.confidence.is_loss() {
+            self.term.caught_up_at = Some(end);
+            self.recover_without_controller();
+        } else {
+            self.confidence = LogConfidence::Trusted;
+        }
+    }
+
+    /// The controller has responded to a request. An accepted report would have changed the partition epoch.
+    pub fn on_response(&mut self, partition_epoch: i32) {
+        self.term.is_report_rejected |= self.term.reported_in == Some(partition_epoch);
+        self.recover_without_controller();
+        self.on_refused();
+    }
+
+    /// Catching up is weaker proof than rejoining the ISR, because the high watermark of a new leader can be behind the committed records.
+    fn recover_without_controller(&mut self) {
+        if self.confidence.is_loss()
+            && self.term.is_report_rejected
+            && self.term.caught_up_at.is_some()
+        {
+            self.unflushed_recovery = self.term.caught_up_at.take();
+            self.confidence = LogConfidence::Trusted;
+        }
+    }
+
+    /// Reports that the records below `durable` are stored as the topic requires.
+    pub fn on_flushed(&mut self, durable: Offset, log_end: Offset) {
+        self.unflushed_recovery
+            .take_if(|end| durable >= log_end.min(*end));
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const SHORT: LogConfidence = LogConfidence::Short(Offset(100));
-
-    fn leading(confidence: LogConfidence, elected: Elected) -> Trust {
-        let mut trust = Trust::new(confidence);
-        trust.on_reign(Some(elected));
-        trust
-    }
-
-    #[test]
-    fn a_leader_yields_where_it_may_lack_what_was_committed() {
-        let (certain, suspected) = (Some(Lack::Certain), Some(Lack::Suspected));
-        // The expected result immediately, and after another replica turns out to be ahead.
-        for (confidence, elected, expected) in [
-            (SHORT, Elected::ByItsDisk, (certain, certain)),
-            (SHORT, Elected::ByItsMemory, (None, suspected)),
-            (SHORT, Elected::AsItIs, (None, None)),
-            (
-                LogConfidence::Unproven,
-                Elected::ByItsDisk,
-                (None, suspected),
-            ),
-            (LogConfidence::Unproven, Elected::AsItIs, (None, None)),
-            (LogConfidence::None, Elected::ByItsDisk, (None, None)),
-        ] {
-            let mut trust = leading(confidence, elected);
-            let yields_immediately = trust.yields();
-            trust.on_heir_ahead(Tick(0));
-            assert_eq!(
-                (yields_immediately, trust.yields()),
-                expected,
-                "{confidence:?} {elected:?}"
-            );
-            trust.on_reign(None);
-            assert_eq!(trust.yields(), None);
-        }
-    }
-
-    #[test]
-    fn a_suspicion_is_not_worth_everything() {
-        for (at, yields) in [(5_999, true), (6_000, false)] {
-            let mut trust = leading(LogConfidence::Unproven, Elected::ByItsDisk);
-            trust.on_answered_alone(|| Tick(1_000));
-            trust.on_answered_alone(|| Tick(5_000));
-            trust.on_heir_ahead(Tick(at));
-            assert_eq!(trust.yields().is_some(), yields, "{at}");
-        }
-        for (confidence, remains_leader) in [(LogConfidence::Unproven, true), (SHORT, false)] {
-            let mut trust = leading(confidence, Elected::ByItsDisk);
-            for _ in 0..ATTEMPTS {
-                trust.on_heir_ahead(Tick(0));
-                assert!(trust.yields().is_some());
-                trust.on_refused();
-            }
-            trust.on_heir_ahead(Tick(0));
-            assert_eq!(trust.yields().is_none(), remains_leader, "{confidence:?}");
-        }
-    }
-
-    #[test]
-    fn a_replica_that_has_caught_up_is_trusted_again() {
-        // The log end, the leader's high watermark, and whether the response had records.
-        for (confidence, (end, committed, has_got), is_trusted) in [
-            (LogConfidence::Unproven, (50, 60, true), false),
-            (LogConfidence::Unproven, (60, 60, true), true),
-            (SHORT, (60, 0, true), false),
-            (SHORT, (100, 0, true), true),
-            // The leader has no more records.
-            (SHORT, (60, 60, false), true),
-        ] {
-            let mut trust = Trust::new(confidence);
-            trust.on_followed(Offset(end), Offset(committed), has_got);
-            assert_eq!(
-                trust == Trust::default(),
-                is_trusted,
-                "{confidence:?} {end}"
-            );
-        }
-    }
-}
+mod tests;

@@ -44,7 +44,7 @@ use dohle_node::links::Links;
 use dohle_node::monitoring::collectors::NodeCollector;
 use dohle_node::monitoring::readiness::Phase;
 use dohle_node::{CheckListeners, Node, NodeParts};
-use dohle_partition_driver::partitions::{Partitions, TopicConfigs};
+use dohle_partition_driver::partitions::{Partitions, TopicConfigs, detect_old_copies};
 use dohle_partition_driver::replica_fetcher::{FetcherParts, ReplicaFetchers};
 use dohle_partition_driver::replication_quotas::ReplicationQuotas;
 use dohle_security::authorizer::configured as authorizer;
@@ -100,8 +100,9 @@ pub(crate) async fn start_node(
     capacity::limit_recovery(config, &image);
 
     let ended_cleanly = logs.ended_cleanly();
+    detect_old_copies(&logs, &image, me)?;
     let partitions = load_partitions(config, &live, logs, &metadata, &image, http)?;
-    partitions.compare_stops(&image, ended_cleanly);
+
     http.readiness.show_log_dirs(&partitions);
     partitions.cordon(&live.load());
     let node = Arc::new(new_node(config, &live, metadata, partitions, parts, http));

@@ -1,5 +1,7 @@
 //! AlterPartition: a partition leader changes its ISR. Error codes and the order of checks follow Kafka's `ReplicationControlManager`.
 //! A replica in an offline log directory is rejected like a replica on a fenced broker.
+//!
+//! Unlike in Kafka, any replica may report that it has lost records. It then leaves the ISR, the ELR and the quorum set.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +46,7 @@ pub fn alter(
         let mut state = known.ok_or(ErrorCode::UnknownTopicOrPartition)?.clone();
         check(image, command.broker, &state, requested, quorum)?;
         let rules = Rules::of(image, settings, topic);
-        if let Some(record) = decide(image, &state, rules, requested, quorum)? {
+        if let Some(record) = decide(image, &state, rules, (command.broker, requested), quorum)? {
             let another_leads = record.leader.is_some_and(|leader| leader != command.broker);
             let term = state.reign();
             state.apply(&record);
@@ -78,7 +80,7 @@ fn decide(
     image: &MetadataImage,
     state: &PartitionState,
     rules: Rules,
-    requested: &PartitionIsr,
+    (broker, requested): (NodeId, &PartitionIsr),
     quorum: Option<QuorumChange>,
 ) -> Result<Option<PartitionChangeRecord>, ErrorCode> {
     let isr: Vec<NodeId> = requested.new_isr.iter().map(|replica| replica.id).collect();
@@ -87,9 +89,9 @@ fn decide(
         return Err(ErrorCode::IneligibleReplica);
     }
     let mut change = PartitionChange::new(state, rules).with_disk_health(image);
-    let yields = requested.lacks.map(|_| state.leader);
+    let yields = requested.lacks.map(|_| broker);
     if yields.is_some() {
-        change.isr.retain(|node| *node != state.leader);
+        change.isr.retain(|node| *node != broker);
         change.lossy = yields;
         change.emptied = yields.filter(|_| requested.lacks == Some(Lack::Certain));
     } else if let Some(QuorumChange::HandOver(successor)) = quorum {
@@ -161,7 +163,8 @@ fn check(
     if requested.leader_epoch < state.leader_epoch {
         return Err(ErrorCode::FencedLeaderEpoch);
     }
-    if broker != state.leader {
+    let reports_loss = requested.lacks == Some(Lack::Certain) && state.replicas.contains(&broker);
+    if broker != state.leader && !reports_loss {
         return Err(ErrorCode::InvalidRequest);
     }
     if requested.partition_epoch < state.partition_epoch {

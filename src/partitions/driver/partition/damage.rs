@@ -252,7 +252,7 @@ impl Partition {
         if actions.yield_leadership && leads {
             dohle_base::warn!(partition = %self, "log is still damaged; giving up leadership");
             state.trust.on_better_replica();
-            self.schedule_yield(&state);
+            self.schedule_report(&state);
         }
         Some(actions)
     }

@@ -13,7 +13,7 @@ use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_host::monotonic_clock;
-use dohle_log::{AppendError, CutLog};
+use dohle_log::{AppendError, CutLog, Loss};
 use dohle_partition_logic::diverging::{self, LeadersEpoch};
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::flush_pipeline::FlushProgress;
@@ -250,6 +250,7 @@ impl Partition {
             return Err(FollowError::Stale);
         }
         state.check_settled().map_err(|_| FollowError::Stale)?;
+        self.detect_loss(&mut state, sent.high_watermark)?;
         if !sent.records.is_empty() && self.lacks_space_to_replicate(&state) {
             // Still apply the leader's log start offset, because doing so frees space.
             state.take_marks(sent.high_watermark, sent.log_start)?;
@@ -285,6 +286,7 @@ impl Partition {
             true => state.trust.on_followed_unconfirmed(),
             false => state.trust.on_followed(end, sent.high_watermark, has_got),
         }
+        state.note_flushed_recovery();
         let on_disk = self.request_flush(&mut state);
         Ok((state.position(), on_disk))
     }
@@ -302,8 +304,11 @@ impl Partition {
                 self.before_losing_committed(state, end)?;
             }
             let is_damaged = state.first_damaged_records().is_some();
+            // A damaged block is removed as a whole, so the truncation may also remove records that this replica has acknowledged.
+            if is_damaged {
+                state.record_loss(Loss::Certain(end))?;
+            }
             let cut = state.log.cut_to(end)?;
-            // A damaged block is removed as a whole, so the truncation may also have removed records that this replica has acknowledged.
             if is_damaged && state.log.log_end_offset() < end {
                 state.trust.on_discarded(end);
             }
@@ -354,7 +359,9 @@ impl Partition {
                 .filter(|_| !state.role.leads() && !state.assignment.is_in_sync());
             let range = first.ok_or(FollowError::Stale)?;
             dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged range does not match the leader's log; fetching the rest of the log again");
-            state.trust.on_discarded(state.log.log_end_offset());
+            let end = state.log.log_end_offset();
+            state.record_loss(Loss::Certain(end))?;
+            state.trust.on_discarded(end);
             // Fetch a compacted log again from its start, because the leader may have removed tombstones for records that this log still has.
             let from = if state.log.may_be_compacted() {
                 state.log.log_start_offset()
@@ -404,6 +411,7 @@ impl Partition {
         }
         state.health.forget_refusal();
         self.note_damage(state);
+        self.schedule_report(state);
         state.waiters.fail_commits(ErrorCode::NotLeaderOrFollower);
         state
             .stored_start

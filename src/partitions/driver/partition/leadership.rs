@@ -27,7 +27,7 @@ impl Partition {
         changes: &Arc<IsrChanges>,
     ) {
         let state = &mut *self.state.lock();
-        let had_alert = state.quorum_alert().is_some();
+        let old_alert = state.quorum_alert();
         let after = Assignment::of(committed, me);
         let before = std::mem::replace(&mut state.assignment, after);
         let end = state.log.log_end_offset();
@@ -43,7 +43,7 @@ impl Partition {
                 let elected = Elected::of(committed, state.config.durable_acks);
                 state
                     .trust
-                    .on_reign((committed.leader == me).then_some(elected));
+                    .on_term((committed.leader == me).then_some(elected));
             }
             Transition::NewEpoch => state.wake_readers(),
             Transition::SameEpoch => {}
@@ -51,12 +51,11 @@ impl Partition {
         if is_new_epoch {
             state.health.forget_refusal();
         }
-        if !after.is_unconfirmed() {
-            state.quorum.has_stale_alert |= had_alert;
-            if after.is_in_sync() {
-                state.trust.on_in_sync();
-            }
-        }
+        state
+            .trust
+            .on_metadata(committed, me, state.config.durable_acks);
+        state.quorum.has_stale_alert |= old_alert.is_some() && old_alert != state.quorum_alert();
+        self.schedule_report(state);
         if !state.role.leads() {
             return;
         }
@@ -69,7 +68,7 @@ impl Partition {
         }
         state.check_tier();
         state.lead_replicas(committed, changes, is_new_epoch);
-        self.schedule_yield(state);
+
         self.advance_high_watermark(state);
     }
 
@@ -95,6 +94,7 @@ impl Partition {
         };
         let flushed_bytes = state.bytes.flushed_below(own_progress.durable);
         let durable = state.config.durable_acks;
+        state.note_flushed_recovery();
         self.queue_flush(state, durable);
         if !state.role.leads() {
             state.waiters.complete_commits(own_progress.durable);

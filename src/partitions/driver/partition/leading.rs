@@ -61,7 +61,7 @@ pub struct WantedIsr {
     pub isr: Vec<(NodeId, i64)>,
     /// All members have the committed records on disk, and acknowledge only after flushing.
     pub on_disk: bool,
-    /// If set, the request asks the controller to elect another leader instead of changing the ISR.
+    /// If set, the request asks the controller to stop relying on this replica's log, and `isr` is empty.
     pub lacks: Option<Lack>,
 }
 
@@ -380,7 +380,7 @@ impl Partition {
     /// Returns the ISR change to request, if any, and marks it as pending. `may_join` reports which brokers are active.
     pub fn propose_isr(&self, may_join: impl Fn(NodeId) -> bool) -> Option<WantedIsr> {
         let mut state = self.state.lock();
-        if let Some(wanted) = state.wanted_to_yield() {
+        if let Some(wanted) = state.propose_loss() {
             return Some(wanted);
         }
         let leader_epoch = state.leading_epoch().ok()?;
@@ -410,14 +410,17 @@ impl Partition {
         if let Some(leading) = state.role.followers_mut() {
             leading.replicas.answered();
         }
-        state.trust.on_refused();
-        self.schedule_yield(&state);
+        let partition_epoch = state.assignment.partition_epoch;
+        state.trust.on_response(partition_epoch);
+        self.schedule_report(&state);
         self.advance_high_watermark(&mut state);
     }
 
     /// Called when no response arrived. The requested ISR may still have been committed.
     pub fn isr_unanswered(&self) {
-        if let Some(leading) = self.state.lock().role.followers_mut() {
+        let mut state = self.state.lock();
+        state.trust.set_reported(None);
+        if let Some(leading) = state.role.followers_mut() {
             leading.replicas.unanswered();
         }
     }

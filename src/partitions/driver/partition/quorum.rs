@@ -168,6 +168,18 @@ impl Partition {
         leading.is_some_and(|leading| leading.replicas.withholds_records(fetch.node, log))
     }
 
+    /// Like `withholds_records`, for a fetch from below the log start offset. An empty member must not restart its log there either, because it would
+    /// then no longer look empty.
+    pub fn withholds_log_start(self: &Arc<Self>, fetch: FollowerFetch) -> bool {
+        let is_empty = fetch.offset == Offset::ZERO
+            && FollowerAlert::of(fetch.log_start) == Some(FollowerAlert::Unproven);
+        if !is_empty || !self.state.lock().role.is_unconfirmed_leader() {
+            return false;
+        }
+        self.on_pipelined_fetch(fetch, None);
+        self.withholds_records(fetch)
+    }
+
     pub fn has_unconfirmed_leader(&self) -> bool {
         self.state.lock().assignment.is_unconfirmed()
     }

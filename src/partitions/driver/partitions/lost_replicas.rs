@@ -1,8 +1,6 @@
 //! Reports partitions that restart with an empty log because their disk was replaced. If another replica has all the records, they are
 //! replicated and nothing is lost. If the local replica becomes the leader instead, the records are lost without clients noticing, so a
 //! warning is logged.
-//!
-//! A log can also lose records without a disk replacement. Evidence of that found at startup is passed to `dohle_partition_logic::trust`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,12 +8,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::Mutex;
 
 use super::Partitions;
-use dohle_base::types::{NodeId, Offset, PartitionId, TopicId, TopicPartition, Zxid};
+use dohle_base::types::{NodeId, PartitionId, TopicId};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
-use dohle_log::FoundLog;
-use dohle_partition_logic::trust::LogConfidence;
 
 #[derive(Debug, Default)]
 pub(super) struct RecreatedReplicas {
@@ -23,8 +19,6 @@ pub(super) struct RecreatedReplicas {
     waiting: Mutex<HashMap<TopicId, BTreeSet<PartitionId>>>,
     /// None of the current log directories was used by this node's previous process.
     has_new_disks: AtomicBool,
-    /// The disks are an old copy: they were last written by a process that ran before the previous one.
-    is_old_copy: AtomicBool,
 }
 
 impl RecreatedReplicas {
@@ -66,47 +60,9 @@ impl Partitions {
         let has_new_disks = self.has_other_disks(image);
         let known = &self.recreated.has_new_disks;
         known.store(has_new_disks, Ordering::Relaxed);
-    }
-
-    /// Must also be called before this process registers. `ended_cleanly` is the broker epoch of the process that closed these logs.
-    pub fn compare_stops(&self, image: &MetadataImage, ended_cleanly: Option<Zxid>) {
-        let last = image.broker(self.me).map(|broker| broker.epoch);
-        if ended_cleanly
-            .zip(last)
-            .is_some_and(|(ended, last)| ended < last)
-        {
-            dohle_base::warn!(
-                "the log directories are older than this broker's last run and may have been restored from a backup; the replicas cannot become leaders until they have caught up"
-            );
-            self.recreated.is_old_copy.store(true, Ordering::Relaxed);
-        }
-    }
-
-    /// How far a replica's log can be trusted, whether it was found or is about to be created.
-    pub(super) fn confidence_in(
-        &self,
-        name: &TopicPartition,
-        id: TopicId,
-        found: Option<&FoundLog>,
-    ) -> LogConfidence {
-        if self.started.load(Ordering::Acquire) {
-            return LogConfidence::None;
-        }
-        let mut stores = self.logs.stores().iter();
-        let owed = match found {
-            Some(found) => found.is_short().then_some(found.high_watermark),
-            None => stores.find_map(|store| store.vanished_of(name, id)),
-        };
-        match owed {
-            Some(owed) => {
-                let end = found.map_or(0, |found| found.log.log_end_offset().0);
-                dohle_base::warn!(partition = %name, end, committed = owed.0, "log is missing committed records");
-                LogConfidence::Short(owed)
-            }
-            None if self.recreated.is_old_copy.load(Ordering::Relaxed) => {
-                LogConfidence::Short(Offset::ZERO)
-            }
-            None => LogConfidence::Unproven,
+        // The registration itself tells the controller that new disks are empty.
+        if !has_new_disks {
+            self.record_startup_losses(image);
         }
     }
 
@@ -138,7 +94,7 @@ impl Partitions {
         }
     }
 
-    fn is_local_directory(&self, directory: DirectoryId) -> bool {
+    pub(super) fn is_local_directory(&self, directory: DirectoryId) -> bool {
         let mut places = self.dirs.places().iter();
         places.any(|place| place.id() == Some(directory))
     }

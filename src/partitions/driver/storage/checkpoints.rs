@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -52,6 +53,14 @@ impl Partitions {
         for store in self.logs().stores() {
             self.checkpoint_store(kind, store);
         }
+        self.checkpoint_losses(kind);
+    }
+
+    /// A replica can recover from a loss without any change of the metadata.
+    fn checkpoint_losses(&self, kind: CheckpointKind) {
+        if kind == CheckpointKind::HighWatermark && self.started.load(Ordering::Acquire) {
+            self.forget_settled_losses();
+        }
     }
 
     /// Like `checkpoint`. On a node with many logs, visits and writes only those that have changed.
@@ -86,6 +95,7 @@ impl Partitions {
         if kind == CheckpointKind::HighWatermark {
             self.write_resume_points(&changed);
         }
+        self.checkpoint_losses(kind);
     }
 
     /// Limits how much recovery reads from logs that have grown. Runs with the most frequent checkpoint.

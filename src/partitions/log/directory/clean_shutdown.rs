@@ -6,10 +6,11 @@
 use std::io;
 
 use super::checkpoint::{CLEAN_SHUTDOWN, read_text};
-use crate::LogManager;
+use super::replica_store::{LOSS_NOT_STORED, unless_full};
+use crate::{LogManager, Loss, OpenError};
 use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::write_atomically;
-use dohle_base::types::Zxid;
+use dohle_base::types::{Offset, TopicId, Zxid};
 
 /// The JSON that Kafka writes around the epoch.
 const BEFORE: &str = r#"{"version":0,"brokerEpoch":"#;
@@ -27,15 +28,44 @@ impl LogManager {
 
     /// The broker epoch in which all log directories were shut down cleanly. Must be called before they are loaded.
     pub fn ended_cleanly(&self) -> Option<Zxid> {
-        let epoch = |dir: &LogDir| {
-            let path = dir.path().join(CLEAN_SHUTDOWN);
-            let text = read_text(&**self.storage(), &path).ok()??;
-            let epoch = text.trim().strip_prefix(BEFORE)?.strip_suffix(AFTER)?;
-            epoch.parse().ok().map(Zxid)
-        };
-        let mut epochs = self.dirs().iter().map(|dir| epoch(dir));
+        let mut epochs = self.dirs().iter().map(|dir| self.shutdown_epoch(dir));
         let first = epochs.next()??;
         epochs.all(|epoch| epoch == Some(first)).then_some(first)
+    }
+
+    /// Records a loss for every directory that is an old copy: its marker is older than the broker's last run, although that run used the directory.
+    /// Must be called before the logs are loaded.
+    pub fn detect_old_copies(
+        &self,
+        last_run: Zxid,
+        was_used: impl Fn(TopicId) -> bool,
+    ) -> Result<(), OpenError> {
+        for store in self.stores().iter().filter(|store| store.dir().is_online()) {
+            let dir = store.dir();
+            let is_older = self
+                .shutdown_epoch(dir)
+                .is_some_and(|epoch| epoch < last_run);
+            if is_older && dir.id().is_some_and(&was_used) {
+                dohle_base::warn!(
+                    dir = %dir.path().display(),
+                    "the log directories are older than this broker's last run and may have been restored from a backup; the replicas cannot become leaders until they have caught up"
+                );
+                let losses = store.losses();
+                let recorded = losses
+                    .load()
+                    .and_then(|()| losses.record([(None, Loss::Certain(Offset::ZERO))]));
+                unless_full(recorded, dir.path(), LOSS_NOT_STORED)
+                    .map_err(OpenError::at(dir.path()))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn shutdown_epoch(&self, dir: &LogDir) -> Option<Zxid> {
+        let path = dir.path().join(CLEAN_SHUTDOWN);
+        let text = read_text(&**self.storage(), &path).ok()??;
+        let epoch = text.trim().strip_prefix(BEFORE)?.strip_suffix(AFTER)?;
+        epoch.parse().ok().map(Zxid)
     }
 }
 

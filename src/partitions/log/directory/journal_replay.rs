@@ -183,6 +183,17 @@ impl JournalContents {
         self.contains((log.topic_id(), log.topic_partition().partition))
     }
 
+    /// Whether the log ends before one of its entries begins, so that a replay cannot complete it.
+    pub(crate) fn continues_after_gap(&self, log: &PartitionLog) -> bool {
+        let entries = self
+            .logs
+            .get(&(log.topic_id(), log.topic_partition().partition));
+        entries
+            .into_iter()
+            .flatten()
+            .any(|entry| entry.from > log.log_end_offset())
+    }
+
     pub(crate) fn contains(&self, key: JournalKey) -> bool {
         self.logs.contains_key(&key)
     }

@@ -5,6 +5,7 @@
 //! | segments, epochs, producers, topic id | the partition directory | partition name |
 //! | the most recent batches | the journal | topic id and partition |
 //! | recovery point, high watermark, log start, cleaner offset | the checkpoints | partition name and checkpoint number |
+//! | a loss of records | the loss checkpoint | topic id and partition |
 //!
 //! A replica can be truncated, reset to another offset, deleted, recreated and moved. Each operation is one function here or in a submodule,
 //! whose head comment gives the order in which its steps become durable. A crash at any point leaves the replica in its old or new state.
@@ -18,6 +19,7 @@ mod cuts;
 mod file_removal;
 mod folders;
 pub(crate) mod inventory;
+pub(crate) mod losses;
 mod moves;
 mod relocated;
 mod start;
@@ -40,8 +42,9 @@ pub use self::cuts::CutLog;
 use self::file_removal::FileRemoval;
 use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, retired_name};
 pub(crate) use self::folders::{FUTURE_SUFFIX, is_system_entry};
+use self::losses::LossCheckpoint;
 pub use self::start::FoundLog;
-pub(crate) use self::start::Opening;
+pub(crate) use self::start::{LOSS_NOT_STORED, Opening, unless_full};
 use super::checkpoint::PARTITION_METADATA;
 use super::journal::{Journal, JournalError};
 use crate::partition::log_config::LogConfig;
@@ -50,7 +53,7 @@ use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery;
 use dohle_base::disk::log_dir::{LogDir, LogDirOffline};
 use dohle_base::disk::storage::{FileSystem, Storage};
-use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
+use dohle_base::types::{TimestampMs, TopicId, TopicPartition};
 
 /// Renamed files and directories that are deleted after their last reader has finished.
 #[derive(Debug, Default)]
@@ -73,13 +76,15 @@ pub struct ReplicaStore {
     /// later error.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
     doomed: Mutex<PendingDeletions>,
-    /// Logs that had committed records and are missing, each with its topic's fingerprint if the checkpoint has one.
-    vanished: Mutex<HashMap<TopicPartition, (Offset, Option<Offset>)>>,
+    losses: Arc<LossCheckpoint>,
+    /// Logs that had committed records and are missing.
+    vanished: Mutex<HashMap<TopicPartition, checkpoints::Vanished>>,
 }
 
 impl ReplicaStore {
     pub fn new(storage: Arc<dyn Storage>, dir: Arc<LogDir>) -> Self {
         Self {
+            losses: Arc::new(LossCheckpoint::new(Arc::clone(&storage), dir.path())),
             storage,
             dir,
             count: Arc::default(),
@@ -94,6 +99,10 @@ impl ReplicaStore {
 
     pub fn dir(&self) -> &Arc<LogDir> {
         &self.dir
+    }
+
+    pub fn losses(&self) -> &Arc<LossCheckpoint> {
+        &self.losses
     }
 
     pub fn file_system(&self) -> Option<&dyn FileSystem> {
@@ -207,7 +216,7 @@ impl ReplicaStore {
             return self.delete(&mut log, now);
         }
         // The checkpoints have no entries for strays.
-        start::unless_full(
+        unless_full(
             log.store_start_in_manifest(),
             log.directory(),
             "cannot store the log start offset of a stray log; adopting it would restore deleted records",

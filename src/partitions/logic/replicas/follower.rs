@@ -73,6 +73,14 @@ impl Follower {
         leader_end: Offset,
         now: Tick,
     ) -> bool {
+        // A fetch of an earlier process can still be waiting on the leader.
+        if (0..self.broker_epoch).contains(&fetch.broker_epoch) {
+            return false;
+        }
+        // The progress of the previous process counts only if the new one still has those records.
+        if fetch.broker_epoch != self.broker_epoch && self.acknowledged > Some(fetch.offset) {
+            self.forget_catching_up();
+        }
         let ends = [Some((now, leader_end)), self.last_fetch].into_iter();
         if let Some(newest) = ends.flatten().find(|(_, end)| fetch.offset >= *end) {
             let oldest = self.unacknowledged.map_or(newest, |[oldest, _]| oldest);

@@ -247,7 +247,9 @@ impl Replicas {
         if is_settled || self.quorum.is_unconfirmed && !self.can_confirm(inputs) {
             return None;
         }
-        if target.nodes.len() < self.wanted_in_sync(inputs.min_insync).min(MIN_COPIES) {
+        if target.nodes.len() < self.wanted_in_sync(inputs.min_insync).min(MIN_COPIES)
+            && (self.quorum.is_unconfirmed || self.needs_absent_members())
+        {
             // The set stays, because its absent members have the second copy of the committed records.
             let is_due = self.isr.len() > 1 || !self.quorum.requested.is_empty();
             return (is_due && !self.quorum.is_unconfirmed)
@@ -305,6 +307,13 @@ impl Replicas {
             None => None,
         };
         since.map_or(0, |since| now.0.saturating_sub(since.0))
+    }
+
+    /// Whether a leader that is alone must keep its set. It need not if the set has no other member, or if a reassignment removes all followers, which
+    /// waits for the set to be cleared.
+    fn needs_absent_members(&self) -> bool {
+        let is_removed = |follower: &Follower| self.quorum.removing.contains(&follower.node);
+        self.other_members().next().is_some() && !self.followers.iter().all(is_removed)
     }
 
     fn find_follower(&self, node: NodeId) -> Option<&Follower> {

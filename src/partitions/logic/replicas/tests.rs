@@ -390,3 +390,20 @@ fn a_review_is_due_whenever_time_alone_changes_a_decision() {
         }
     }
 }
+
+#[test]
+fn progress_of_a_followers_previous_process_counts_only_if_the_records_remain() {
+    let restarted = |offset| FollowerFetch {
+        broker_epoch: 8,
+        ..fetch(2, offset)
+    };
+    for (offset, expected) in [(10, None), (0, Some(vec![1]))] {
+        let mut replicas = replicas(&[1, 2]);
+        replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+        replicas.on_fetch(restarted(offset), Offset(12), Tick(2));
+        // The previous process's fetch was still waiting.
+        replicas.on_fetch(fetch(2, 10), Offset(12), Tick(3));
+        assert_eq!(reached(&replicas, 3), [offset]);
+        assert_eq!(wanted(&replicas, log(12, 10), 3), expected);
+    }
+}

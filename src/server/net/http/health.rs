@@ -85,7 +85,10 @@ async fn in_sync(State(state): State<HttpState>) -> Response {
     let node = state.node.get().cloned();
     let counts = move || {
         (
-            image.partitions_behind(me),
+            image.partitions_behind(me).max(
+                node.as_ref()
+                    .map_or(0, |node| node.partitions.unsettled_losses()),
+            ),
             node.map_or(0, |node| repairable_replicas(&node.replicas)),
         )
     };

@@ -18,7 +18,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
 use dohle_log::{CheckpointKind, FoundLog, LogConfig, LogManager, PartitionLog, RecoveryProgress};
 use dohle_partition_driver::partition::Partition;
-use dohle_partition_driver::partitions::{Partitions, TopicConfigs};
+use dohle_partition_driver::partitions::{Partitions, TopicConfigs, detect_old_copies};
 use dohle_partition_driver::storage::directory_assignments::NotAssigned;
 use dohle_partition_driver::storage::flusher::manual::ManualFlusher;
 use dohle_partition_driver::storage::replica_mover::MoveContext;
@@ -43,14 +43,14 @@ impl LogDirs<'_> {
         mut look: impl FnMut(&PartitionLog),
     ) -> Check<Partitions> {
         let logs = self.open(me, image)?;
-        let ended_cleanly = logs.ended_cleanly();
+        if let Some(image) = before_registration {
+            detect_old_copies(&logs, image, me).map_err(describe)?;
+        }
         let found = load(&logs, image)?;
         let whole = found.iter().filter(|found| !found.is_future);
         whole.for_each(|found| look(&found.log));
         let partitions = Partitions::new(me, Arc::new(logs), found, JOURNAL_BYTES);
-        if let Some(image) = before_registration {
-            partitions.compare_stops(image, ended_cleanly);
-        }
+        partitions.compare_disks(before_registration.unwrap_or(image));
         Ok(partitions)
     }
 

@@ -250,9 +250,18 @@ impl SimNode {
             last_fetched_epoch: unless(is_compared, position.last_fetched_epoch),
             ..ReadRequest::new(position.offset, 400, Isolation::LogEnd)
         });
+        let fetch = FollowerFetch {
+            node: from,
+            broker_epoch,
+            offset: position.offset,
+            log_start: position.log_start,
+        };
         let read = match read {
             Ok(read) => read,
             Err(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage) => {
+                if partition.withholds_log_start(fetch) {
+                    return None;
+                }
                 let start = partition.with_log(|log| log.log_start_offset());
                 return Some(SimFetchResponse {
                     topic: request.topic,
@@ -282,12 +291,6 @@ impl SimNode {
         let cut =
             diverging.or_else(|| mutation.cut_of_old(partition, position).map(Truncation::To));
         if cut.is_none() {
-            let fetch = FollowerFetch {
-                node: from,
-                broker_epoch,
-                offset: position.offset,
-                log_start: position.log_start,
-            };
             partition.on_pipelined_fetch(fetch, request.durable.filter(|_| !self.is_old_release));
             if partition.withholds_records(fetch) {
                 return None;

@@ -200,3 +200,26 @@ fn a_leader_that_lacks_records_yields() {
         assert_eq!(comes_last, lack == Lack::Certain);
     }
 }
+
+#[test]
+fn follower_that_has_lost_records_stops_being_electable() {
+    let report = |image: &MetadataImage, lack| PartitionIsr {
+        lacks: Some(lack),
+        ..isr_request(image, &[])
+    };
+    for isr in [&[1, 2][..], &[1]] {
+        let mut image = cluster(isr);
+        let suspicion = report(&image, Lack::Suspected);
+        assert_eq!(refusal(&image, 2, suspicion), ErrorCode::InvalidRequest);
+        let loss = report(&image, Lack::Certain);
+        let request = Command::AlterPartition(command(&image, 2, vec![loss.clone()]));
+        run(&mut image, request);
+        let state = image.partition("t", PartitionId(0)).unwrap();
+        assert_eq!(
+            (state.leader, state.leader_epoch),
+            (NodeId(1), LeaderEpoch(0))
+        );
+        assert!(!state.is_electable(NodeId(2)) && state.emptied().contains(&NodeId(2)));
+        assert_eq!(refusal(&image, 2, loss), ErrorCode::InvalidUpdateVersion);
+    }
+}

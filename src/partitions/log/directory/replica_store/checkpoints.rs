@@ -56,6 +56,9 @@ pub(super) fn fingerprint(topic: TopicId) -> Offset {
     Offset(((high ^ low) >> 1).cast_signed())
 }
 
+/// The committed offset of a missing log, and its topic's fingerprint if the checkpoint has one.
+pub(super) type Vanished = (Offset, Option<Offset>);
+
 fn fingerprint_key(topic: &str) -> TopicPartition {
     TopicPartition::new(format!("{TOPIC_ID}{topic}"), 0)
 }
@@ -148,10 +151,17 @@ impl LoadedCheckpoints {
         }
     }
 
-    /// The logs that had committed records, by name.
+    /// The logs that had committed records, by name. Without a high watermark checkpoint, all flushed records may have been committed.
     pub(super) fn committed(&self) -> impl Iterator<Item = (&TopicPartition, &Offset)> {
-        let offsets = self.0.get(&CheckpointKind::HighWatermark).into_iter();
-        let all = offsets.flat_map(|offsets| offsets.by_name.iter());
+        let kind = match self.is_readable(CheckpointKind::HighWatermark) {
+            true => CheckpointKind::HighWatermark,
+            false => CheckpointKind::RecoveryPoint,
+        };
+        let all = self
+            .0
+            .get(&kind)
+            .into_iter()
+            .flat_map(|offsets| &offsets.by_name);
         all.filter(|(name, offset)| offset.0 > 0 && !name.topic.starts_with(TOPIC_ID))
     }
 
@@ -220,6 +230,15 @@ impl CheckpointDraft {
             .map(|(id, name)| (fingerprint_key(&name), fingerprint(id)));
         self.offsets.extend(topics);
         self.offsets
+    }
+
+    /// Keeps the high watermark of a missing log, and its topic's fingerprint.
+    pub(super) fn add_missing(&mut self, name: &TopicPartition, (committed, topic): Vanished) {
+        if self.kind == CheckpointKind::HighWatermark {
+            self.offsets.push((name.clone(), committed));
+            self.offsets
+                .extend(topic.map(|topic| (fingerprint_key(&name.topic), topic)));
+        }
     }
 
     /// Adds a log's offset. For a future replica, only the log start is stored, because it is fully recovered after a crash.
@@ -304,6 +323,7 @@ impl ReplicaStore {
         kind: CheckpointKind,
         gather: impl FnOnce(&mut CheckpointDraft),
     ) -> io::Result<()> {
+        self.losses.flush()?;
         let mut written = self.written.lock();
         let removals = self.removals.load(Ordering::SeqCst);
         let mut draft = CheckpointDraft::new(kind, self.count.next());

@@ -15,6 +15,7 @@ use super::checkpoints::{
     CheckpointKind, CheckpointedOffsets, LoadedCheckpoints, LogIncarnation, fingerprint,
 };
 use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
+use super::losses::Loss;
 use super::{CheckpointDraft, ReplicaStore};
 use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::journal;
@@ -38,6 +39,9 @@ const MAX_LOGGED_NAMES: usize = 10;
 /// The number of deleted logs that startup removes, to free space on a full disk. Thousands would take minutes, so the rest are removed while
 /// the node is serving.
 const MAX_INLINE_DELETIONS: usize = 32;
+
+pub(crate) const LOSS_NOT_STORED: &str =
+    "cannot write the list of replicas that have lost records yet; continuing startup";
 
 /// A log that was found at startup, with its checkpointed high watermark.
 #[derive(Debug)]
@@ -77,9 +81,10 @@ impl ReplicaStore {
     ///
     /// 1. Remove the clean shutdown marker. The directory is now in use.
     /// 2. Recover the logs, replay the journal, and flush.
-    /// 3. Rewrite stale checkpoints. The recovery points must be written before a new journal can exist, because from then on a gap above a
+    /// 3. Record the logs that have lost records, because the next steps overwrite the evidence.
+    /// 4. Rewrite stale checkpoints. The recovery points must be written before a new journal can exist, because from then on a gap above a
     ///    recovery point means lost data.
-    /// 4. Empty the journal.
+    /// 5. Empty the journal.
     pub fn load(&self, opening: &Opening<'_>) -> Result<Vec<FoundLog>, OpenError> {
         let (storage, dir) = (&*self.storage, self.path());
         let at_dir = || OpenError::at(dir);
@@ -88,6 +93,7 @@ impl ReplicaStore {
         let mark = dir.join(checkpoint::CLEAN_SHUTDOWN);
         let clean = storage.exists(&mark);
         let found = self.read_checkpoints().map_err(at_dir())?;
+        self.losses.load().map_err(at_dir())?;
         self.count.resume_from(found.last_number());
         let mut logs = match clean {
             true => self.summarized_logs(&found, opening),
@@ -119,34 +125,68 @@ impl ReplicaStore {
             self.flush_recovered(&mut logs, &journal, opening.threads)?;
         }
         self.note_vanished(&found, &logs, clean);
-        // Rewrite the high watermark checkpoint if a log ends below it. This startup handles the short log, and the next one must not handle it again.
+        self.record_losses(&logs, &journal).map_err(at_dir())?;
+        self.rewrite_stale_checkpoints(&found, &logs, clean)
+            .map_err(at_dir())?;
+        empty_journal()?;
+        logs.iter().for_each(|_| self.dir.log_added());
+        Ok(logs)
+    }
+
+    fn record_losses(&self, logs: &[FoundLog], journal: &JournalContents) -> io::Result<()> {
+        let losses = logs.iter().filter_map(|found| {
+            let log = &found.log;
+            let loss = if found.is_short() {
+                Loss::Certain(found.high_watermark)
+            } else if !found.is_future && journal.continues_after_gap(log) {
+                // A crash during a truncation leaves such a gap too.
+                Loss::Possible
+            } else {
+                return None;
+            };
+            Some((
+                Some((log.topic_id(), log.topic_partition().partition)),
+                loss,
+            ))
+        });
+        unless_full(self.losses.record(losses), self.path(), LOSS_NOT_STORED)
+    }
+
+    fn rewrite_stale_checkpoints(
+        &self,
+        found: &LoadedCheckpoints,
+        logs: &[FoundLog],
+        clean: bool,
+    ) -> io::Result<()> {
+        // A high watermark beyond a log's end would later cover records that are not committed.
         let is_any_short = logs.iter().any(FoundLog::is_short);
         for kind in CheckpointKind::ALL {
             let is_due = kind == CheckpointKind::RecoveryPoint && !clean
                 || kind == CheckpointKind::HighWatermark && is_any_short;
-            if is_due || found.is_unnumbered(kind) {
-                let gather = |draft: &mut CheckpointDraft| {
-                    for FoundLog {
-                        log,
-                        high_watermark,
-                        ..
-                    } in &logs
-                    {
-                        draft.add(log, log.log_end_offset().min(*high_watermark));
-                    }
-                };
-                let written = self.checkpoint(kind, gather);
-                unless_full(
-                    written,
-                    dir,
-                    "cannot write the log directory's checkpoints yet; continuing startup",
-                )
-                .map_err(at_dir())?;
+            if !is_due && !found.is_unnumbered(kind) {
+                continue;
             }
+            let gather = |draft: &mut CheckpointDraft| {
+                for FoundLog {
+                    log,
+                    high_watermark,
+                    ..
+                } in logs
+                {
+                    draft.add(log, log.log_end_offset().min(*high_watermark));
+                }
+                // Only the caller can tell whether these logs are lost, deleted, or in another directory.
+                for (name, vanished) in &*self.vanished.lock() {
+                    draft.add_missing(name, *vanished);
+                }
+            };
+            unless_full(
+                self.checkpoint(kind, gather),
+                self.path(),
+                "cannot write the log directory's checkpoints yet; continuing startup",
+            )?;
         }
-        empty_journal()?;
-        logs.iter().for_each(|_| self.dir.log_added());
-        Ok(logs)
+        Ok(())
     }
 
     /// Speeds up the syncs with which recovery begins. Recovery finds failed writes by itself, so an error is ignored.
@@ -536,7 +576,7 @@ fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> i
 }
 
 /// Tolerates a full disk or a process limit, for work that can be done later.
-pub(super) fn unless_full(done: io::Result<()>, at: &Path, what: &str) -> io::Result<()> {
+pub(crate) fn unless_full(done: io::Result<()>, at: &Path, what: &str) -> io::Result<()> {
     match done {
         Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
             dohle_base::warn!(at = %at.display(), %error, "{what}");

@@ -1,7 +1,9 @@
-//! Makes a leader that may lack committed records give up its leadership to a replica that has them. `dohle_partition_logic::trust` makes the decisions.
+//! Keeps a replica that may lack committed records from leading: a leader resigns, and a follower reports its loss to the controller.
+//! `dohle_partition_logic::trust` makes the decisions.
 //!
-//! Runs under the partition's lock. While it is stepping down, the leader serves no requests, so no follower truncates its log to match the leader's.
+//! Runs under the partition's lock. While it is resigning, the leader serves no requests, so no follower truncates its log to match the leader's.
 
+use std::io;
 use std::sync::Arc;
 
 use super::leading::WantedIsr;
@@ -9,7 +11,9 @@ use super::{Partition, State};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 
+use dohle_controller::command::Lack;
 use dohle_host::monotonic_clock;
+use dohle_log::{Loss, LossCheckpoint};
 use dohle_partition_logic::truncation_check::{self, Divergence, LeaderView, Verdict};
 use dohle_partition_logic::trust::{LogConfidence, Trust};
 
@@ -28,22 +32,74 @@ impl State {
         leading.is_some_and(|led| led.replicas.heirs().any(|successor| successor == follower))
     }
 
-    /// The request to the controller while this node is giving up leadership.
-    pub(super) fn wanted_to_yield(&self) -> Option<WantedIsr> {
+    /// The loss that this replica must report to the controller now.
+    fn unreported_loss(&self) -> Option<Lack> {
+        match self.role.leads() {
+            true => self
+                .trust
+                .yields()
+                .filter(|_| self.role.followers().is_some()),
+            false => (self.role.follows()
+                && self.trust.is_report_due(self.assignment.partition_epoch))
+            .then_some(Lack::Certain),
+        }
+    }
+
+    /// The request with which a leader resigns, or a follower reports a loss.
+    pub(super) fn propose_loss(&mut self) -> Option<WantedIsr> {
+        let (lack, partition_epoch) = (self.unreported_loss()?, self.assignment.partition_epoch);
+        self.trust.set_reported(Some(partition_epoch));
         Some(WantedIsr {
-            lacks: Some(self.trust.yields()?),
-            leader_epoch: self.own_epoch()?,
-            partition_epoch: self.role.followers()?.replicas.partition_epoch(),
+            lacks: Some(lack),
+            leader_epoch: self.assignment.leader_epoch,
+            partition_epoch,
             isr: Vec::new(),
             on_disk: false,
         })
     }
+
+    /// Call this before the evidence of the loss is overwritten. Blocks on the disk.
+    pub(super) fn record_loss(&self, loss: Loss) -> io::Result<()> {
+        let key = (self.log.topic_id(), self.log.topic_partition().partition);
+        let losses = self.losses.as_ref();
+        losses.map_or(Ok(()), |losses| losses.record([(Some(key), loss)]))
+    }
+
+    pub(super) fn note_flushed_recovery(&mut self) {
+        let end = self.log.log_end_offset();
+        let durable = match self.config.durable_acks {
+            true => self.log.durable_offset(),
+            false => end,
+        };
+        self.trust.on_flushed(durable, end);
+    }
 }
 
 impl Partition {
-    /// Must be called before the partition learns its leader.
-    pub fn set_confidence(&self, confidence: LogConfidence) {
-        self.state.lock().trust = Trust::new(confidence);
+    /// Must be called before the partition learns its leader. Later losses are recorded in `losses`.
+    pub fn set_confidence(&self, confidence: LogConfidence, losses: Option<Arc<LossCheckpoint>>) {
+        let mut state = self.state.lock();
+        (state.trust, state.losses) = (Trust::new(confidence), losses);
+    }
+
+    /// Whether this replica has lost records, and the controller may still rely on it to have them.
+    pub(crate) fn has_loss(&self) -> bool {
+        self.state.lock().trust.has_loss()
+    }
+
+    /// Compares a follower's log with the high watermark in a fetch response, before the append.
+    pub(super) fn detect_loss(
+        self: &Arc<Self>,
+        state: &mut State,
+        committed: Offset,
+    ) -> io::Result<()> {
+        let end = state.log.log_end_offset();
+        if !state.trust.detect_loss(&state.assignment, end, committed) {
+            return Ok(());
+        }
+        dohle_base::info!(partition = %self, end = end.0, committed = committed.0, "restarted replica is behind the high watermark; leaving the ISR until it has caught up");
+        self.schedule_report(state);
+        state.record_loss(Loss::Possible)
     }
 
     /// Called before a follower whose log ends at `theirs` is told to truncate to `cut`. Fails if the follower must not truncate.
@@ -70,6 +126,10 @@ impl Partition {
             follower: theirs,
             truncate_to: cut,
             is_electable: state.may_be_replaced_by(follower),
+            is_in_sync: state
+                .role
+                .followers()
+                .is_some_and(|led| led.replicas.isr().contains(&follower)),
         };
         match truncation_check::check(leader, fetch) {
             Verdict::Truncate => Ok(()),
@@ -88,7 +148,7 @@ impl Partition {
                         partition = %self, end = end.0, follower = follower.0, its_end = theirs.1.0,
                         "a follower has records that this restarted leader lacks; giving up leadership"
                     );
-                    self.schedule_yield(&state);
+                    self.schedule_report(&state);
                 }
                 state.leading_epoch().map(drop)
             }
@@ -101,12 +161,14 @@ impl Partition {
         if state.may_be_replaced_by(follower) && state.replicating_epoch().is_ok() {
             dohle_base::warn!(partition = %self, follower = follower.0, "leader lacks committed records; giving up leadership");
             state.trust.on_better_replica();
-            self.schedule_yield(&state);
+            self.schedule_report(&state);
         }
     }
 
-    pub(super) fn schedule_yield(self: &Arc<Self>, state: &State) {
-        if let (Some(_), Some(changes)) = (state.trust.yields(), &state.changes) {
+    /// Queues the partition if it must resign or report a loss.
+    pub(super) fn schedule_report(self: &Arc<Self>, state: &State) {
+        let is_due = state.trust.yields().is_some() || state.unreported_loss().is_some();
+        if let Some(changes) = state.changes.as_ref().filter(|_| is_due) {
             changes.add(self);
         }
     }

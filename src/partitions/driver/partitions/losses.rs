@@ -1,0 +1,132 @@
+//! Finds the replicas that have lost records while this node was down, and maintains the log directories' loss checkpoints.
+//!
+//! Startup records every loss before the broker registers, and before it recreates a missing log. An entry is removed once
+//! `dohle_partition_logic::trust` no longer needs it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::{Partitions, Slot};
+use crate::partition::Partition;
+use dohle_base::types::{NodeId, TopicId, TopicPartition};
+use dohle_controller::image::MetadataImage;
+use dohle_controller::records::DirectoryId;
+use dohle_log::{LogManager, Loss, OpenError, PartitionLog};
+use dohle_partition_logic::trust::LogConfidence;
+
+/// Records a loss for the directories that were restored from an old copy. Must be called before the logs are loaded, and before this process registers.
+pub fn detect_old_copies(
+    logs: &LogManager,
+    image: &MetadataImage,
+    me: NodeId,
+) -> Result<(), OpenError> {
+    let Some(last_run) = image.broker(me) else {
+        return Ok(());
+    };
+    logs.detect_old_copies(last_run.epoch, |dir| {
+        last_run.directories.contains(&DirectoryId(dir.0))
+    })
+}
+
+impl Partitions {
+    /// The loss that the log directories show for a replica. `log` is `None` if startup found none.
+    fn known_loss(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        log: Option<&PartitionLog>,
+    ) -> Option<Loss> {
+        let of_stores = self.logs.stores().iter().map(|store| {
+            let is_here = log.is_none_or(|log| log.directory().starts_with(store.dir().path()));
+            let of_directory = store.losses().get(None).filter(|_| is_here);
+            let vanished = log.is_none().then(|| store.vanished_of(name, id)).flatten();
+            let recorded = store.losses().get(Some((id, name.partition)));
+            recorded.max(of_directory).max(vanished.map(Loss::Certain))
+        });
+        of_stores.max().flatten()
+    }
+
+    /// Records the losses of the replicas that the previous process had. `image` must precede this process's registration.
+    pub(super) fn record_startup_losses(&self, image: &MetadataImage) {
+        let (found, mut losses) = (self.found.lock(), Vec::new());
+        for topic in image.topics().filter(|_| image.broker(self.me).is_some()) {
+            for (index, state) in topic.partitions() {
+                if !state.replicas.contains(&self.me) || state.replicas.len() < 2 {
+                    continue;
+                }
+                let name = TopicPartition::new(Arc::clone(&topic.name), index.0);
+                let mut logs = found
+                    .get(&name)
+                    .into_iter()
+                    .flatten()
+                    .map(|found| &found.log);
+                let log = logs.find(|log| log.topic_id() == topic.id);
+                let assigned = state.directory(self.me);
+                // The controller knows of a missing disk, and the log on it may be intact.
+                if log.is_none() && !assigned.is_reserved() && !self.is_local_directory(assigned) {
+                    continue;
+                }
+                let loss = self
+                    .known_loss(&name, topic.id, log)
+                    .or(log.is_none().then_some(Loss::Possible));
+                losses.extend(loss.map(|loss| (Some((topic.id, index)), loss)));
+            }
+        }
+        if let Some(store) = self.logs.stores().first()
+            && let Err(error) = store.losses().record(losses)
+        {
+            dohle_base::warn!(%error, "cannot write the list of replicas that have lost records yet; continuing startup");
+        }
+    }
+
+    /// How far a replica's log can be trusted. `log` is `None` if it is about to be created.
+    pub(super) fn confidence_in(
+        &self,
+        name: &TopicPartition,
+        id: TopicId,
+        log: Option<&PartitionLog>,
+    ) -> LogConfidence {
+        if self.started.load(Ordering::Acquire) {
+            return LogConfidence::Trusted;
+        }
+        match self.known_loss(name, id, log) {
+            None => LogConfidence::Unproven,
+            Some(Loss::Possible) => LogConfidence::MaybeShort,
+            Some(Loss::Certain(committed)) => {
+                let end = log.map_or(0, |log| log.log_end_offset().0);
+                if end < committed.0 {
+                    dohle_base::warn!(partition = %name, end, committed = committed.0, "log is missing committed records");
+                }
+                LogConfidence::Short(committed)
+            }
+        }
+    }
+
+    /// Removes the entries that are no longer needed. Must not be called before the partitions have seen the metadata. Blocks on the disk.
+    pub(crate) fn forget_settled_losses(&self) {
+        for store in self
+            .logs
+            .stores()
+            .iter()
+            .filter(|store| store.dir().is_online())
+        {
+            // The entry for a whole directory has been replaced by entries for its replicas.
+            let retained = store.losses().retain(|key| {
+                key.is_some_and(|(topic, index)| match self.slot(topic, index) {
+                    Slot::Held(partition) => partition.has_loss(),
+                    Slot::Offline => true,
+                    Slot::None => false,
+                })
+            });
+            if let Err(error) = retained {
+                dohle_base::warn!(dir = %store.dir().path().display(), %error, "cannot update the list of replicas that have lost records; retrying with the next checkpoint");
+            }
+        }
+    }
+
+    /// The number of replicas that the metadata may show as in sync, although they have lost records.
+    pub fn unsettled_losses(&self) -> usize {
+        let has_loss = |partition: &&Arc<Partition>| partition.has_loss();
+        self.all().iter().filter(has_loss).count()
+    }
+}
