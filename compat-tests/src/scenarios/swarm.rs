@@ -48,6 +48,11 @@ const RUNS: &[(&str, u64, &str)] = &[
         10,
         "five-nodes,topic-churn,network-fault",
     ),
+    (
+        "lost_logs_with_quorum_acks",
+        11,
+        "quorum-acks,lose-log,lose-two-logs,return-empty",
+    ),
 ];
 
 pub fn listed() -> Vec<Test> {

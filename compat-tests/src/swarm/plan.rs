@@ -156,6 +156,14 @@ named! {
         WriteError = "write-error",
         EraseRecords = "erase-records",
         NetworkFault = "network-fault",
+        /// A broker loses partition directories or gets old copies of them, and restarts again while other replicas lag or are down.
+        LoseLog = "lose-log",
+        /// Two replicas lose their logs together. An unclean election for all partitions may follow.
+        LoseTwoLogs = "lose-two-logs",
+        /// A broker returns without its records within `replica.lag.time.max.ms`.
+        ReturnEmpty = "return-empty",
+        /// Both followers fail together, and the partition is reassigned to its leader.
+        LoseFollowers = "lose-followers",
     }
 }
 
@@ -250,6 +258,8 @@ impl Action {
             Self::ChangePolicy => &[Feature::Compacted],
             Self::PowerCut | Self::WriteError => &[Feature::RealDisks],
             Self::NetworkFault => &[Feature::Switch],
+            // The ensemble must keep its quorum.
+            Self::LoseFollowers => &[Feature::FiveNodes],
             Self::RestoreSavedBackup
             | Self::RestoreBucket
             | Self::Rehearse
@@ -290,6 +300,8 @@ impl Action {
             Self::DeleteRecords => true,
             // It misses write errors, and does not flush the active transaction index at shutdown.
             Self::WriteError | Self::PowerCut => true,
+            // Its replicas forget a loss when they restart.
+            Self::LoseLog | Self::LoseTwoLogs | Self::ReturnEmpty | Self::LoseFollowers => true,
             _ => false,
         }
     }

@@ -9,6 +9,7 @@ mod diagnosis;
 mod faults;
 mod journal_growth;
 mod lagging;
+mod lost_logs;
 mod network_faults;
 mod operations;
 mod overlap;
@@ -230,6 +231,10 @@ impl<'a> Operator<'a> {
             Action::WriteError => self.with_grown_journal(Self::fail_writes),
             Action::EraseRecords => self.erase_records(),
             Action::NetworkFault => self.disturb_network(),
+            Action::LoseLog => self.with_roles(Self::lose_log),
+            Action::LoseTwoLogs => self.with_roles(Self::lose_two_logs),
+            Action::ReturnEmpty => self.with_roles(Self::return_empty),
+            Action::LoseFollowers => self.with_roles(Self::lose_followers),
         }
     }
 

@@ -69,7 +69,7 @@ impl Operator<'_> {
     }
 
     /// Favors short times.
-    fn sleep_up_to(&mut self, ms: u64) {
+    pub(super) fn sleep_up_to(&mut self, ms: u64) {
         sleep(Duration::from_millis(ms).mul_f64(self.random.random::<f64>().powi(2)));
     }
 
@@ -92,7 +92,7 @@ impl Operator<'_> {
     }
 
     /// Starts the nodes, and returns shortly after the first one has logged `message`, or after a few seconds.
-    fn start_until_logged(&mut self, nodes: &[u16], message: &str) -> Result<()> {
+    pub(super) fn start_until_logged(&mut self, nodes: &[u16], message: &str) -> Result<()> {
         let log = self.cluster.with(nodes[0], |node| node.log());
         let (known, started) = (fs::read(&log)?.len(), Instant::now());
         self.start_nodes(nodes)?;
@@ -105,7 +105,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    fn strike(&mut self, nodes: &[u16], crash: Crash) -> Result<()> {
+    pub(super) fn strike(&mut self, nodes: &[u16], crash: Crash) -> Result<()> {
         self.on_nodes(nodes, |node| node.signal(Signal::STOP))?;
         if crash == Crash::Process {
             return nodes.iter().try_for_each(|&node| self.cluster.kill(node));

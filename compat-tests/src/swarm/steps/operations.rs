@@ -18,7 +18,7 @@ use crate::ensemble::Nodes as _;
 use crate::swarm::checks::{self, eventually};
 use crate::swarm::client::{LATEST, TIMEOUT};
 use crate::swarm::cluster::{LINK_SOURCE, MAX_NODES};
-use crate::swarm::model::Violation;
+use crate::swarm::model::{Place, Violation};
 use crate::swarm::node;
 use crate::swarm::plan::Feature;
 use crate::swarm::topics::{MIRRORED, PLAIN};
@@ -258,6 +258,11 @@ impl Operator<'_> {
             return Ok(false);
         };
         let offset = self.random.random_range(0..=end);
+        self.delete_before(place, offset)
+    }
+
+    /// Returns whether the leader has confirmed the deletion.
+    pub(super) fn delete_before(&mut self, place: Place, offset: i64) -> Result<bool> {
         let mut model = self.shared.model();
         model.partition(place).deleted_below = offset.max(model.partition(place).deleted_below);
         drop(model);
