@@ -7,9 +7,23 @@ static SIMULATION: Simulation =
     Simulation::new(&|seed, ()| LossWorld::new(seed, seed % 2 == 1).run());
 soak_and_replay!(SIMULATION);
 
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 28;
 
-const MINIMUMS: [(&str, u64); 1] = [("lost directories", 1)];
+const MINIMUMS: [(&str, u64); 13] = [
+    ("lost directories", 9),
+    ("lost checkpoints", 5),
+    ("old directories", 2),
+    ("old disks", 1),
+    ("empty disks", 4),
+    ("second losses", 3),
+    ("losses above offset 0", 10),
+    ("interrupted startups", 2),
+    ("restarts before catching up", 20),
+    ("restarts before the controller knows", 10),
+    ("returns within the lag time", 3),
+    ("joins after a loss", 20),
+    ("reassignments to the survivor", 2),
+];
 
 #[test]
 fn a_lost_log_costs_no_record() {
@@ -18,7 +32,15 @@ fn a_lost_log_costs_no_record() {
 
 #[test]
 fn a_lost_log_costs_no_record_with_quorum_acks() {
-    SIMULATION.check((1..=SEEDS).step_by(2)).require(&MINIMUMS);
+    let counts = SIMULATION.check((1..=SEEDS).step_by(2));
+    counts.require(&MINIMUMS);
+    counts.require(&[("empty logs without shelter", 3)]);
+}
+
+/// In the first seed, only one member keeps its log. In the second, a member restarts with an empty log that used to start above offset 0.
+#[test]
+fn rare_losses_in_a_quorum_set_cost_no_record() {
+    SIMULATION.check([113, 143]);
 }
 
 #[test]
