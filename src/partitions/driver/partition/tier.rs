@@ -218,6 +218,10 @@ impl Partition {
         let held_from = state.held_from(now);
         let bound = state.cleanup_bound(now);
         let (expired_below, oversized_below) = state.log.retention_offsets(bound, now)?;
+        let first_modified = match expired_below > Offset::ZERO {
+            true => state.log.first_segment_modified()?,
+            false => None,
+        };
         Ok(Some(LeaderView {
             leader_epoch: state.reign,
             now,
@@ -226,6 +230,7 @@ impl Partition {
             local_start: state.log.log_start_offset(),
             last_stable_offset: state.last_stable_offset(),
             segments,
+            first_modified,
             expired_below,
             oversized_below,
             held_from,

@@ -253,11 +253,13 @@ impl PartitionLog {
             .rev()
             .skip(1)
         {
-            if lags.min_lag_ms > 0 {
-                consider(segment.largest(storage)?.timestamp, lags.min_lag_ms);
+            if lags.min_lag_ms > 0
+                && let Some(time) = min_lag_start(segment, storage)?
+            {
+                consider(time, lags.min_lag_ms);
             }
             if lags.max_lag_ms < i64::MAX
-                && let Some(time) = segment.first_timestamp(storage)?
+                && let Some(time) = max_lag_start(segment, storage)?
             {
                 consider(time, lags.max_lag_ms);
             }
@@ -300,7 +302,7 @@ impl PartitionLog {
         if max_lag < i64::MAX {
             let mut times = Vec::with_capacity(dirty.len());
             for segment in dirty {
-                times.extend(segment.first_timestamp(&*storage)?);
+                times.extend(max_lag_start(segment, &*storage)?);
             }
             found.delay_ms = select::compaction_delay_ms(times, max_lag, now);
         }
@@ -402,6 +404,29 @@ impl PartitionLog {
     }
 }
 
+/// The time from which `min.compaction.lag.ms` counts. `None` for an empty segment.
+fn min_lag_start(
+    segment: &mut LogSegment,
+    storage: &dyn Storage,
+) -> io::Result<Option<TimestampMs>> {
+    if segment.size() == 0 {
+        return Ok(None);
+    }
+    let largest = segment.largest(storage)?.timestamp;
+    segment.or_modified(storage, largest)
+}
+
+/// The time from which `max.compaction.lag.ms` counts. `None` for an empty segment.
+fn max_lag_start(
+    segment: &mut LogSegment,
+    storage: &dyn Storage,
+) -> io::Result<Option<TimestampMs>> {
+    match segment.first_timestamp(storage)? {
+        Some(first) => segment.or_modified(storage, first),
+        None => Ok(None),
+    }
+}
+
 /// The base offset of the first segment with a record that is newer than the given time.
 fn first_younger(
     segments: &mut [LogSegment],
@@ -409,7 +434,7 @@ fn first_younger(
     time_ms: i64,
 ) -> io::Result<Option<Offset>> {
     for segment in segments {
-        if segment.largest(storage)?.timestamp.0 > time_ms {
+        if min_lag_start(segment, storage)?.is_some_and(|time| time.0 > time_ms) {
             return Ok(Some(segment.base_offset()));
         }
     }

@@ -339,7 +339,7 @@ fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {
         AppendError::Disk(error) => error,
         other => io::Error::new(io::ErrorKind::InvalidData, other),
     };
-    let start = log.log_start_offset();
+    let (start, now) = (log.log_start_offset(), crate::integrity::verify::now());
     let mut appended = 0;
     for batch in Batches::new(bytes) {
         let (header, batch) = batch.map_err(|error| invalid(error.into()))?;
@@ -350,7 +350,7 @@ fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {
             // The log start is inside this batch, which is missing from the log's file.
             log.begin_with(header.base_offset)?;
         }
-        log.append_as_follower(batch, LeaderEpoch(i32::MAX), header.max_timestamp)
+        log.append_as_follower(batch, LeaderEpoch(i32::MAX), now)
             .map_err(invalid)?;
         appended += batch.len() as u64;
     }

@@ -273,7 +273,7 @@ fn last_header(
         .last_offset(last.last_offset)
         .build();
     let mut header = BatchHeader::parse(&empty).map_err(invalid)?;
-    // Producer expiry is based on this timestamp.
+    // The response to a retry has this timestamp.
     header.max_timestamp = last.timestamp;
     header.crc = compute_crc(&header.to_bytes()).unwrap_or(0);
     Ok(Some((last.first_offset(), header.to_bytes().to_vec())))

@@ -73,13 +73,13 @@ impl PartitionLog {
             let pending_bytes = u32::try_from(pending.len).unwrap_or(u32::MAX);
             let header = &batch.0;
             if self.must_roll(header, pending_bytes, header.last_offset(), now)? {
-                self.write_pending(records, &mut pending)?;
+                self.write_pending(records, &mut pending, now)?;
                 self.roll_for(header)?;
             }
             pending.len += header.size_in_bytes();
             pending.batches.push(batch);
         }
-        self.write_pending(records, &mut pending)?;
+        self.write_pending(records, &mut pending, now)?;
         Ok(Some(info))
     }
 
@@ -116,7 +116,12 @@ impl PartitionLog {
         Ok(found)
     }
 
-    fn write_pending(&mut self, records: &[u8], pending: &mut Pending) -> io::Result<()> {
+    fn write_pending(
+        &mut self,
+        records: &[u8],
+        pending: &mut Pending,
+        now: TimestampMs,
+    ) -> io::Result<()> {
         let to = pending.from + pending.len;
         let bytes = records.get(pending.from..to).unwrap_or_default();
         if !bytes.is_empty() {
@@ -134,6 +139,7 @@ impl PartitionLog {
                     marker,
                 },
                 header.leader_epoch,
+                now,
             )?;
             // This replica may have started a verification as the leader.
             if header.is_transactional() {

@@ -137,6 +137,7 @@ impl PartitionLog {
                 marker,
             },
             epoch,
+            now,
         )
     }
 
@@ -175,6 +176,7 @@ impl PartitionLog {
         &mut self,
         batch: &ProducerBatch<'_>,
         leader_epoch: LeaderEpoch,
+        now: TimestampMs,
     ) -> io::Result<()> {
         let interval = self.config.index_interval_bytes;
         let size = u32::try_from(batch.header.size_in_bytes()).unwrap_or(u32::MAX);
@@ -204,7 +206,7 @@ impl PartitionLog {
             position,
             size,
         });
-        self.producers.update_without_eviction(batch);
+        self.producers.update_without_eviction(batch, now);
         assert!(
             batch.base_offset >= self.log_end,
             "{}: the batch at offset {} overlaps the log",

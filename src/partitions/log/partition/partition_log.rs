@@ -158,8 +158,6 @@ pub struct PartitionLog {
     pub(crate) producers_unknown_from: Option<Offset>,
     /// See `set_tiered`.
     pub(crate) is_tiered: bool,
-    /// The log end offset at the previous call of `expire_producers`.
-    pub(crate) expiry_checked_to: Offset,
     /// The files of a tiered log are durable up to this offset, where its first segment will begin after a deletion.
     pub(crate) synced_start: Offset,
     /// The log end offset in the manifest of the last clean close, unless that manifest has been replaced.
@@ -204,7 +202,6 @@ impl PartitionLog {
             manifest: ManifestFile::default(),
             producers_unknown_from: None,
             is_tiered: false,
-            expiry_checked_to: Offset::ZERO,
             synced_start: Offset::ZERO,
             closed_at: None,
             tracking: None,
@@ -286,11 +283,9 @@ impl PartitionLog {
         &self.producers
     }
 
-    /// Removes idle producers. A producer that has written since the previous call is kept, however old its client's timestamps are. Otherwise its retry would
-    /// be stored twice.
+    /// Removes the producers that have been idle since `silent_since`, by the broker's clock.
     pub fn expire_producers(&mut self, silent_since: TimestampMs) {
-        let checked_to = std::mem::replace(&mut self.expiry_checked_to, self.log_end);
-        self.producers.expire_below(checked_to, silent_since);
+        self.producers.expire(silent_since);
         self.verifications.expire(silent_since);
         self.reschedule(LogTask::ProducerExpiry);
     }
@@ -440,6 +435,7 @@ impl PartitionLog {
         let storage = Arc::clone(&self.storage);
         let active = self.active_mut()?;
         let age_ms = active.age_ms(&*storage, now, batch.max_timestamp)?;
+        let active_ms = active.active_ms(now);
         let filled = u64::from(active.size()) + u64::from(pending);
         if i64::from(active.relative(last_offset)) > LARGEST_RELATIVE_OFFSET {
             return Ok(true);
@@ -457,7 +453,7 @@ impl PartitionLog {
         {
             return Ok(true);
         }
-        Ok((index_full || age_ms > lifetime) && !self.postpones_roll(filled, age_ms))
+        Ok((index_full || age_ms > lifetime) && !self.postpones_roll(filled, active_ms))
     }
 
     /// Spreads out the rolls of a topic's partitions. The value is constant for each segment.

@@ -150,6 +150,14 @@ impl PartitionLog {
         })
     }
 
+    /// The modification time of the first segment. All records before that segment were written earlier.
+    pub fn first_segment_modified(&self) -> io::Result<Option<TimestampMs>> {
+        match self.segments.first().filter(|first| first.size() > 0) {
+            Some(first) => first.file(&*self.storage)?.modified(),
+            None => Ok(None),
+        }
+    }
+
     /// Releases preallocated space after `preallocate` is turned off.
     pub fn release_unwanted_reserve(&mut self) -> io::Result<()> {
         if !self.config.preallocate && self.active()?.holds_reserve() {

@@ -33,7 +33,7 @@ pub enum LogTask {
     DamageCheck,
     Retention,
     Compaction,
-    /// The deadline is the oldest producer's last timestamp, so that it does not depend on `producer.id.expiration.ms`.
+    /// The deadline is the oldest of the producers' last activities, so that it does not depend on `producer.id.expiration.ms`.
     ProducerExpiry,
 }
 
@@ -169,15 +169,9 @@ impl PartitionLog {
             }
             LogTask::Checkpoint | LogTask::DamageCheck | LogTask::Compaction => NEVER,
             LogTask::Retention => self.retention_deadline(),
-            // `expire_producers` keeps the producers that have written since its previous call, so it must see every change.
-            LogTask::ProducerExpiry
-                if !self.producers.is_empty() && self.expiry_checked_to < self.log_end =>
-            {
-                AT_ONCE
-            }
             LogTask::ProducerExpiry => self
                 .producers
-                .oldest_timestamp()
+                .oldest_activity()
                 .into_iter()
                 .chain(self.verifications.oldest_timestamp())
                 .min()
@@ -202,7 +196,7 @@ impl PartitionLog {
     }
 
     /// Whether a small, young segment stays active although it is due. A tiny `segment.ms` could otherwise create more segments than the broker can load.
-    pub(crate) fn postpones_roll(&self, segment_bytes: u64, age_ms: i64) -> bool {
+    pub(crate) fn postpones_roll(&self, segment_bytes: u64, active_ms: i64) -> bool {
         const MANY_SEGMENTS: usize = 32;
         const SMALL_BYTES: u64 = 16 << 20;
         const YOUNG_MS: i64 = 3_600_000;
@@ -213,7 +207,7 @@ impl PartitionLog {
         };
         let postpones = self.segments.len() >= MANY_SEGMENTS
             && segment_bytes < SMALL_BYTES
-            && age_ms < YOUNG_MS
+            && active_ms < YOUNG_MS
             && self.tracking.as_deref().is_some_and(is_short);
         if postpones {
             WARNING.call_once(|| {
@@ -286,7 +280,7 @@ mod tests {
     use crate::{LogConfig, test_log};
     use dohle_base::disk::memory::MemStorage;
     use dohle_base::disk::storage::Storage;
-    use dohle_base::types::Offset;
+    use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset};
     use dohle_protocol::compression::Compression;
     use dohle_protocol::record_batch::BatchBuilder;
 
@@ -303,8 +297,11 @@ mod tests {
             log.track(&Arc::new(LogSchedule::new(&Budget::new(budget_bytes))));
             for time in 1..=50 {
                 let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
-                batch.append(TimestampMs(10 * time), None, Some(b"v"), &[]);
-                test_log::append(&mut log, &batch.build());
+                // A backfill: the timestamps are days apart, but the appends are not.
+                batch.append(TimestampMs(time * 86_400_000), None, Some(b"v"), &[]);
+                let now = TimestampMs((1 << 40) + time);
+                log.append_as_leader(&batch.build(), LeaderEpoch(0), AppendOrigin::Client, now)
+                    .unwrap();
             }
             assert_eq!(log.segment_count(), expected);
         }

@@ -157,7 +157,6 @@ impl PartitionLog {
         self.log_end = end;
         self.cleaning.on_truncated(end);
         self.log_start = self.log_start.min(end);
-        self.expiry_checked_to = self.expiry_checked_to.min(end);
         self.flushed = self.flushed.min(end);
         self.durable = self.durable.min(end);
         self.assert_offsets();

@@ -1,11 +1,17 @@
-//! The batches before each producer's last one, which Kafka's snapshot format omits. Without them, a retry would be rejected as out of order.
+//! The producer state that Kafka's snapshot format omits: the batches before each producer's last one, and its idle time.
+//! Without the batches, a retry would be rejected as out of order.
 //!
-//! The encoding has `DPB`, the format (1), a CRC-32C, and 32-byte entries, newest first: producer id, last sequence, last offset, offset delta and
-//! timestamp. The CRC also covers the snapshot, so entries never apply to another snapshot. Missing or damaged entries leave the snapshot valid.
+//! The encoding has `DPB`, the format (1), a CRC-32C, and 32-byte entries, sorted by producer. A batch's entry has the producer id, last sequence,
+//! last offset, offset delta and timestamp; the newest comes first. The entry of an idle time has `IDLE` as its producer id, the real id as its
+//! last offset, and the milliseconds as its timestamp. The CRC also covers the snapshot, so entries never apply to another snapshot. Missing or
+//! damaged entries leave the snapshot valid.
+//!
+//! An idle time is stored as a duration. It then excludes the time in which the broker is down, and does not depend on another broker's clock.
 
 use bytes::{Buf, BufMut};
 
 use super::producer_state_manager::{BatchMetadata, ProducerStateManager};
+use crate::integrity::verify::now;
 use dohle_base::types::{Offset, ProducerId, TimestampMs};
 
 /// The suffix of the file beside `<offset>.snapshot`. Earlier releases delete it at startup. With a suffix that they do not know, they would refuse
@@ -14,21 +20,35 @@ pub(crate) const EARLIER_BATCHES: &str = ".snapshot.tmp";
 
 const MAGIC: &[u8] = b"DPB\x01";
 const ENTRY_BYTES: usize = 32;
+/// No producer has this id, so earlier releases skip the entry.
+const IDLE: ProducerId = ProducerId(i64::MIN);
 
 fn checksum(snapshot: &[u8], entries: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c(snapshot), entries).to_be_bytes()
 }
 
-/// `snapshot` is the encoding of `state`. The result is empty if no producer has more than one batch.
+/// `snapshot` is the encoding of `state`. The result is empty if there are no producers.
 pub(super) fn encode(state: &ProducerStateManager, snapshot: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
+    let (mut bytes, now) = (Vec::new(), now());
+    let mut put = |id: ProducerId, batch: &BatchMetadata| {
+        bytes.put_i64(id.0);
+        bytes.put_i32(batch.last_sequence);
+        bytes.put_i64(batch.last_offset.0);
+        bytes.put_i32(batch.offset_delta);
+        bytes.put_i64(batch.timestamp.0);
+    };
     for (id, entry) in state.entries() {
+        if let Some(active_at) = state.active_at(id) {
+            let idle = BatchMetadata {
+                last_sequence: 0,
+                last_offset: Offset(id.0),
+                offset_delta: 0,
+                timestamp: TimestampMs(now.0.saturating_sub(active_at.0)),
+            };
+            put(IDLE, &idle);
+        }
         for batch in entry.batches.iter().rev().skip(1) {
-            bytes.put_i64(id.0);
-            bytes.put_i32(batch.last_sequence);
-            bytes.put_i64(batch.last_offset.0);
-            bytes.put_i32(batch.offset_delta);
-            bytes.put_i64(batch.timestamp.0);
+            put(id, batch);
         }
     }
     if !bytes.is_empty() {
@@ -38,25 +58,44 @@ pub(super) fn encode(state: &ProducerStateManager, snapshot: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Adds the batches in `bytes` to the state that was decoded from `snapshot`, if they belong to that snapshot.
-pub(super) fn restore(state: &mut ProducerStateManager, snapshot: &[u8], bytes: &[u8]) {
-    let body = bytes.strip_prefix(MAGIC);
-    let Some((crc, entries)) = body.and_then(<[u8]>::split_first_chunk::<4>) else {
-        return;
-    };
-    if *crc != checksum(snapshot, entries) {
-        return;
+/// The entries that belong to one snapshot.
+#[derive(Clone, Copy)]
+pub(super) struct Entries<'a>(&'a [[u8; ENTRY_BYTES]]);
+
+impl<'a> Entries<'a> {
+    /// Has no entries if `bytes` is damaged or belongs to another snapshot.
+    pub fn of(snapshot: &[u8], bytes: &'a [u8]) -> Self {
+        let body = bytes.strip_prefix(MAGIC);
+        match body.and_then(<[u8]>::split_first_chunk::<4>) {
+            Some((crc, entries)) if *crc == checksum(snapshot, entries) => {
+                Self(entries.as_chunks().0)
+            }
+            _ => Self(&[]),
+        }
     }
-    for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
-        let mut entry = entry.as_slice();
-        let id = ProducerId(entry.get_i64());
-        let batch = BatchMetadata {
-            last_sequence: entry.get_i32(),
-            last_offset: Offset(entry.get_i64()),
-            offset_delta: entry.get_i32(),
-            timestamp: TimestampMs(entry.get_i64()),
-        };
-        state.add_earlier_batch(id, batch);
+
+    fn all(self) -> impl Iterator<Item = (ProducerId, BatchMetadata)> {
+        self.0.iter().map(|entry| {
+            let mut entry = entry.as_slice();
+            let id = ProducerId(entry.get_i64());
+            let batch = BatchMetadata {
+                last_sequence: entry.get_i32(),
+                last_offset: Offset(entry.get_i64()),
+                offset_delta: entry.get_i32(),
+                timestamp: TimestampMs(entry.get_i64()),
+            };
+            (id, batch)
+        })
+    }
+
+    pub fn batches(self) -> impl Iterator<Item = (ProducerId, BatchMetadata)> {
+        self.all().filter(|(id, _)| *id != IDLE)
+    }
+
+    /// Each producer's idle time in milliseconds, in the order of the snapshot.
+    pub fn idle_times(self) -> impl Iterator<Item = (ProducerId, i64)> {
+        let entries = self.all().filter(|(id, _)| *id == IDLE);
+        entries.map(|(_, entry)| (ProducerId(entry.last_offset.0), entry.timestamp.0.max(0)))
     }
 }
 

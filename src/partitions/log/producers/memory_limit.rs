@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use super::producer_state_manager::ProducerEntry;
+use super::producer_state_manager::Producer;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::ProducerId;
 
@@ -23,7 +23,7 @@ static TOTALS: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 /// The producers that a log must evict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Eviction {
-    /// The number of producers that stay, however old their clients' timestamps are. Other idle producers are evicted.
+    /// The number of producers that stay, however long they have been idle. Other idle producers are evicted.
     pub kept: usize,
     /// The log shrinks by a quarter, even if that evicts active producers.
     pub is_forced: bool,
@@ -54,18 +54,17 @@ impl Eviction {
 /// Batches do not name their client, but the producers that one application abandons have written similar numbers of records. The largest group of
 /// similar producers therefore loses its least recent ones first.
 pub(super) fn by_priority(
-    producers: &HashMap<ProducerId, ProducerEntry>,
-    is_idle: impl Fn(&ProducerEntry) -> bool,
+    producers: &HashMap<ProducerId, Producer>,
+    is_idle: impl Fn(&Producer) -> bool,
 ) -> Vec<(u32, ProducerId)> {
     let magnitude = |count: i32| count.saturating_add(1).leading_zeros() as u8;
     let mut order: Vec<_> = producers
         .iter()
-        .map(|(id, entry)| {
-            let last = entry.batches.back();
+        .map(|(id, producer)| {
+            let last = producer.entry.batches.back();
             let records =
                 last.map(|batch| [batch.last_sequence, batch.offset_delta].map(magnitude));
-            // A running producer appears idle if its records have old timestamps.
-            let group = (records, is_idle(entry));
+            let group = (records, is_idle(producer));
             (
                 group,
                 Reverse(last.map_or(-1, |batch| batch.last_offset.0)),
@@ -94,8 +93,8 @@ pub(super) fn on_active_evicted(producer: ProducerId) {
 /// The current share and its maximum.
 fn share_bytes() -> [usize; 2] {
     #[cfg(test)]
-    if tests::IS_EXHAUSTED.get() {
-        return [0; 2];
+    if let Some(shares) = tests::SHARES.get() {
+        return shares;
     }
     let purpose = Purpose::ProducerState;
     [
@@ -188,7 +187,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::producers::producer_snapshot::{decode, encode};
+    use crate::integrity::verify;
+    use crate::producers::producer_snapshot::{decode_complete, encode_complete};
     use crate::test_log::{DIR, config, log, open_log, read_bytes};
     use dohle_base::disk::memory::MemStorage;
     use dohle_base::disk::storage::Storage;
@@ -199,7 +199,7 @@ mod tests {
     use dohle_protocol::record_batch::BatchBuilder;
 
     thread_local! {
-        pub(super) static IS_EXHAUSTED: Cell<bool> = const { Cell::new(false) };
+        pub(super) static SHARES: Cell<Option<[usize; 2]>> = const { Cell::new(None) };
     }
 
     #[test]
@@ -222,8 +222,8 @@ mod tests {
 
     #[test]
     fn replication_recovery_and_snapshots_evict_only_leaked_producers() {
-        IS_EXHAUSTED.set(true);
-        for (now, limit) in [(TimestampMs(1), 34), (TimestampMs(1 << 50), 80)] {
+        SHARES.set(Some([0; 2]));
+        for (now, limit) in [(TimestampMs(1), 34), (verify::now(), 80)] {
             let [disk, other] =
                 [(); 2].map(|()| Arc::new(MemStorage::default()) as Arc<dyn Storage>);
             let (mut leader, mut follower) = (log(&disk, config()), log(&other, config()));
@@ -249,8 +249,13 @@ mod tests {
                 .unwrap();
             let recovered =
                 crate::open(disk, Path::new(DIR), open_log(config(), false, 0), &|_| {}).unwrap();
-            let loaded = decode(&encode(leader.producers())).unwrap();
-            for state in [follower.producers(), recovered.producers(), &loaded] {
+            let loaded = decode_complete(&encode_complete(leader.producers())).unwrap();
+            // Replayed producers count as active.
+            for (state, limit) in [
+                (follower.producers(), limit),
+                (recovered.producers(), 80),
+                (&loaded, limit),
+            ] {
                 assert!(state.len() <= limit, "{}", state.len());
                 assert!(
                     (485..500)
@@ -259,6 +264,41 @@ mod tests {
                 );
             }
         }
-        IS_EXHAUSTED.set(false);
+        SHARES.set(None);
+    }
+
+    #[test]
+    fn running_producers_survive_a_shortage_whatever_their_timestamps() {
+        const CAPACITY: usize = 12_000;
+        // Other stored state has used up the share, but the producers are far below its maximum.
+        SHARES.set(Some([0, CAPACITY * PRODUCER_BYTES]));
+        let now = verify::now();
+        for timestamp in [TimestampMs::NONE, TimestampMs(1), now] {
+            let [disk, other] =
+                [(); 2].map(|()| Arc::new(MemStorage::default()) as Arc<dyn Storage>);
+            let (mut leader, mut follower) = (log(&disk, config()), log(&other, config()));
+            for id in 0..CAPACITY as i64 / 6 {
+                let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None).producer(
+                    ProducerId(id),
+                    ProducerEpoch(0),
+                    0,
+                );
+                batch.append(timestamp, None, None, &[]);
+                leader
+                    .append_as_leader(&batch.build(), LeaderEpoch(0), AppendOrigin::Client, now)
+                    .unwrap();
+            }
+            let records = read_bytes(&leader, 0, 1 << 20, leader.log_end_offset().0, true);
+            follower
+                .append_as_follower(&records, LeaderEpoch(0), now)
+                .unwrap();
+            let recovered =
+                crate::open(disk, Path::new(DIR), open_log(config(), false, 0), &|_| {}).unwrap();
+            let loaded = decode_complete(&encode_complete(leader.producers())).unwrap();
+            for state in [follower.producers(), recovered.producers(), &loaded] {
+                assert_eq!(state.len(), leader.producers().len());
+            }
+        }
+        SHARES.set(None);
     }
 }

@@ -10,11 +10,12 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::earlier_batches::{self, EARLIER_BATCHES};
+use super::earlier_batches::EARLIER_BATCHES;
 use super::producer_snapshot;
 use super::producer_state_manager::{ProducerBatch, ProducerStateManager};
 use crate::directory::checkpoint::{SmallFile, read_small_file};
 use crate::integrity::lost_range::LostRange;
+use crate::integrity::verify::now;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::{PartitionLog, remove_files};
 use crate::segment::log_segment::{LogSegment, WalkStep, file_name};
@@ -92,15 +93,17 @@ impl<'a> ProducerSnapshots<'a> {
         let usable = |offset: &&Offset| **offset <= up_to;
         for offset in self.offsets.iter().rev().filter(usable) {
             let [path, earlier] = producer_snapshot_paths(self.dir, *offset);
-            if let SmallFile::Bytes(bytes) = read_small_file(self.storage, &path)?
-                && let Some(mut state) = producer_snapshot::decode(&bytes)
-            {
-                if !state.is_empty()
-                    && let SmallFile::Bytes(earlier) = read_small_file(self.storage, &earlier)?
+            if let SmallFile::Bytes(bytes) = read_small_file(self.storage, &path)? {
+                let earlier = match producer_snapshot::has_producers(&bytes)
+                    .then(|| read_small_file(self.storage, &earlier))
+                    .transpose()?
                 {
-                    earlier_batches::restore(&mut state, &bytes, &earlier);
+                    Some(SmallFile::Bytes(earlier)) => earlier,
+                    _ => Vec::new(),
+                };
+                if let Some(state) = producer_snapshot::decode_parts(&bytes, &earlier) {
+                    return Ok(Some((state, *offset)));
                 }
-                return Ok(Some((state, *offset)));
             }
             dohle_base::warn!(file = %path.display(), "ignoring damaged producer snapshot");
         }
@@ -368,7 +371,7 @@ impl PartitionLog {
     }
 }
 
-/// Applies a stored batch to the producer state. Returns the transaction that it aborts, if any.
+/// Applies a stored batch to the producer state. The time of its append is unknown, so its producer counts as active. Returns the transaction that it aborts, if any.
 pub(crate) fn record_producer(
     producers: &mut ProducerStateManager,
     header: &BatchHeader,
@@ -381,6 +384,6 @@ pub(crate) fn record_producer(
         marker,
     };
     let aborted = producers.aborted_by(&batch);
-    producers.update(&batch);
+    producers.update(&batch, now());
     aborted
 }

@@ -7,7 +7,8 @@
 use std::collections::VecDeque;
 
 use super::earlier_batches;
-use super::producer_state_manager::{BatchMetadata, ProducerEntry, ProducerStateManager};
+use super::producer_state_manager::{BatchMetadata, Producer, ProducerEntry, ProducerStateManager};
+use crate::integrity::verify::now;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 const VERSION: i16 = 1;
@@ -68,16 +69,23 @@ pub fn kafka_snapshot_len(complete: &[u8]) -> usize {
     len.min(complete.len())
 }
 
+pub(super) fn has_producers(snapshot: &[u8]) -> bool {
+    snapshot.len() > HEAD_BYTES
+}
+
 /// Also accepts a snapshot without earlier batches.
 pub(crate) fn decode_complete(bytes: &[u8]) -> Option<ProducerStateManager> {
     let (snapshot, earlier) = bytes.split_at(kafka_snapshot_len(bytes));
-    let mut state = decode(snapshot)?;
-    earlier_batches::restore(&mut state, snapshot, earlier);
-    Some(state)
+    decode_parts(snapshot, earlier)
+}
+
+/// Decodes only Kafka's format, so all producers count as active.
+pub(crate) fn decode(bytes: &[u8]) -> Option<ProducerStateManager> {
+    decode_parts(bytes, &[])
 }
 
 /// Returns `None` for a corrupt snapshot. The state is then rebuilt from an earlier point.
-pub(crate) fn decode(bytes: &[u8]) -> Option<ProducerStateManager> {
+pub(super) fn decode_parts(bytes: &[u8], earlier: &[u8]) -> Option<ProducerStateManager> {
     let [v0, v1, c0, c1, c2, c3, n0, n1, n2, n3] = *bytes.first_chunk::<HEAD_BYTES>()?;
     let crc = u32::from_be_bytes([c0, c1, c2, c3]);
     if i16::from_be_bytes([v0, v1]) != VERSION || crc32c::crc32c(bytes.get(6..)?) != crc {
@@ -88,9 +96,19 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<ProducerStateManager> {
     if entries.len() != count || !rest.is_empty() {
         return None;
     }
-    Some(ProducerStateManager::from_entries(
-        entries.iter().map(|bytes| decode_entry(bytes)),
-    ))
+    let (earlier, now) = (earlier_batches::Entries::of(bytes, earlier), now());
+    let mut idle_times = earlier.idle_times().peekable();
+    let mut state = ProducerStateManager::from_producers(entries.iter().map(|bytes| {
+        let (id, entry) = decode_entry(bytes);
+        // Kafka and earlier releases store no idle time.
+        let stored = idle_times.next_if(|(owner, _)| *owner == id);
+        let active_at = TimestampMs(now.0 - stored.map_or(0, |(_, idle_ms)| idle_ms));
+        (id, Producer { entry, active_at })
+    }));
+    for (id, batch) in earlier.batches() {
+        state.add_earlier_batch(id, batch);
+    }
+    Some(state)
 }
 
 fn decode_entry(mut bytes: &[u8]) -> (ProducerId, ProducerEntry) {
@@ -128,6 +146,23 @@ fn decode_entry(mut bytes: &[u8]) -> (ProducerId, ProducerEntry) {
 mod tests {
     use super::*;
 
+    fn state_of(entries: [(ProducerId, ProducerEntry); 2]) -> ProducerStateManager {
+        let active_at = TimestampMs(5000);
+        ProducerStateManager::from_producers(
+            entries.map(|(id, entry)| (id, Producer { entry, active_at })),
+        )
+    }
+
+    #[test]
+    fn only_the_complete_encoding_preserves_idle_times() {
+        let mut complete = decode_complete(&encode_complete(&state())).unwrap();
+        let mut kafkas = decode(&encode(&state())).unwrap();
+        for state in [&mut complete, &mut kafkas] {
+            state.expire(TimestampMs(now().0 - 60_000));
+        }
+        assert_eq!((complete.len(), kafkas.len()), (1, 2));
+    }
+
     fn state() -> ProducerStateManager {
         let entry = |sequence, open| ProducerEntry {
             epoch: ProducerEpoch(2),
@@ -141,7 +176,7 @@ mod tests {
             coordinator_epoch: -1,
             current_txn_first_offset: open,
         };
-        ProducerStateManager::from_entries([
+        state_of([
             (ProducerId(5), entry(41, None)),
             (ProducerId(3), entry(0, Some(Offset(7)))),
         ])
@@ -173,7 +208,7 @@ mod tests {
             coordinator_epoch: -1,
             current_txn_first_offset: None,
         };
-        let state = ProducerStateManager::from_entries([
+        let state = state_of([
             (ProducerId(1000), entry(735, 2, 99, 1_700_000_029_407)),
             (ProducerId(1001), entry(742, 1, 101, 1_700_000_029_707)),
         ]);

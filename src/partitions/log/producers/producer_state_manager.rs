@@ -6,6 +6,9 @@
 //!
 //! The behavior follows Apache Kafka 4.4.0's `ProducerStateManager` and `ProducerAppendInfo`: an unknown producer may start at any sequence
 //! (KIP-360), and a new epoch starts at 0. `verification` decides whether a transaction may begin.
+//!
+//! Unlike in Kafka, a producer's idle time does not depend on its records' timestamps. It starts when this broker appends or replays the
+//! producer's last batch, and snapshots preserve it (`earlier_batches`).
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -52,10 +55,25 @@ impl BatchMetadata {
 pub struct ProducerEntry {
     pub epoch: ProducerEpoch,
     pub batches: VecDeque<BatchMetadata>,
+    /// The largest timestamp of the last batch, which the client chooses.
     pub last_timestamp: TimestampMs,
     /// The coordinator epoch of the last marker, or -1 before the first.
     pub coordinator_epoch: i32,
     pub current_txn_first_offset: Option<Offset>,
+}
+
+/// A producer's entry, and the time of its last batch by the broker's clock.
+#[derive(Debug, Clone, Eq)]
+pub(super) struct Producer {
+    pub entry: ProducerEntry,
+    pub active_at: TimestampMs,
+}
+
+/// Replicas of one log have equal producers, although each has appended the batches at another time.
+impl PartialEq for Producer {
+    fn eq(&self, other: &Self) -> bool {
+        self.entry == other.entry
+    }
 }
 
 /// Why a producer's batch may not be appended.
@@ -109,7 +127,7 @@ pub struct ProducerBatch<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProducerStateManager {
-    producers: HashMap<ProducerId, ProducerEntry>,
+    producers: HashMap<ProducerId, Producer>,
     /// Open transactions by their first offset.
     ongoing: BTreeMap<Offset, ProducerId>,
     /// Transactions whose marker may not be below the high watermark yet. Maps the first offset to the marker's offset.
@@ -118,15 +136,14 @@ pub struct ProducerStateManager {
 }
 
 impl ProducerStateManager {
-    pub(crate) fn from_entries(
-        entries: impl IntoIterator<Item = (ProducerId, ProducerEntry)>,
+    pub(super) fn from_producers(
+        producers: impl IntoIterator<Item = (ProducerId, Producer)>,
     ) -> Self {
         let mut state = Self::default();
-        for (id, entry) in entries {
-            state
-                .ongoing
-                .extend(entry.current_txn_first_offset.map(|first| (first, id)));
-            state.producers.insert(id, entry);
+        for (id, producer) in producers {
+            let open = producer.entry.current_txn_first_offset;
+            state.ongoing.extend(open.map(|first| (first, id)));
+            state.producers.insert(id, producer);
             state.enforce_limit();
         }
         state
@@ -156,17 +173,17 @@ impl ProducerStateManager {
         let max_len = self.len() - usize::from(eviction.is_forced) * self.len() / 4;
         let (mut kept, is_idle) = (0, idle_test());
         for (_, id) in by_priority(&self.producers, &is_idle) {
-            let is_kept = |entry: &ProducerEntry| {
+            let is_kept = |producer: &Producer| {
                 kept < eviction.kept
-                    || kept < max_len && !is_idle(entry)
-                    || entry.current_txn_first_offset.is_some()
+                    || kept < max_len && !is_idle(producer)
+                    || producer.entry.current_txn_first_offset.is_some()
             };
             if self.producers.get(&id).is_some_and(is_kept) {
                 kept += 1;
             } else if self
                 .producers
                 .remove(&id)
-                .is_some_and(|entry| !is_idle(&entry))
+                .is_some_and(|producer| !is_idle(&producer))
             {
                 on_active_evicted(id);
             }
@@ -176,7 +193,7 @@ impl ProducerStateManager {
 
     fn count_idle(&mut self) {
         let is_idle = idle_test();
-        let idle = self.producers.values().filter(|entry| is_idle(entry));
+        let idle = self.producers.values().filter(|producer| is_idle(producer));
         self.memory.set_checked(self.producers.len(), idle.count());
     }
 
@@ -188,25 +205,27 @@ impl ProducerStateManager {
     /// The producer state that a log starting at `offset` cannot rebuild from its own batches. The result has no open transactions: those that began
     /// below the start of a tiered log are complete, and later ones are in the log's batches.
     pub(crate) fn before(&self, offset: Offset) -> Self {
-        Self::from_entries(self.producers.iter().filter_map(|(id, entry)| {
-            let mut earlier = entry.clone();
-            earlier.batches.retain(|batch| batch.last_offset < offset);
-            earlier.current_txn_first_offset = None;
-            (entry.batches.is_empty() || !earlier.batches.is_empty()).then_some((*id, earlier))
+        Self::from_producers(self.producers.iter().filter_map(|(id, producer)| {
+            let mut earlier = producer.clone();
+            let entry = &mut earlier.entry;
+            entry.batches.retain(|batch| batch.last_offset < offset);
+            entry.current_txn_first_offset = None;
+            (producer.entry.batches.is_empty() || !entry.batches.is_empty())
+                .then_some((*id, earlier))
         }))
     }
 
     /// Adds the producers that only `earlier` knows. `earlier` must be a result of `before`.
     pub(crate) fn add_missing(&mut self, earlier: Self) {
-        for (id, entry) in earlier.producers {
-            self.producers.entry(id).or_insert(entry);
+        for (id, producer) in earlier.producers {
+            self.producers.entry(id).or_insert(producer);
             self.enforce_limit();
         }
     }
 
     /// Adds a batch that precedes a producer's retained batches.
     pub(super) fn add_earlier_batch(&mut self, producer: ProducerId, batch: BatchMetadata) {
-        if let Some(ProducerEntry { batches, .. }) = self.producers.get_mut(&producer)
+        if let Some(ProducerEntry { batches, .. }) = self.entry_mut(producer)
             && (1..BATCHES_KEPT).contains(&batches.len())
         {
             batches.reserve_exact(BATCHES_KEPT - batches.len());
@@ -223,12 +242,24 @@ impl ProducerStateManager {
     }
 
     pub fn entry(&self, producer: ProducerId) -> Option<&ProducerEntry> {
-        self.producers.get(&producer)
+        self.producers.get(&producer).map(|found| &found.entry)
+    }
+
+    fn entry_mut(&mut self, producer: ProducerId) -> Option<&mut ProducerEntry> {
+        self.producers
+            .get_mut(&producer)
+            .map(|found| &mut found.entry)
+    }
+
+    /// When this broker appended or replayed the producer's last batch.
+    pub(super) fn active_at(&self, producer: ProducerId) -> Option<TimestampMs> {
+        self.producers.get(&producer).map(|found| found.active_at)
     }
 
     /// Sorted by producer id.
     pub fn entries(&self) -> Vec<(ProducerId, &ProducerEntry)> {
-        let mut entries: Vec<_> = self.producers.iter().map(|(id, e)| (*id, e)).collect();
+        let producers = self.producers.iter();
+        let mut entries: Vec<_> = producers.map(|(id, found)| (*id, &found.entry)).collect();
         entries.sort_unstable_by_key(|(id, _)| *id);
         entries
     }
@@ -253,12 +284,12 @@ impl ProducerStateManager {
     /// Whether the oldest open transaction is overdue (Kafka's `hasLateTransaction`): its producer has written nothing for longer than the
     /// maximum transaction timeout.
     pub fn has_late_transaction(&self, now: TimestampMs, max_timeout_ms: i64) -> bool {
-        let oldest = self.ongoing.first_key_value();
-        let producer = oldest.and_then(|(_, producer)| self.producers.get(producer));
-        producer.is_some_and(|entry| {
-            let last = entry.last_timestamp.0;
-            last > 0 && now.0.saturating_sub(last) > max_timeout_ms + LATE_TRANSACTION_BUFFER_MS
-        })
+        let producer = self.first_undecided_producer();
+        producer
+            .and_then(|id| self.active_at(id))
+            .is_some_and(|last| {
+                now.0.saturating_sub(last.0) > max_timeout_ms + LATE_TRANSACTION_BUFFER_MS
+            })
     }
 
     /// Marks transactions that ended below `offset` as stable. `offset` is the high watermark or the log start.
@@ -274,7 +305,7 @@ impl ProducerStateManager {
         producer: ProducerId,
         epoch: ProducerEpoch,
     ) -> Result<bool, ProducerStateError> {
-        match self.producers.get(&producer) {
+        match self.entry(producer) {
             Some(entry) if epoch < entry.epoch => Err(ProducerStateError::StaleEpoch {
                 producer,
                 epoch,
@@ -287,7 +318,7 @@ impl ProducerStateManager {
 
     /// Whether the producer's last batches are retained.
     pub(crate) fn remembers(&self, producer: ProducerId) -> bool {
-        let entry = self.producers.get(&producer);
+        let entry = self.entry(producer);
         entry.is_some_and(|entry| !entry.batches.is_empty())
     }
 
@@ -298,7 +329,7 @@ impl ProducerStateManager {
         marker: Option<EndTxnMarker>,
         origin: AppendOrigin,
     ) -> Result<Checked, ProducerStateError> {
-        let Some(entry) = self.producers.get(&batch.producer_id) else {
+        let Some(entry) = self.entry(batch.producer_id) else {
             return Ok(Checked::Fresh);
         };
         if let Some(marker) = marker {
@@ -323,7 +354,7 @@ impl ProducerStateManager {
     pub(crate) fn aborted_by(&self, batch: &ProducerBatch<'_>) -> Option<AbortedTxn> {
         batch.marker.filter(|marker| !marker.committed)?;
         let producer_id = batch.header.producer_id;
-        let first_offset = self.producers.get(&producer_id)?.current_txn_first_offset?;
+        let first_offset = self.entry(producer_id)?.current_txn_first_offset?;
         let next_open = self.ongoing.iter().find(|(_, id)| **id != producer_id);
         Some(AbortedTxn {
             producer_id,
@@ -334,33 +365,35 @@ impl ProducerStateManager {
     }
 
     /// Records a batch that is in the log. If memory is short, other producers may be evicted.
-    pub fn update(&mut self, batch: &ProducerBatch<'_>) {
-        self.apply(batch);
+    pub fn update(&mut self, batch: &ProducerBatch<'_>, now: TimestampMs) {
+        self.apply(batch, now);
         self.enforce_limit();
     }
 
     /// Like `update`, for a leader, which rejects new producers instead of evicting known ones.
-    pub(crate) fn update_without_eviction(&mut self, batch: &ProducerBatch<'_>) {
-        self.apply(batch);
+    pub(crate) fn update_without_eviction(&mut self, batch: &ProducerBatch<'_>, now: TimestampMs) {
+        self.apply(batch, now);
         self.memory.set_len(self.len());
     }
 
-    fn apply(&mut self, batch: &ProducerBatch<'_>) {
+    fn apply(&mut self, batch: &ProducerBatch<'_>, now: TimestampMs) {
         let header = batch.header;
         // An empty control batch has no effect.
         if !header.has_producer_id() || (header.is_control() && batch.marker.is_none()) {
             return;
         }
-        let entry = self
-            .producers
-            .entry(header.producer_id)
-            .or_insert_with(|| ProducerEntry {
+        let producer = self.producers.entry(header.producer_id);
+        let Producer { entry, active_at } = producer.or_insert_with(|| Producer {
+            entry: ProducerEntry {
                 epoch: header.producer_epoch,
                 batches: VecDeque::with_capacity(1),
                 last_timestamp: header.max_timestamp,
                 coordinator_epoch: -1,
                 current_txn_first_offset: None,
-            });
+            },
+            active_at: now,
+        });
+        *active_at = now;
         if entry.epoch != header.producer_epoch {
             entry.epoch = header.producer_epoch;
             entry.batches.clear();
@@ -401,7 +434,7 @@ impl ProducerStateManager {
 
     /// Ends a transaction whose marker is damaged.
     pub(crate) fn end_transaction(&mut self, producer: ProducerId) {
-        let entry = self.producers.get_mut(&producer);
+        let entry = self.entry_mut(producer);
         if let Some(first) = entry.and_then(|entry| entry.current_txn_first_offset.take()) {
             self.ongoing.remove(&first);
         }
@@ -409,7 +442,7 @@ impl ProducerStateManager {
 
     /// Records the sequence numbers of a damaged batch, if they continue those of its producer. No other field of the batch is trusted.
     pub(crate) fn record_if_next(&mut self, header: &BatchHeader) {
-        let Some(entry) = self.producers.get(&header.producer_id) else {
+        let Some(entry) = self.entry(header.producer_id) else {
             return;
         };
         let is_next = entry.epoch == header.producer_epoch && entry.check_sequence(header).is_ok();
@@ -419,50 +452,46 @@ impl ProducerStateManager {
                 max_timestamp: entry.last_timestamp,
                 ..*header
             };
-            self.update(&ProducerBatch {
-                header: &header,
-                base_offset: header.base_offset,
-                last_offset: header.last_offset(),
-                marker: None,
-            });
+            self.update(
+                &ProducerBatch {
+                    header: &header,
+                    base_offset: header.base_offset,
+                    last_offset: header.last_offset(),
+                    marker: None,
+                },
+                now(),
+            );
         }
     }
 
-    /// Removes idle producers, unless they have an open transaction.
+    /// Removes the producers that have been idle since `silent_since`, unless they have an open transaction.
     pub fn expire(&mut self, silent_since: TimestampMs) {
-        self.expire_below(Offset(i64::MAX), silent_since);
-    }
-
-    /// Like `expire`, but keeps every producer that has a batch at or beyond `offset`.
-    pub(crate) fn expire_below(&mut self, offset: Offset, silent_since: TimestampMs) {
-        self.producers.retain(|_, entry| {
-            let last_batch = entry.batches.back();
-            entry.last_timestamp > silent_since
-                || last_batch.is_some_and(|batch| batch.last_offset >= offset)
-                || entry.current_txn_first_offset.is_some()
+        self.producers.retain(|_, producer| {
+            producer.active_at > silent_since || producer.entry.current_txn_first_offset.is_some()
         });
         self.shrink();
     }
 
-    pub(crate) fn oldest_timestamp(&self) -> Option<TimestampMs> {
+    /// When the producer that has been idle for longest was last active.
+    pub(crate) fn oldest_activity(&self) -> Option<TimestampMs> {
         self.producers
             .values()
-            .map(|entry| entry.last_timestamp)
+            .map(|producer| producer.active_at)
             .min()
     }
 
     /// An estimate, which assumes that every producer has all of its batches.
     pub(crate) fn heap_bytes(&self) -> usize {
         // A hash table fills at most seven eighths of its slots.
-        self.producers.capacity() * size_of::<(ProducerId, ProducerEntry)>() * 8 / 7
+        self.producers.capacity() * size_of::<(ProducerId, Producer)>() * 8 / 7
             + self.producers.len() * BATCHES_KEPT * size_of::<BatchMetadata>()
     }
 }
 
 /// Tests whether a producer has been silent for longer than clients retry.
-fn idle_test() -> impl Fn(&ProducerEntry) -> bool {
+fn idle_test() -> impl Fn(&Producer) -> bool {
     let silent_since = TimestampMs(now().0 - MIN_PRODUCER_EXPIRATION_MS);
-    move |entry| entry.last_timestamp <= silent_since
+    move |producer| producer.active_at <= silent_since
 }
 
 impl ProducerEntry {

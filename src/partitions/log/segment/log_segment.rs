@@ -150,6 +150,12 @@ impl LogSegment {
         self.size
     }
 
+    /// How long this process has been appending to the segment, by the broker's clock.
+    pub(crate) fn active_ms(&mut self, now: TimestampMs) -> i64 {
+        now.0
+            .saturating_sub(self.first_age_check.get_or_insert(now).0)
+    }
+
     /// The segment's age, relative to a new batch with `timestamp`.
     pub(crate) fn age_ms(
         &mut self,
@@ -157,10 +163,10 @@ impl LogSegment {
         now: TimestampMs,
         timestamp: TimestampMs,
     ) -> io::Result<i64> {
-        let first_check = *self.first_age_check.get_or_insert(now);
+        let active_ms = self.active_ms(now);
         Ok(match self.first_timestamp(storage)? {
             Some(first) if first.0 >= 0 => timestamp.0.saturating_sub(first.0),
-            _ => now.0.saturating_sub(first_check.0),
+            _ => active_ms,
         })
     }
 
@@ -377,8 +383,17 @@ impl LogSegment {
             self.recount_largest(storage, largest)?;
         }
         let largest = self.largest(storage)?.timestamp;
-        if largest.0 >= 0 {
-            return Ok(Some(largest));
+        self.or_modified(storage, largest)
+    }
+
+    /// Replaces a missing timestamp with the file's modification time, if the storage has one.
+    pub(crate) fn or_modified(
+        &mut self,
+        storage: &dyn Storage,
+        timestamp: TimestampMs,
+    ) -> io::Result<Option<TimestampMs>> {
+        if timestamp.0 >= 0 {
+            return Ok(Some(timestamp));
         }
         if let Some(tail) = self.begin_tail_write(storage)? {
             tail.run()?;

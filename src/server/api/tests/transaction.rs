@@ -175,10 +175,10 @@ async fn an_unread_partition_reports_no_transactions_in_two_ways() {
 async fn a_late_transaction_is_seen_where_it_is_led() {
     let node = node(BrokerConfig::default()).await;
     let partition = with_transactions(&node).await;
-    // The open transaction wrote at timestamp 50.
+    // The open transaction was appended at time 0, with the timestamp 50.
     let late = |now| partition.has_late_transaction(TimestampMs(now), 1000);
-    assert!(!late(50 + 1000 + 300_000));
-    assert!(late(50 + 1000 + 300_001));
+    assert!(!late(1000 + 300_000));
+    assert!(late(1000 + 300_001));
     partition.become_led(NodeId(9), LeaderEpoch(5), NodeId(1));
     assert!(!late(i64::MAX));
 }

@@ -43,6 +43,8 @@ pub struct LeaderView {
     pub last_stable_offset: Offset,
     /// The last segment is the active one.
     pub segments: Vec<LocalSegment>,
+    /// The modification time of the first segment, if it has expired and the storage keeps such times.
+    pub first_modified: Option<TimestampMs>,
     /// The offset below which the local segments exceed `retention.ms`.
     pub expired_below: Offset,
     /// The offset below which the local segments alone exceed `retention.bytes`.
@@ -126,9 +128,13 @@ impl LeaderView {
             (Some(_), false) => return Some(TierChange::Retire),
             (Some(head), true) => head,
         };
-        let is_tier_expired = head
-            .live_list()
-            .is_none_or(|list| exceeds(self.age_ms(list.max_timestamp), self.config.retention_ms));
+        // The head does not show whether a remote segment lacks timestamps. Such a segment is older than the first local one.
+        let is_tier_expired = head.live_list().is_none_or(|list| {
+            let newest = list
+                .max_timestamp
+                .max(self.first_modified.unwrap_or(TimestampMs::NONE));
+            exceeds(self.age_ms(newest), self.config.retention_ms)
+        });
         let expired_below = if is_tier_expired {
             self.expired_below
         } else {
@@ -235,6 +241,7 @@ impl LeaderView {
         let local = self.segments.iter().map(|segment| segment.written);
         let times = local
             .chain(oldest_remote)
+            .chain(self.first_modified)
             .chain(list.map(|list| list.max_timestamp));
         let limits = [
             self.config.retention_ms,

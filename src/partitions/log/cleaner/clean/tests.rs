@@ -174,6 +174,36 @@ fn nothing_beyond_the_bounds_is_touched() {
 }
 
 #[test]
+fn without_timestamps_the_compaction_lags_count_from_the_last_write() {
+    const HOUR_MS: i64 = 3_600_000;
+    for (min_lag_ms, max_lag_ms, min_dirty_ratio) in [(HOUR_MS, i64::MAX, 0.0), (0, HOUR_MS, 1.0)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = compacted();
+        config.compaction = crate::CompactionConfig {
+            min_dirty_ratio,
+            min_lag_ms,
+            max_lag_ms,
+            delete_retention_ms: 0,
+        };
+        let storage = Arc::new(dohle_base::disk::storage::RealStorage);
+        let mut log = open(storage, dir.path(), open_log(config, false, 0), &|_| {}).unwrap();
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+        batch.append(TimestampMs::NONE, Some(b"k"), Some(b"v"), &[]);
+        append(&mut log, &batch.build());
+        log.roll().unwrap();
+        flush(&mut log);
+        let now = crate::integrity::verify::now().0;
+        let is_due = |after_ms| {
+            log.cleanable(Offset(1), TimestampMs(now + after_ms))
+                .unwrap()
+                .unwrap()
+                .is_due()
+        };
+        assert_eq!([0, 2 * HOUR_MS].map(is_due), [false, true]);
+    }
+}
+
+#[test]
 fn a_log_is_cleaned_when_it_is_dirty_enough_or_has_waited_too_long() {
     let mut config = compacted();
     config.compaction.min_dirty_ratio = 0.5;

@@ -288,6 +288,7 @@ fn a_roll_leaves_kafkas_files() {
             "00000000000000000003.index",
             "00000000000000000003.log",
             "00000000000000000003.snapshot",
+            "00000000000000000003.snapshot.tmp",
             "00000000000000000003.timeindex",
             "00000000000000000006.snapshot",
             "00000000000000000006.snapshot.tmp",
@@ -747,19 +748,34 @@ fn a_cut_that_does_not_get_to_its_end_leaves_no_hole() {
 }
 
 #[test]
-fn an_active_producer_with_old_timestamps_does_not_expire() {
-    let mut log = log(&memory(), config());
-    let long_after = TimestampMs(i64::MAX);
-    for sequence in 0..2 {
-        let batch = from_producer(sequence, 1);
-        let stored = append(&mut log, &batch).first_offset;
-        log.expire_producers(long_after);
-        assert_eq!(append(&mut log, &batch).first_offset, stored);
+fn producers_expire_and_transactions_are_late_by_the_brokers_clock() {
+    use dohle_base::types::{AppendOrigin, LeaderEpoch, ProducerEpoch, ProducerId};
+    use dohle_protocol::{compression::Compression, record_batch::BatchBuilder};
+
+    let now = TimestampMs(1 << 40);
+    for timestamp in [-1, 1, now.0 + 3_000_000] {
+        let mut log = log(&memory(), config());
+        for id in [1, 2] {
+            let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None)
+                .producer(ProducerId(id), ProducerEpoch(0), 0)
+                .transactional(id == 2);
+            batch.append(TimestampMs(timestamp), None, None, &[]);
+            log.append_as_leader(
+                &batch.build(),
+                LeaderEpoch(0),
+                AppendOrigin::Coordinator,
+                now,
+            )
+            .unwrap();
+        }
+        for (silent_since, remaining) in [(now.0 - 1, 2), (now.0 - 1, 2), (now.0, 1)] {
+            log.expire_producers(TimestampMs(silent_since));
+            assert_eq!(log.producers().len(), remaining, "{timestamp}");
+        }
+        let is_late = |ms| {
+            log.producers()
+                .has_late_transaction(TimestampMs(now.0 + ms), 0)
+        };
+        assert_eq!([1, 600_000].map(is_late), [false, true], "{timestamp}");
     }
-    log.truncate_to(Offset(1)).unwrap();
-    append(&mut log, &from_producer(1, 1));
-    log.expire_producers(long_after);
-    assert_eq!(log.producers().len(), 1);
-    log.expire_producers(long_after);
-    assert!(log.producers().is_empty());
 }

@@ -23,12 +23,15 @@ fn check(state: &ProducerStateManager, batch: &BatchHeader) -> Result<Checked, P
 fn append(state: &mut ProducerStateManager, epoch: i16, first: i32, records: i32, end: i64) {
     let batch = batch(epoch, first, records);
     assert_eq!(check(state, &batch), Ok(Checked::Fresh), "{epoch} {first}");
-    state.update(&ProducerBatch {
-        header: &batch,
-        base_offset: Offset(end - i64::from(records) + 1),
-        last_offset: Offset(end),
-        marker: None,
-    });
+    state.update(
+        &ProducerBatch {
+            header: &batch,
+            base_offset: Offset(end - i64::from(records) + 1),
+            last_offset: Offset(end),
+            marker: None,
+        },
+        TimestampMs(1000),
+    );
 }
 
 #[test]
@@ -168,7 +171,7 @@ impl Transactions {
             marker,
         };
         let aborted = self.state.aborted_by(&batch);
-        self.state.update(&batch);
+        self.state.update(&batch, header.max_timestamp);
         self.end += 1;
         aborted
     }
@@ -345,8 +348,7 @@ fn a_snapshot_preserves_the_open_transactions() {
     log.data(1, 0, 0);
     log.data(2, 0, 0);
     log.end(1, true);
-    let entries = log.state.entries().into_iter();
-    let copy = ProducerStateManager::from_entries(entries.map(|(id, entry)| (id, entry.clone())));
+    let copy = ProducerStateManager::from_producers(log.state.producers.clone());
     assert_eq!(copy.first_unstable_offset(), Some(Offset(1)));
     assert_eq!(copy.first_undecided_offset(), Some(Offset(1)));
 }

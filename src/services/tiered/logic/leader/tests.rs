@@ -28,6 +28,7 @@ fn view(store: &TestStore, start: i64) -> LeaderView {
         local_start: Offset(start),
         last_stable_offset: Offset(start + 30),
         segments: (0..3).map(segment).collect(),
+        first_modified: None,
         expired_below: Offset(0),
         held_from: None,
         oversized_below: Offset(0),

@@ -44,6 +44,7 @@ fn view(tiered_end: i64, options: &[(&str, &str)]) -> LeaderView {
         local_start: Offset(0),
         last_stable_offset: Offset(40),
         segments: (0..4).map(segment).collect(),
+        first_modified: None,
         expired_below: Offset(0),
         held_from: None,
         oversized_below: Offset(0),
@@ -129,6 +130,22 @@ fn retention_counts_a_byte_in_both_tiers_once() {
     let mut held = view(30, &[("retention.bytes", "150")]);
     held.held_from = Some(Offset(19));
     assert_eq!(held.retention_start(&head(30), &oldest), Some(Offset(10)));
+}
+
+#[test]
+fn old_local_timestamps_do_not_expire_remote_records_without_timestamps() {
+    let mut view = view(10, &[("retention.ms", "2000")]);
+    let mut head = head(10);
+    head.list.as_mut().unwrap().max_timestamp = TimestampMs::NONE;
+    view.head = Some(Arc::new(head));
+    view.expired_below = Offset(20);
+    view.first_modified = Some(TimestampMs(4000));
+    assert_eq!(view.metadata_change(), None);
+    view.first_modified = Some(TimestampMs(2000));
+    assert_eq!(
+        view.metadata_change(),
+        Some(TierChange::MoveStart(Offset(20)))
+    );
 }
 
 #[test]
