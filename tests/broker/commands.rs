@@ -3,6 +3,7 @@
 mod declared_access;
 mod node_config;
 mod records;
+mod timestamps;
 mod topic_defaults;
 
 use std::fs::{self, File};

@@ -1,9 +1,14 @@
 //! Deletes the oldest records of partitions (DeleteRecords).
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::{Client, ClientError, Position, Refusal, To};
-use crate::log_position::Moment;
+use futures_util::future::BoxFuture;
+
+use super::{Client, ClientError, Position, Refusal, To, When};
+use crate::log_position::{Moment, before_now};
+use crate::missing_timestamps::{self, Ranges};
+use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::small_map::SmallMap;
 use dohle_base::types::TopicPartition;
@@ -13,6 +18,8 @@ use dohle_protocol::messages::delete_records_request::{
 use dohle_protocol::messages::{DeleteRecordsRequest, StrBytes, TopicName};
 
 const TIMEOUT_MS: i32 = 30_000;
+/// How long a deletion by time reads every record before it takes samples.
+const READ_TIME: Duration = Duration::from_secs(5);
 
 /// The new start offset of each partition, or the error.
 pub type StartOffsets = BTreeMap<TopicPartition, Result<i64, Refusal>>;
@@ -28,6 +35,91 @@ pub fn past_end(
     };
     let (partition, position) = kept.iter().find(|(_, position)| position.until < offset)?;
     Some((offset, partition, position.until))
+}
+
+/// Ends a deletion by time at each partition's first record without a timestamp, because its age is unknown. `kept` has the records that remain.
+/// Returns the warnings for the user.
+pub fn keep_records_of_unknown_age<'a>(
+    client: &'a Client,
+    before: Moment,
+    kept: &'a mut Ranges,
+) -> BoxFuture<'a, Result<Vec<String>, ClientError>> {
+    Box::pin(async move {
+        match before {
+            Moment::Ago(_) => {}
+            Moment::Time(ms) if ms <= before_now(0) => {}
+            _ => return Ok(Vec::new()),
+        }
+        let leaders = kept
+            .iter()
+            .map(|(partition, kept)| (partition.clone(), kept.leader))
+            .collect_map();
+        let mut deleted = Ranges::new();
+        for (partition, start) in client.offsets(&leaders, When::Start, false).await? {
+            let next = start.map_err(|refusal| refusal.about(&partition))?.offset;
+            if let Some(kept) = kept.get(&partition).filter(|kept| next < kept.next) {
+                deleted.insert(
+                    partition,
+                    Position {
+                        next,
+                        until: kept.next,
+                        ..*kept
+                    },
+                );
+            }
+        }
+        let (first, unchecked) = match missing_timestamps::find(client, &deleted, READ_TIME).await {
+            Ok(found) => (
+                found.first,
+                found.is_sampled.then_some("there are too many to read"),
+            ),
+            Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => (
+                starts_without_timestamp(client, &deleted).await?,
+                Some("that requires Read on the topic"),
+            ),
+            Err(error) => {
+                return Err(ClientError::Other(format!(
+                    "cannot read the records to check their age, so nothing was deleted; retry, or give an offset instead of a time: {error}"
+                )));
+            }
+        };
+        let mut warnings = Vec::new();
+        for (partition, offset) in first {
+            if let Some(kept) = kept.get_mut(&partition) {
+                warnings.push(format!(
+                    "{partition} keeps its records from offset {offset}, because some have no timestamp and may be young. To delete them, give an offset, such as {}",
+                    kept.next
+                ));
+                kept.next = offset;
+            }
+        }
+        warnings.extend(unchecked.map(|cause| format!(
+            "not every record was checked for a missing timestamp, because {cause}. An unchecked record without one counts as old"
+        )));
+        Ok(warnings)
+    })
+}
+
+/// The start of each range whose first offset has no timestamp, or was removed by compaction. This needs no permission to read.
+async fn starts_without_timestamp(
+    client: &Client,
+    ranges: &Ranges,
+) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
+    let leaders = ranges
+        .iter()
+        .map(|(partition, range)| (partition.clone(), range.leader))
+        .collect_map();
+    let mut starts = BTreeMap::new();
+    for (partition, first) in client.offsets(&leaders, When::Time(0), false).await? {
+        let first = first.map_err(|refusal| refusal.about(&partition))?.offset;
+        if let Some(range) = ranges
+            .get(&partition)
+            .filter(|range| first < 0 || first > range.next)
+        {
+            starts.insert(partition, range.next);
+        }
+    }
+    Ok(starts)
 }
 
 /// Deletes the records before each offset. The offset -1 stands for the high watermark.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::BoxFuture;
 
+use crate::log_position::before_now;
 use crate::{Client, ClientError, Refusal, To};
 use dohle_base::error::ErrorCode;
 use dohle_base::internal_topics::TRANSACTION_STATE;
@@ -36,7 +37,7 @@ impl Marker {
     }
 }
 
-/// The hanging transactions whose last record has a timestamp below `before_ms`, according to the leaders or to one given broker.
+/// The hanging transactions whose last record has a timestamp below `before_ms` or in the future, according to the leaders or to one given broker.
 pub fn find<'a>(
     client: &'a Client,
     partitions: &'a BTreeSet<TopicPartition>,
@@ -44,10 +45,13 @@ pub fn find<'a>(
     before_ms: i64,
 ) -> BoxFuture<'a, Result<Vec<OpenTransaction>, ClientError>> {
     Box::pin(async move {
+        let now_ms = before_now(0);
         let (mut candidates, mut ids) = (BTreeSet::new(), BTreeSet::new());
         for (partition, states) in client.producers(partitions, broker).await? {
             for state in states {
-                if state.current_txn_start_offset >= 0 && state.last_timestamp < before_ms {
+                if state.current_txn_start_offset >= 0
+                    && may_be_older(state.last_timestamp, before_ms, now_ms)
+                {
                     candidates.insert((partition.clone(), state.current_txn_start_offset));
                     ids.insert(state.producer_id.0);
                 }
@@ -73,6 +77,12 @@ pub fn find<'a>(
         }
         Ok(hanging)
     })
+}
+
+/// A timestamp in the future does not show when the record was written.
+fn may_be_older(timestamp: i64, before_ms: i64, now_ms: i64) -> bool {
+    const CLOCK_SKEW_MS: i64 = 60_000;
+    timestamp < before_ms || timestamp > now_ms + CLOCK_SKEW_MS
 }
 
 /// An offline coordinator lists no transactions, but may still have to commit some. The check needs permission to describe the coordinators' topic.
@@ -160,6 +170,13 @@ pub fn abort<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_recent_timestamp_shows_that_a_transaction_is_active() {
+        let found =
+            [-1, 50, 150, 210, 3_600_000].map(|timestamp| may_be_older(timestamp, 100, 200));
+        assert_eq!(found, [true, true, false, false, true]);
+    }
 
     #[test]
     fn a_coordinator_needs_a_live_leader() {

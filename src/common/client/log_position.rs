@@ -11,6 +11,8 @@ use jiff::{SignedDuration, Timestamp, ZonedDateTime};
 
 /// Clocks, time zones and record timestamps can be this far ahead. A later time is a mistyped date.
 const MAX_AHEAD_MS: i64 = 86_400_000;
+/// Timestamps in 1970 that are plausible times in seconds.
+pub(crate) const SECONDS_SINCE_1970: std::ops::Range<i64> = 1_000_000_000..10_000_000_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
@@ -114,7 +116,7 @@ impl Moment {
                 "the time {} is more than a day in the future; check the date, or select the end of the log explicitly",
                 show(ms)
             )),
-            Self::Time(ms @ 1_000_000_000..10_000_000_000) => Err(format!(
+            Self::Time(ms) if SECONDS_SINCE_1970.contains(&ms) => Err(format!(
                 "@{ms} is in 1970; if it is in seconds, write @{ms}000"
             )),
             other => Ok(other),

@@ -5,7 +5,8 @@ use std::str::FromStr;
 
 use crate::coordinator_retry::BriefRetry;
 use crate::log_position::{Moment, Zone, before_now, count};
-use crate::{Client, ClientError, Range};
+use crate::{Client, ClientError, Position, Range, missing_timestamps};
+use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 
 pub type Offsets = BTreeMap<TopicPartition, i64>;
@@ -162,6 +163,36 @@ pub async fn plan(
         }
         _ => Ok(rows),
     }
+}
+
+/// A reset by time passes over records without a timestamp, as in Kafka. Returns a warning if the plan has such records before a new offset.
+pub async fn missing_timestamp_warning(
+    client: &Client,
+    target: Target,
+    rows: &[Row],
+) -> Option<String> {
+    let Target::At(Moment::Time(_) | Moment::Ago(_)) = target else {
+        return None;
+    };
+    let leaders = client
+        .leaders_of(rows.iter().map(|row| &row.partition))
+        .await
+        .ok()?;
+    let ranges = rows.iter().filter_map(|row| {
+        let range = Position {
+            leader: *leaders.get(&row.partition)?,
+            next: row.start,
+            until: row.new,
+        };
+        Some((row.partition.clone(), range))
+    });
+    let ranges = ranges.collect_map();
+    let (partition, offset) = missing_timestamps::find_quickly(client, &ranges)
+        .await
+        .pop_first()?;
+    Some(format!(
+        "some records before the new offsets have no timestamp, and may be younger than this time; in {partition}, they start at offset {offset}. To consume them, reset to an offset"
+    ))
 }
 
 /// Whether `offset` is far past `end` and within ten years of now, in seconds or milliseconds. Other offsets are clamped, as in Kafka's tool.

@@ -11,7 +11,7 @@ pub struct PartitionFacts {
     pub partition: TopicPartition,
     pub start: i64,
     pub end: i64,
-    /// The offset and timestamp of the first record within the retention period.
+    /// The offset and timestamp of the first record that is within the retention period, or has no timestamp (-1).
     pub first_kept: Option<(i64, i64)>,
     /// The record with the maximum timestamp, if the broker reports it (Kafka 3.0 and later).
     pub newest: Option<(i64, i64)>,
@@ -67,8 +67,31 @@ pub fn explain(facts: &RetentionFacts) -> Vec<Finding> {
     let mut findings = Vec::new();
     findings.extend(future_timestamp(facts));
     findings.extend(young_segments(facts));
+    findings.extend(missing_timestamps(facts));
     findings.extend(due(facts));
     findings
+}
+
+/// A client cannot tell the age of records without a timestamp.
+fn missing_timestamps(facts: &RetentionFacts) -> Option<Finding> {
+    let missing = facts.partitions.iter().filter_map(|state| {
+        let (offset, _) = state.first_kept.filter(|(_, time)| *time < 0)?;
+        let name = state.partition.to_string();
+        let line = format!("{name}: the first one is at offset {offset}");
+        Some((name, line))
+    });
+    let (names, evidence): (Vec<String>, Vec<String>) = missing.unzip();
+    (!names.is_empty()).then(|| Finding {
+        cause: format!(
+            "records in {} have no timestamp: retention counts from the largest timestamp in their segment or, if it has none, from its last write",
+            listed(&names)
+        ),
+        evidence,
+        next: format!(
+            "run `dohle configs set topic/{} message.timestamp.type=LogAppendTime` to give new records the broker's time",
+            facts.topic
+        ),
+    })
 }
 
 /// Every record has expired, but the broker's retention check has not run yet.
@@ -113,14 +136,20 @@ fn future_timestamp(facts: &RetentionFacts) -> Option<Finding> {
         )
     });
     let (partition, before) = (&first.partition, offset + 1);
-    let due = span(time + facts.retention_ms - facts.now_ms);
+    let due = span(time.saturating_add(facts.retention_ms) - facts.now_ms);
+    let unexpired = match first.first_kept {
+        Some((kept, _)) if kept < *offset => {
+            format!(", including up to {} that have not expired", offset - kept)
+        }
+        _ => String::new(),
+    };
     Some(Finding {
         cause: format!(
             "the record at offset {offset} of {partition} blocks retention: its timestamp is in the future"
         ),
         evidence: evidence.collect(),
         next: format!(
-            "run `dohle log trim {} --partition {} --before {before}` to delete this record and all earlier ones; otherwise it expires in \
+            "run `dohle log trim {} --partition {} --before {before}` to delete this record and all earlier ones{unexpired}; otherwise it expires in \
              {due}. Set message.timestamp.after.max.ms to reject such records",
             partition.topic, partition.partition
         ),
@@ -131,7 +160,7 @@ fn future_timestamp(facts: &RetentionFacts) -> Option<Finding> {
 fn young_segments(facts: &RetentionFacts) -> Option<Finding> {
     let held = facts.partitions.iter().filter_map(|partition| {
         let (offset, time) = partition.first_kept?;
-        let is_held = offset > partition.start && time <= facts.now_ms + CLOCKS_MS;
+        let is_held = offset > partition.start && (0..=facts.now_ms + CLOCKS_MS).contains(&time);
         is_held.then_some((partition, offset, time))
     });
     let held: Vec<_> = held.collect();
@@ -199,6 +228,7 @@ mod tests {
                 .cause
                 .starts_with("the record at offset 120 of t-0 blocks retention")
         );
+        assert!(findings[0].next.contains("up to 20 that have not expired"));
     }
 
     #[test]
@@ -208,6 +238,10 @@ mod tests {
             (
                 facts("delete", DAY, None),
                 "all records in t-0 have expired",
+            ),
+            (
+                facts("delete", DAY, Some((170, -1))),
+                "records in t-0 have no timestamp",
             ),
             (facts("compact", DAY, None), "t is compacted"),
             (facts("delete", -1, None), "t has unlimited retention"),

@@ -38,6 +38,11 @@ pub enum Loss {
         expired: Option<i64>,
         total: i64,
     },
+    /// Some of the records have no timestamp, so the amount depends on when their segments were written.
+    RecordsOfUnknownAge {
+        at_most: i64,
+        total: i64,
+    },
     Bytes(Option<u64>),
     Compaction {
         tombstone_ms: i64,
@@ -78,6 +83,10 @@ impl std::fmt::Display for Loss {
             } => {
                 write!(f, "up to {expired} of {total} records")
             }
+            Self::RecordsOfUnknownAge { at_most, total } => write!(
+                f,
+                "unknown, up to {at_most} of {total} records: some have no timestamp"
+            ),
             Self::Bytes(Some(excess)) => write!(f, "up to {}", bytes(excess)),
             Self::Records { expired: None, .. } | Self::Bytes(None) => {
                 write!(f, "unknown: a partition is unavailable")

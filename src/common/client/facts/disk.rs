@@ -134,7 +134,7 @@ async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
         (partition, metadata.leader_id.0)
     });
     let leaders = leaders.collect_map();
-    let [mut old, mut all] = [0_i64; 2];
+    let (mut older, mut all) = (BTreeMap::new(), 0);
     let starts = client.offsets(&leaders, When::Start, false).await?;
     let ends = client.offsets(&leaders, When::End, false).await?;
     let halves = client
@@ -148,9 +148,22 @@ async fn topic(client: &Client, name: &str) -> Result<TopicFacts, ClientError> {
         let half = halves.get(&partition).and_then(|found| found.as_ref().ok());
         let half = half.map_or(-1, |found| found.offset);
         let half = if half < 0 { end.offset } else { half };
-        old += half - start.offset;
+        let leader = leaders.get(&partition).copied().unwrap_or(-1);
+        older.insert(
+            partition,
+            crate::Position {
+                leader,
+                next: start.offset,
+                until: half,
+            },
+        );
         all += end.offset - start.offset;
     }
+    let missing = crate::missing_timestamps::find_quickly(client, &older).await;
+    let old: i64 = older
+        .iter()
+        .map(|(partition, range)| missing.get(partition).unwrap_or(&range.until) - range.next)
+        .sum();
     Ok(TopicFacts {
         retention_ms,
         older_percent: u64::try_from(old * 100 / all.max(1)).unwrap_or(0),

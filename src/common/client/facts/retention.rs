@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::tiers::is_enabled;
 use super::{number, topic_configs};
-use crate::{Client, ClientError, FoundOffset, Refusal, When};
+use crate::{Client, ClientError, FoundOffset, Position, Refusal, When, missing_timestamps};
 use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_explain::retention::{PartitionFacts, RetentionFacts};
@@ -61,6 +61,24 @@ pub fn retention<'a>(
                 newest: found(newest),
             })
         });
+        let mut partitions: Vec<PartitionFacts> = partitions.collect();
+        let expired = partitions.iter().filter_map(|facts| {
+            let range = Position {
+                leader: *leaders
+                    .get(&facts.partition)
+                    .filter(|_| retention_ms >= 0)?,
+                next: facts.start,
+                until: facts.first_kept.map_or(facts.end, |(offset, _)| offset),
+            };
+            Some((facts.partition.clone(), range))
+        });
+        let expired = expired.collect_map();
+        let missing = missing_timestamps::find_quickly(client, &expired).await;
+        for facts in &mut partitions {
+            if let Some(offset) = missing.get(&facts.partition) {
+                facts.first_kept = Some((*offset, -1));
+            }
+        }
         Ok(RetentionFacts {
             topic: topic.to_owned(),
             policy: configs
@@ -71,7 +89,7 @@ pub fn retention<'a>(
             retention_bytes: number(&configs, "retention.bytes", -1),
             segment_ms: number(&configs, "segment.ms", WEEK_MS),
             now_ms,
-            partitions: partitions.collect(),
+            partitions,
         })
     })
 }

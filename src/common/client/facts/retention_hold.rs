@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use super::tier_usages;
 use crate::configs::{BROKER, TOPIC, is_topic_default};
-use crate::{Client, ClientError, Refusal, To, When};
+use crate::{Client, ClientError, Position, Refusal, To, When, missing_timestamps};
 use dohle_base::cold::{ColdSort, CollectMap};
 use dohle_base::config::retention_hold::{OPTION, is_on};
 use dohle_base::internal_topics::CONSUMER_OFFSETS;
@@ -239,25 +239,41 @@ async fn by_time(
     }
     let now = Timestamp::now().as_millisecond();
     // The expired and the total records of each partition that responded.
-    let mut counts = BTreeMap::new();
+    let (mut counts, mut expired) = (BTreeMap::new(), BTreeMap::new());
     for (limit, leaders) in by_limit {
         let starts = client.offsets(&leaders, When::Start, false).await?;
         let ends = client.offsets(&leaders, When::End, false).await?;
         let cutoff = When::Time(now.saturating_sub(limit).max(0));
         let kept = client.offsets(&leaders, cutoff, false).await?;
-        counts.extend(leaders.into_keys().filter_map(|partition| {
+        counts.extend(leaders.into_iter().filter_map(|(partition, leader)| {
             let [start, end, kept] = [&starts, &ends, &kept]
                 .map(|found| Some(found.get(&partition)?.as_ref().ok()?.offset));
             let (start, end) = (start?, end?);
             let kept = Some(kept?).filter(|kept| *kept >= 0).unwrap_or(end);
+            expired.insert(
+                partition.clone(),
+                Position {
+                    leader,
+                    next: start,
+                    until: kept,
+                },
+            );
             Some((partition, ((kept - start).max(0), end - start)))
         }));
     }
+    let missing = missing_timestamps::find_quickly(client, &expired).await;
     let expiries = limited().map(|(topic, leaders, setting)| {
         let counts = || leaders.keys().map(|partition| counts.get(partition));
-        let records = Loss::Records {
-            expired: counts().map(|count| Some(count?.0)).sum(),
-            total: counts().flatten().map(|count| count.1).sum(),
+        let total = counts().flatten().map(|count| count.1).sum();
+        let records = match counts().map(|count| Some(count?.0)).sum() {
+            Some(at_most)
+                if leaders
+                    .keys()
+                    .any(|partition| missing.contains_key(partition)) =>
+            {
+                Loss::RecordsOfUnknownAge { at_most, total }
+            }
+            expired => Loss::Records { expired, total },
         };
         expiry(
             topic,

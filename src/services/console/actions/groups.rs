@@ -249,7 +249,10 @@ pub(super) async fn reset_preview(form: Form<'_>, group: &GroupState) -> Result<
         partitions.insert(partition, progress);
     }
     let rows = plan(form, &partitions, target).await?;
+    let client = form.client()?;
+    let missing = offset_reset::missing_timestamp_warning(&client, target, &rows).await;
     let notes = html! {
+        @if let Some(text) = &missing { (warning(text)) }
         @if let Target::At(Moment::Time(ms)) = target {
             p { "Each partition resumes at its first record at or after " strong { (zone.show(ms)) } ", or at its end if it has none." }
         }

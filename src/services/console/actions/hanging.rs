@@ -76,12 +76,13 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
             "A transaction is listed if no coordinator has it open, and its last record is older than transaction.max.timeout.ms.",
         ));
     }
+    let now_ms = before_now(0);
     let content = html! {
         div.wide { table {
             thead { tr { th.number { "Partition" } th.number { "Start offset" } th.number { "Producer id" } th.number { "Idle for" } } }
             tbody { @for (at, state) in &found { tr {
                 td.number { (at.partition.0) } td.number { (state.current_txn_start_offset) } td.number { (state.producer_id.0) }
-                td.number { (seconds(before_now(0).saturating_sub(state.last_timestamp))) }
+                td.number { @if (0..=now_ms).contains(&state.last_timestamp) { (seconds(now_ms - state.last_timestamp)) } @else { "unknown" } }
             } } }
         } }
         @if found.len() == MAX_ABORTED { p.quiet { "At most " (MAX_ABORTED) " transactions are aborted at a time." } }

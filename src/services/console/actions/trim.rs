@@ -10,14 +10,14 @@ use super::{groups, topic_removal, topics};
 use dohle_base::cold::CollectMap;
 use dohle_base::types::TopicPartition;
 use dohle_client::Range;
-use dohle_client::delete_records::past_end;
+use dohle_client::delete_records::{keep_records_of_unknown_age, past_end};
 use dohle_client::log_position::{Moment, Zone};
 use dohle_client::offset_reset::Offsets;
 use dohle_pages::components::{Tone, grouped, preview_or_error, tile, warning};
 use dohle_pages::fields::{OFFSETS, VERSION, stale_preview};
 use dohle_pages::response::PageError;
 
-const PLAN_TIMEOUT: Duration = Duration::from_secs(20);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(25);
 
 struct Row {
     partition: TopicPartition,
@@ -40,8 +40,8 @@ pub(super) async fn page(form: Form<'_>) -> Result<Markup, PageError> {
     Ok(html! { (form.preview_form(inputs)) (preview) })
 }
 
-/// The partitions that lose records.
-async fn plan(form: Form<'_>, before: Moment) -> Result<Vec<Row>, PageError> {
+/// The partitions that lose records, and the warnings.
+async fn plan(form: Form<'_>, before: Moment) -> Result<(Vec<Row>, Vec<String>), PageError> {
     let (client, topics) = (form.client()?, [form.name()]);
     let partition = form.fields.number::<i32>("partition", "partition")?;
     let range = |from| Range {
@@ -51,7 +51,7 @@ async fn plan(form: Form<'_>, before: Moment) -> Result<Vec<Row>, PageError> {
         committed: false,
     };
     // Counting the last N records requires Read, which a deletion does not. Without it, count offsets.
-    let kept = match form.viewer.may_read(form.name()) {
+    let mut kept = match form.viewer.may_read(form.name()) {
         true => client.exact_positions(&topics, &range(before)).await?,
         false => client.positions(&topics, &range(before)).await?,
     };
@@ -60,6 +60,7 @@ async fn plan(form: Form<'_>, before: Moment) -> Result<Vec<Row>, PageError> {
             "offset {offset} is past the end of partition {partition} (offset {end}); select one partition, or write a timestamp as @{offset}"
         )));
     }
+    let warnings = keep_records_of_unknown_age(&client, before, &mut kept).await?;
     let logs = client.positions(&topics, &range(Moment::Start)).await?;
     let rows = kept.into_iter().filter_map(|(partition, kept)| {
         let start = logs.get(&partition)?.next;
@@ -70,7 +71,7 @@ async fn plan(form: Form<'_>, before: Moment) -> Result<Vec<Row>, PageError> {
             end: kept.until,
         })
     });
-    Ok(rows.collect())
+    Ok((rows.collect(), warnings))
 }
 
 async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
@@ -82,11 +83,12 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
         .map_err(PageError::BadRequest)?;
     let rows = tokio::time::timeout(PLAN_TIMEOUT, plan(form, before)).await;
     let late = "a leader did not report its offsets; retry, or select another partition";
-    let rows = rows.map_err(|_| PageError::Conflict(late.to_owned()))??;
+    let (rows, warnings) = rows.map_err(|_| PageError::Conflict(late.to_owned()))??;
     if rows.is_empty() {
-        return Err(PageError::BadRequest(
-            "the topic has no records before this position".to_owned(),
-        ));
+        let cause = warnings.into_iter().next();
+        return Err(PageError::BadRequest(cause.unwrap_or_else(|| {
+            "the topic has no records before this position".to_owned()
+        })));
     }
     let affected = topic_removal::affected_groups(form).await?;
     let deleted: i64 = rows.iter().map(|row| row.new_start - row.start).sum();
@@ -101,6 +103,7 @@ async fn preview(form: Form<'_>) -> Result<Markup, PageError> {
             } } }
         } }
         (affected)
+        @for text in &warnings { (warning(text)) }
         (warning("These records are deleted permanently, and groups skip those that they have not read."))
         (form.typed_name())
     };

@@ -21,6 +21,8 @@ use crate::routing::{get, post};
 use crate::state::ConsoleState;
 use crate::topics::topic_pages::path;
 use crate::topics::topic_routes::require_topic;
+use dohle_client::load_warning::Retention;
+use dohle_client::log_position::before_now;
 use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
 use dohle_host::task::spawn_blocking;
@@ -249,6 +251,23 @@ fn numbered_lines(body: &[u8]) -> Vec<(usize, &[u8])> {
     lines
 }
 
+async fn retention_warning(
+    viewer: &Viewer,
+    topic: &str,
+    records: &[OwnedRecord],
+) -> Option<String> {
+    let oldest = records.iter().filter_map(|record| record.timestamp).min()?;
+    let client = viewer.state().client().ok()?;
+    let retention = match viewer.may_describe_configs(topic) {
+        true => Retention::of(&client, topic).await,
+        false => Retention::Unknown,
+    };
+    let warning = retention.warning(topic, oldest, before_now(0))?;
+    Some(format!(
+        "{warning}. To use the current time instead, omit the field timestamp"
+    ))
+}
+
 async fn write_lines(
     viewer: &Viewer,
     topic: &str,
@@ -261,7 +280,14 @@ async fn write_lines(
         records.push(record_json::read(line).map_err(PageError::BadRequest)?);
     }
     progress.failed = None;
-    progress.warning = key_check::for_json(viewer, topic, &records).await;
+    let warnings = [
+        key_check::for_json(viewer, topic, &records).await,
+        retention_warning(viewer, topic, &records).await,
+    ];
+    progress.warning = warnings
+        .into_iter()
+        .flatten()
+        .reduce(|first, second| format!("{first}; {second}"));
     write(viewer.state(), topic, &records, progress).await
 }
 

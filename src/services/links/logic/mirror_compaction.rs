@@ -33,6 +33,27 @@ pub struct OpenTransaction {
 /// By default, Kafka accepts timestamps that are this far in the future.
 const MAX_TIMESTAMP_LEAD_MS: i64 = 3_600_000;
 
+impl OpenTransaction {
+    /// A timestamp that is too far ahead of `now` sets no lower bound for the time of the marker, so it counts as missing.
+    pub fn new(
+        producer: ProducerId,
+        first_offset: Offset,
+        timestamp: TimestampMs,
+        now: TimestampMs,
+    ) -> Self {
+        let is_plausible = timestamp.0.saturating_sub(MAX_TIMESTAMP_LEAD_MS) <= now.0;
+        Self {
+            producer,
+            first_offset,
+            last_timestamp: if is_plausible {
+                timestamp
+            } else {
+                TimestampMs::NONE
+            },
+        }
+    }
+}
+
 /// The first offset of an open transaction whose marker may be missing from `batches`, which should start at `next`. The mirror would then apply the
 /// producer's next marker to it. Only markers from before `expired_until` can be missing.
 pub fn doubtful_transaction(
@@ -228,6 +249,17 @@ impl KeyComparison {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_timestamp_far_in_the_future_does_not_vouch_for_a_marker() {
+        let now = TimestampMs(1 << 40);
+        let doubtful = |ahead_ms| {
+            let open =
+                OpenTransaction::new(ProducerId(1), Offset(3), TimestampMs(now.0 + ahead_ms), now);
+            open.last_timestamp == TimestampMs::NONE
+        };
+        assert_eq!([0, 2 * MAX_TIMESTAMP_LEAD_MS].map(doubtful), [false, true]);
+    }
 
     #[test]
     fn a_removed_tombstone_was_aborted_if_the_source_has_an_older_value() {

@@ -52,7 +52,7 @@ pub(super) async fn observe(
     let gap = Gap {
         end: compacted.end,
         doubtful_transaction: doubtful_transaction(
-            open_transactions(partition),
+            open_transactions(partition, now),
             local.log_end,
             Batches::new(records).flatten().map(|(header, _)| header),
             TimestampMs(now.0.saturating_sub(config.delete_retention_ms)),
@@ -69,14 +69,11 @@ pub(super) async fn observe(
     }
 }
 
-fn open_transactions(partition: &Partition) -> Vec<OpenTransaction> {
+fn open_transactions(partition: &Partition, now: TimestampMs) -> Vec<OpenTransaction> {
     partition.with_log(|log| {
         let describe = |(first_offset, producer)| {
-            Some(OpenTransaction {
-                producer,
-                first_offset,
-                last_timestamp: log.producers().entry(producer)?.last_timestamp,
-            })
+            let timestamp = log.producers().entry(producer)?.last_timestamp;
+            Some(OpenTransaction::new(producer, first_offset, timestamp, now))
         };
         log.producers()
             .open_transactions()

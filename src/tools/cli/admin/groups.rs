@@ -298,6 +298,9 @@ async fn reset(
     if let Target::At(Moment::Time(ms)) = what.to {
         print_reset_time(ms);
     }
+    if let Some(warning) = offset_reset::missing_timestamp_warning(client, what.to, &plan).await {
+        dohle_command::terminal::print_error(&format!("warning: {warning}"));
+    }
     if !yes {
         dohle_command::terminal::print_error("dry run; add --yes to apply the new offsets");
     }

@@ -6,6 +6,8 @@ use std::io::{self, IsTerminal as _};
 
 use clap::{Args, ValueEnum};
 use dohle_client::key_placement::KeyPlacement;
+use dohle_client::load_warning::Retention;
+use dohle_client::log_position::before_now;
 use dohle_client::record_format::Format;
 use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{Acks, Client, Partitioner, Placed, Producer, ProducerOptions};
@@ -52,6 +54,9 @@ pub struct Produce {
     /// With --json, write each record to the partition in its `partition` field
     #[arg(long, requires = "json", conflicts_with = "partition")]
     keep_partitions: bool,
+    /// With --json, give each record the current time instead of its `timestamp` field, so that retention counts from now
+    #[arg(long, requires = "json")]
+    current_time: bool,
     /// The hash that maps keys to partitions: murmur2 (Java), crc32 (librdkafka) or fnv1a (sarama)
     #[arg(
         long,
@@ -201,6 +206,9 @@ impl Produce {
             .extend(headers.map(|(name, value)| {
                 (name.clone().into_bytes(), Some(value.clone().into_bytes()))
             }));
+        if self.current_time {
+            record.timestamp = None;
+        }
         if !self.keep_partitions {
             record.partition = self.partition;
         }
@@ -279,6 +287,12 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
         true => KeyPlacement::check(client, &produce.topic, produce.partitioner).await,
         false => KeyPlacement::default(),
     };
+    let retention = match produce.json && !produce.current_time {
+        true => Some(Retention::of(client, &produce.topic).await),
+        false => None,
+    };
+    // Cleared by the first warning.
+    let retention = Cell::new(retention);
     let has_warned = Cell::new(false);
     let parse = |number, line: &[u8]| {
         let parsed = produce.parse(number, line, encoding);
@@ -287,6 +301,15 @@ async fn write(client: &Client, produce: &Produce, encoding: &Encoding) -> Resul
         {
             has_warned.set(true);
             print_error(&warning);
+        }
+        if let (Some(unwarned), Ok(Some(record))) = (retention.get(), &parsed)
+            && let Some(timestamp) = record.timestamp
+            && let Some(warning) = unwarned.warning(&produce.topic, timestamp, before_now(0))
+        {
+            retention.set(None);
+            print_error(&format!(
+                "warning: {warning}. To use the current time instead, write the records with --current-time"
+            ));
         }
         parsed
     };

@@ -9,7 +9,7 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_client::configs::TOPIC;
-use dohle_client::delete_records::{delete_before, past_end};
+use dohle_client::delete_records::{delete_before, keep_records_of_unknown_age, past_end};
 use dohle_client::log_position::{Moment, Zone, before_now};
 use dohle_client::{Client, ClientError, Position, Range, Refusal, To};
 use dohle_command::NodeArgs;
@@ -45,7 +45,8 @@ enum Action {
     },
     /// Delete the records of a topic before an offset or a time
     ///
-    /// In a terminal, the command shows how many records will be deleted, and asks for confirmation.
+    /// In a terminal, the command shows how many records will be deleted, and asks for confirmation. A trim by time ends at the first record
+    /// without a timestamp.
     Trim {
         /// The topic name
         topic: String,
@@ -369,7 +370,7 @@ async fn trim(
     consent: Consent,
     output: OutputArgs,
 ) -> Result<(), Failure> {
-    let positions = match client.exact_positions(&[topic], range).await {
+    let mut positions = match client.exact_positions(&[topic], range).await {
         // Counting the last N records requires Read, which a deletion does not. Without it, count offsets.
         Err(ClientError::Refused { refusal, .. })
             if refusal.code == ErrorCode::TopicAuthorizationFailed =>
@@ -382,6 +383,9 @@ async fn trim(
         return Err(format!(
             "--before {offset} is past the end of partition {partition} (offset {end}), so nothing was deleted. If {offset} is a timestamp in milliseconds, write --before @{offset}. To delete all records, write --before end"
         ).into());
+    }
+    for warning in keep_records_of_unknown_age(client, range.from, &mut positions).await? {
+        dohle_command::terminal::print_error(&format!("warning: {warning}"));
     }
     if consent != Consent::Given {
         reject_compact_only(client, topic).await?;
