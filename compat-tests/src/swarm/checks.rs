@@ -19,7 +19,7 @@ use super::now_ms;
 use super::plan::{Action, Feature};
 use super::topics::{COMPACTED, EXPIRING, PLAIN, TIERED, TOMBSTONE_RETENTION, Topic, VALIDATED};
 use super::workloads::registers::{self, request};
-use super::workloads::{GROUPS, Producer, Shared, churn, tables, zones};
+use super::workloads::{GROUPS, Producer, Shared, churn, tables, timestamps, zones};
 use crate::ensemble::Nodes as _;
 use crate::spoken::each;
 use crate::swarm::workloads::neighbors::LEAK_TOPIC;
@@ -179,7 +179,8 @@ fn ensure_in_sync(
                 .collect();
             // A cluster that grows from one node adds replicas only to the topics that the model checks.
             let is_complete = (replicas.len() == cluster.replication_factor()
-                || partition.0 == LEAK_TOPIC)
+                || partition.0 == LEAK_TOPIC
+                || partition.0.starts_with(timestamps::PREFIX))
                 && replicas.iter().all(|node| state.in_sync.contains(node));
             ensure!(
                 is_complete && state.leader.is_some(),

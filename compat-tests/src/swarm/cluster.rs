@@ -279,6 +279,10 @@ impl Cluster {
         );
         add(has(Feature::CachedAcks), "log.durable.acks=false");
         add(
+            has(Feature::OddTimestamps) && self.plan.seed.is_multiple_of(2),
+            "producer.id.expiration.check.interval.ms=500",
+        );
+        add(
             has(Feature::QuorumAcks) && slot <= MAX_NODES,
             "log.quorum.acks=true",
         );

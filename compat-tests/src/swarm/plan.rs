@@ -107,6 +107,8 @@ named! {
         ChangeEvents = "change-events",
         /// The journal has no fixed size, and a burst of writes makes it grow before crashes and write errors.
         GrowingJournal = "growing-journal",
+        /// Missing, old and future timestamps, beside retention, tiers, a compaction lag, trims by time and retries.
+        OddTimestamps = "odd-timestamps",
     }
 }
 
@@ -234,7 +236,7 @@ impl Feature {
             Self::Librdkafka | Self::OldLibrdkafka | Self::JavaProducer | Self::FranzGo => {
                 &[Self::PreviousRelease]
             }
-            Self::OldClient | Self::KafkaMetrics => &[Self::PreviousRelease],
+            Self::OldClient | Self::KafkaMetrics | Self::OddTimestamps => &[Self::PreviousRelease],
             // The previous release keeps its own state in topic configs, and creates `_schemas` as an ordinary topic.
             Self::Reconciler | Self::InternalTopics => &[Self::PreviousRelease],
             _ => &[],

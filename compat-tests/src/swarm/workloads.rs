@@ -11,6 +11,7 @@ pub mod real_producers;
 pub mod registers;
 mod slow_senders;
 pub mod tables;
+pub mod timestamps;
 mod transactions;
 mod watcher;
 pub mod zones;
@@ -211,6 +212,11 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
                 feature.name(),
                 Box::new(real_producers::RealProducer::new(feature)),
             ));
+        }
+    }
+    if shared.has(Feature::OddTimestamps) {
+        for (name, purpose) in timestamps::PURPOSES {
+            all.push((name, Box::new(timestamps::Writer::new(purpose))));
         }
     }
     if shared.has(Feature::OldClient) {
