@@ -43,6 +43,7 @@ pub use partition::read::TimeSearch;
 pub use partition::read::search_batches;
 pub use partition::retention::FilesToDelete;
 pub use partition::schedule::{LogSchedule, LogTask};
+pub use producers::lost_batches::MIN_RESTORE_EPOCH_GAP;
 pub use producers::memory_limit::MIN_PRODUCER_EXPIRATION_MS;
 pub use producers::producer_recovery::producer_snapshot_paths;
 pub use producers::producer_snapshot::kafka_snapshot_len;

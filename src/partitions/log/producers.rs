@@ -2,6 +2,7 @@
 
 pub(crate) mod earlier_batches;
 pub(crate) mod holders;
+pub(crate) mod lost_batches;
 pub(crate) mod memory_limit;
 pub(crate) mod producer_recovery;
 pub mod producer_snapshot;

@@ -15,7 +15,7 @@ use crate::image::topic_image::TopicImage;
 use crate::records::ConfigResourceType::{Group, Topic};
 use crate::records::Record;
 use crate::records::services::{OpaqueRecord, ServiceRecord};
-use crate::recovery::restore::SKIPPED_LEADER_EPOCHS;
+use crate::recovery::restore::follows_restore;
 use dohle_base::config::schema_options::WRITABLE;
 use dohle_base::config::topic_defaults::is_unknown_to_kafka;
 use dohle_base::config::{self, BrokerConfig, ConfigOverrides, ConfigText};
@@ -140,7 +140,7 @@ fn stored(image: &MetadataImage, topic: TopicId) -> Option<TopicDefaults> {
 /// Whether a cluster link, a restore or a recovery from partition directories may have set configs of this topic.
 fn may_have_inherited(image: &MetadataImage, topic: &TopicImage) -> bool {
     let first = topic.partitions().next();
-    let is_restored = first.is_some_and(|(_, state)| state.leader_epoch.0 >= SKIPPED_LEADER_EPOCHS);
+    let is_restored = first.is_some_and(|(_, state)| follows_restore(state.leader_epoch));
     let configs = image.configs(Topic, &topic.name);
     // An adopted partition continues with the epoch after its last one.
     let has_later_epoch = || {

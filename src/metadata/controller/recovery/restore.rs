@@ -19,7 +19,12 @@ use dohle_base::config::retention_hold;
 use dohle_base::types::LeaderEpoch;
 
 /// Exceeds the number of leader changes that a partition has between two backups.
-pub(crate) const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
+pub const SKIPPED_LEADER_EPOCHS: i32 = 1 << 16;
+
+/// Whether a partition with this leader epoch has probably been restored or adopted, in its own cluster or in one from which it was mirrored.
+pub(crate) fn follows_restore(epoch: LeaderEpoch) -> bool {
+    epoch.0 >= SKIPPED_LEADER_EPOCHS
+}
 
 /// Advances each partition's leader epoch far beyond the one in the backup. The value of `random` gives two restores of the same backup different
 /// epochs. Mirrored partitions keep the epochs of their source.

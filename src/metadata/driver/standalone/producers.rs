@@ -12,6 +12,11 @@ use dohle_controller::salvage::Draft;
 
 use super::transactions::{Adopted, KnownTransactions};
 
+// A log recognizes a restore by its leader epochs. The margin is for the later epochs of segments that a takeover adds.
+const _: () = assert!(
+    dohle_controller::restore::SKIPPED_LEADER_EPOCHS >= 2 * dohle_log::MIN_RESTORE_EPOCH_GAP
+);
+
 /// Retires all ids that were issued or that a coordinator has stored. Call this before the directories are renamed.
 pub(super) fn retire_ids(draft: &mut Draft, adopted: &[Adopted<'_>], known: &KnownTransactions) {
     draft.add(

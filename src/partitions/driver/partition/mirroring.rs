@@ -90,11 +90,14 @@ impl Partition {
     /// Checks a client's batch against the producer state, without appending it. On a replica that is not the leader, every batch passes.
     pub fn check_producer(&self, batch: &BatchHeader) -> LogCheck {
         let state = self.state.lock();
-        if state.leading_epoch().is_err() {
+        let Ok(epoch) = state.leading_epoch() else {
             return LogCheck::Accepted;
-        }
+        };
         let producers = state.log.producers();
-        match producers.check(batch, None, AppendOrigin::Client) {
+        match state
+            .log
+            .check_producer(batch, None, AppendOrigin::Client, epoch)
+        {
             Ok(Checked::Fresh) => LogCheck::Accepted,
             Ok(Checked::Duplicate(known)) => LogCheck::Duplicate {
                 last_offset: known.last_offset,
@@ -105,6 +108,13 @@ impl Partition {
                 stored.map_or(LogCheck::Accepted, LogCheck::Rejected)
             }
         }
+    }
+
+    /// Whether the log would accept `batch` without knowing the batch before it.
+    pub fn lacks_predecessor(&self, batch: &BatchHeader) -> bool {
+        let state = self.state.lock();
+        state.log.producers().entry(batch.producer_id).is_none()
+            || state.log.follows_lost_batches(batch, state.leader_epoch)
     }
 
     /// Whether a DeleteRecords request may move the log start offset.

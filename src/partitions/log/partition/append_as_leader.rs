@@ -31,7 +31,7 @@ impl PartitionLog {
         let marker = marker_of(&batch.header, &batch.bytes)?;
         if batch.header.has_producer_id()
             && let Checked::Duplicate(known) =
-                self.producers.check(&batch.header, marker, origin)?
+                self.check_producer(&batch.header, marker, origin, epoch)?
         {
             return Ok(AppendInfo {
                 first_offset: known.first_offset(),

@@ -54,7 +54,7 @@ pub struct UnknownProducers {
 }
 
 impl UnknownProducers {
-    /// Checks a batch whose producer has no state in the partition.
+    /// Checks a batch whose producer has no state in the partition, or only state from before a restore.
     pub fn admit(
         &mut self,
         now: Tick,

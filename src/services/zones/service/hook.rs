@@ -120,7 +120,7 @@ impl Shared {
         if self.proxied_topics.load().contains(&key.0)
             && let Ok(batch) = BatchHeader::parse(records)
             && batch.has_producer_id()
-            && partition.stored_producer(batch.producer_id).is_none()
+            && partition.lacks_predecessor(&batch)
         {
             partition.leader_epoch()?;
             return self
