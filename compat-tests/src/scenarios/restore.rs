@@ -9,11 +9,13 @@ use dohle_testkit::{requests, wait};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::links_in_trouble::link;
 use super::{OnBroker, Test};
 use crate::broker::Broker;
 use crate::client::CLIENTS;
 use crate::driver::Driver;
 use crate::object_stores::Store;
+use crate::spoken;
 
 const SECRET: &str = "swordfish-in-the-bucket";
 const PLAIN_RECORDS: usize = 6;
@@ -176,10 +178,25 @@ fn check_no_secret(store: &Store) -> Result<()> {
     Ok(())
 }
 
+/// Writes a record as an idempotent producer.
+fn produce_as(broker: &Broker, producer: i64, sequence: i32) -> Result<()> {
+    let record = json!({"key": "k", "value": "v", "timestamp": "now"});
+    let batch = json!({"records": [record], "producer_id": producer, "base_sequence": sequence});
+    let topic = json!({"name": "accounts", "partition_data": [{"records": batch}]});
+    let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": [topic]});
+    spoken::settled(&broker.address, "Produce", 9, &request).map(drop)
+}
+
 fn whole_cluster(_shared: &str) -> Result<()> {
     let store = Store::folder()?;
     let (mut lost, driver) = original(&store)?;
     let (_, old_producer) = requests::new_producer_id(&lost.address, wait::SOON)?;
+    run(
+        &lost,
+        "topics create accounts --partitions 1 --config cleanup.policy=compact",
+    )?;
+    produce_as(&lost, old_producer, 0)?;
+    wait_for_backup(&lost)?;
     lost.end_anyhow(Signal::KILL)?;
     driver.kill();
     check_no_secret(&store)?;
@@ -224,6 +241,9 @@ fn whole_cluster(_shared: &str) -> Result<()> {
         producer > old_producer,
         "producer id {producer} after {old_producer}"
     );
+    // The running producer has written batches that the backup lacks.
+    produce_as(&restored, old_producer, 5)?;
+    ensure!(spoken::end(&restored.address, "accounts")? == 2);
     Ok(())
 }
 
@@ -265,6 +285,8 @@ fn one_topic(_shared: &str) -> Result<()> {
     copy.command(&["restore", "--topic", "events"])?;
     driver.kill();
 
+    // The deleted topic's log start offset must not apply to the copy.
+    run(&running, "topics truncate events --yes")?;
     run(&running, "topics delete events")?;
     let prefix = format!("{cluster}/events-");
     wait::until("the original segments are deleted", wait::SOON, || {
@@ -276,6 +298,24 @@ fn one_topic(_shared: &str) -> Result<()> {
     ensure!(!requests::topics(&copy.address, wait::SOON)?.contains("table"));
     let offsets = committed_offsets(&copy)?;
     ensure!(offsets == [json!(["events", PLAIN_RECORDS])], "{offsets:?}");
+
+    link(
+        &running,
+        &format!(
+            "create restored --from {} --topics events --without-access",
+            copy.address
+        ),
+    )?;
+    link(&running, "promote restored")?;
+    run(
+        &running,
+        "topics alter events --config remote.storage.enable=true",
+    )?;
+    let events = |broker| run(broker, "consume events --committed --raw");
+    ensure!(
+        events(&running)? == events(&copy)?,
+        "the copy lacks records"
+    );
 
     wait_for_backup(&copy)?;
     let ambiguous = node(&store)?

@@ -29,7 +29,7 @@ use crate::decide::{Environment, Mutations};
 use crate::image::MetadataImage;
 use crate::image::topic_image::TopicImage;
 use crate::records::{PartitionChangeRecord, PartitionRecord, Record};
-use crate::{partitions, topics};
+use crate::{partitions, restore, topics};
 use dohle_base::config::TopicPattern;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, ProducerId, TopicId};
@@ -266,17 +266,16 @@ fn reverse(image: &MetadataImage, reverse: &Reverse) -> Result<Vec<Record>, ApiE
     Ok(vec![Record::Link(LinkRecord::Link(changed))])
 }
 
-/// Creates the topic as usual, but with the id and configs that it has in the other cluster.
+/// Creates the topic as usual, but with the configs that it has in the other cluster. With `may_keep_id`, it also gets the same id, unless this cluster has used that id.
 fn create_mirror_topic(
     image: &MetadataImage,
     wanted: &MirrorTopic,
+    may_keep_id: bool,
     replication_factor: i16,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
     let has_id = wanted.source_id != TopicId::ZERO;
-    let is_free = image.topic_by_id(wanted.source_id).is_none()
-        && !image.links().taken_ids.contains(&wanted.source_id);
-    let id = match has_id && is_free {
+    let id = match may_keep_id && has_id && !topics::used_ids::is_used(image, wanted.source_id) {
         true => wanted.source_id,
         false => TopicId((env.new_id)()),
     };
@@ -317,7 +316,7 @@ fn import(
     wanted: &MirrorTopic,
     env: &mut Environment<'_>,
 ) -> Result<Vec<Record>, ApiError> {
-    let mut records = create_mirror_topic(image, wanted, 1, env)?;
+    let mut records = create_mirror_topic(image, wanted, true, 1, env)?;
     set_epochs(&mut records, &wanted.epochs, |partition| {
         partition.leader_epoch.0 += 1;
     });
@@ -345,7 +344,9 @@ fn mirror(
     let brokers = i16::try_from(brokers.count()).unwrap_or(i16::MAX);
     let factor = wanted.replicas.min(brokers);
     let factor = factor.max(env.settings.default_replication_factor);
-    let mut records = create_mirror_topic(image, wanted, factor, env)?;
+    // A restored topic may be a copy of one that this cluster has forgotten, because an earlier release deleted it or this cluster's metadata was restored too.
+    let is_restored = wanted.epochs.iter().copied().any(restore::follows_restore);
+    let mut records = create_mirror_topic(image, wanted, !is_restored, factor, env)?;
     mark_mirrored(&mut records, &wanted.epochs);
     records.push(Record::Link(LinkRecord::Topic(LinkedTopic {
         name: wanted.name.clone(),

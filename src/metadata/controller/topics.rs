@@ -6,6 +6,7 @@
 pub mod declared_topics;
 pub mod placement;
 pub mod topic_policy;
+pub mod used_ids;
 
 use std::collections::BTreeMap;
 
@@ -321,11 +322,11 @@ pub fn delete(
     env: &mut Environment<'_>,
 ) -> (Vec<Record>, Vec<Result<(), ApiError>>) {
     let mut records: Vec<Record> = Vec::with_capacity(ids.len());
-    let mut deleted = std::collections::BTreeSet::new();
+    let (mut seen, mut deleted) = (std::collections::BTreeSet::new(), Vec::new());
     let results = ids
         .iter()
         .map(|id| {
-            let topic = image.topic_by_id(*id).filter(|_| deleted.insert(*id));
+            let topic = image.topic_by_id(*id).filter(|_| seen.insert(*id));
             let topic = topic.ok_or(ErrorCode::UnknownTopicId)?;
             env.mutations.charge(image, topic.partition_count())?;
             records.extend(DeletedRecords::removals(image, *id));
@@ -334,9 +335,11 @@ pub fn delete(
             records.extend(configs::defaults::on_deletion(image, *id));
             records.extend(crate::links::compaction::on_deletion(image, topic));
             records.extend(crate::links::deleted(image, &topic.name));
+            deleted.push(*id);
             Ok(())
         })
         .collect();
+    records.extend(used_ids::on_deletion(image, deleted));
     (records, results)
 }
 

@@ -239,6 +239,49 @@ fn a_recreated_topic_has_another_id() {
 }
 
 #[test]
+fn a_topic_that_is_copied_back_has_another_id() {
+    use crate::records::{RemoveTopicRecord, services::ServiceRecord as _};
+    use crate::tiers::TierHead;
+    let mut original = cluster_of(&[(1, None)]);
+    make(&mut original, vec![topic("orders", 1, 1)]);
+    let id = original.topic_id("orders").unwrap();
+    let keeps_id = |image: &MetadataImage, source_id, epoch| {
+        let mut image =
+            MetadataImage::from_snapshot(&image.to_snapshot(), image.applied()).unwrap();
+        let LinkCommand::MirrorTopic(topic) = orders(&[epoch]) else {
+            unreachable!()
+        };
+        let mirror = LinkCommand::MirrorTopic(MirrorTopic { source_id, ..topic });
+        submit(&mut image, link("old", ".*")).unwrap();
+        submit(&mut image, mirror).unwrap();
+        image.topic_id("orders") == Some(source_id)
+    };
+    let mut deleted = original.clone();
+    run(&mut deleted, Command::DeleteTopics(vec![id]));
+    assert!(!keeps_id(&deleted, id, 0));
+    assert!(keeps_id(&deleted, ID, 0), "another topic with that name");
+
+    // A restore from the bucket keeps only the opaque records.
+    let mut restored = cluster_of(&[(1, None)]);
+    crate::testing::commit(
+        &mut restored,
+        &Vec::from_iter(deleted.stored_service_records()),
+    );
+    assert!(!keeps_id(&restored, id, 0));
+
+    // An earlier release records no deleted ids.
+    let removal = Record::RemoveTopic(RemoveTopicRecord { topic_id: id });
+    crate::testing::commit(&mut original, &[removal]);
+    assert!(!keeps_id(&original, id, restore::SKIPPED_LEADER_EPOCHS));
+    let head = TierHead::new("d/".to_owned(), 1, Offset(9));
+    crate::testing::commit(
+        &mut original,
+        &[TierHead::to_record(&(id, PartitionId(3)), Some(&head))],
+    );
+    assert!(!keeps_id(&original, id, 0));
+}
+
+#[test]
 fn what_goes_wrong_during_a_promotion_stops_it() {
     for (trouble, is_promoted) in [
         (Trouble::Missed, true),

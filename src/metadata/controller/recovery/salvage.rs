@@ -67,7 +67,9 @@ impl Draft {
                 && let Some(topic_id) = self.image.topic_id(&topic.name)
             {
                 // The name was reused, so the earlier topic was deleted.
-                self.apply(&Record::RemoveTopic(RemoveTopicRecord { topic_id }));
+                for record in self.removal(topic_id) {
+                    self.apply(&record);
+                }
                 is_whole = false;
             }
             is_whole &= self.apply(record);
@@ -89,6 +91,13 @@ impl Draft {
                 self.added.push(record);
             }
         }
+    }
+
+    /// The records for a deletion that is missing from the history.
+    pub fn removal(&self, topic_id: TopicId) -> Vec<Record> {
+        let mut records = topics::used_ids::on_deletion(&self.image, [topic_id]);
+        records.push(Record::RemoveTopic(RemoveTopicRecord { topic_id }));
+        records
     }
 
     pub fn was_deleted(&self, topic: TopicId) -> bool {

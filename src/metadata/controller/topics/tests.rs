@@ -233,7 +233,7 @@ fn a_new_partition_is_led_by_its_first_replica_under_epoch_zero() {
 #[test]
 fn a_deleted_topic_takes_everything_of_its_own_along() {
     let mut image = cluster_of(&[(1, None)]);
-    let before = image.clone();
+    let mut before = image.clone();
     let mut made = configured(&[("retention.ms", Some("5"))]);
     made.name = "with.dots".into();
     let id = make(&mut image, vec![made])[0].id;
@@ -246,7 +246,9 @@ fn a_deleted_topic_takes_everything_of_its_own_along() {
         reply,
         Reply::DeleteTopics(vec![unknown(), Ok(()), unknown()])
     );
-    // Only the zxid has changed.
+    // Only the zxid and the used ids have changed.
+    let used = super::used_ids::on_deletion(&before, [id]);
+    crate::testing::commit(&mut before, &used);
     image.applied = before.applied;
     assert_eq!(image, before);
 }

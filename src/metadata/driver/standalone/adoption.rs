@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dohle_base::config::BrokerConfig;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId, TopicPartition, random_uuid};
 use dohle_controller::command::ConfigEntry;
-use dohle_controller::records::{ConfigResourceType, RemoveTopicRecord};
+use dohle_controller::records::ConfigResourceType;
 use dohle_controller::salvage::{Draft, TopicOnDisk};
 use dohle_controller::{MetadataImage, Record, restore};
 use dohle_log::{LogFolder, OpenError};
@@ -14,7 +14,7 @@ use super::history::Condition;
 use super::partition_count::{self, Placements};
 use super::{RecoveredNode, StandaloneError, producers};
 use dohle_base::cold::{ColdSort, CollectMap};
-use dohle_controller::topics::creatable_internal;
+use dohle_controller::topics::{creatable_internal, used_ids};
 
 const MIN_LAG: &str = "min.compaction.lag.ms";
 const MAX_LAG: &str = "max.compaction.lag.ms";
@@ -287,7 +287,7 @@ impl RecoveredNode {
                 && !draft.has_tier(topic_id)
                 && logs().all(|folder| folder.topic_id != topic_id)
             {
-                draft.add([Record::RemoveTopic(RemoveTopicRecord { topic_id })]);
+                draft.add(draft.removal(topic_id));
             }
             report.extend(match draft.obstacle(&topic) {
                 Some(reason) => Some(format!(
@@ -350,9 +350,9 @@ impl RecoveredNode {
         let (old_name, old_id) = (&*first.name.topic, first.topic_id);
         let name = new_name.unwrap_or(old_name);
         let is_known = draft.image.topic_by_id(old_id).is_some();
-        // Keep the topic id if possible, because committed offsets refer to it. A deleted tiered topic needs a new id, because its remote tier is
-        // being purged.
-        let id = match old_id.is_zero() || name != old_name || !is_known && draft.has_tier(old_id) {
+        // Keep the topic id if possible, because committed offsets refer to it. The id of a deleted topic is never used again.
+        let was_deleted = !is_known && used_ids::is_used(&draft.image, old_id);
+        let id = match old_id.is_zero() || name != old_name || was_deleted {
             true => TopicId(random_uuid()),
             false => old_id,
         };
