@@ -45,9 +45,20 @@ pub mod replicas {
 }
 
 pub mod returning {
-    pub use dohle_links_logic::reverse_link::{
-        Digest, Translation, Written, producer, recognize, sequence,
-    };
+    pub use dohle_links_logic::reverse_link::{Translation, Written, producer, sequence};
+
+    /// A record's offset, and a hash of its contents.
+    pub type Digest = (i64, u64);
+
+    /// The position up to which the source's records after `noted` equal the local ones, or `None` if the first ones differ.
+    pub fn recognize(noted: Written, source: &[Digest], local: &[Digest]) -> Option<Written> {
+        let pairs = source.iter().zip(local).zip(noted.there..);
+        let equal = pairs.take_while(|((theirs, ours), there)| **theirs == (*there, ours.1));
+        equal.last().map(|((_, ours), there)| Written {
+            here: ours.0 + 1,
+            there: there + 1,
+        })
+    }
 
     pub fn translation(
         offset: i64,

@@ -14,7 +14,8 @@ use crate::ensemble::Nodes as _;
 use crate::spoken::{self, create, settled, shown, values, write};
 
 pub fn listed() -> Vec<Test> {
-    let scenarios: [(&str, OnBroker); 2] = [
+    let scenarios: [(&str, OnBroker); 3] = [
+        ("a_failback_copies_a_value_that_recurs", recurring_value),
         (
             "expired_tombstones_block_a_promotion_or_are_kept",
             tombstones,
@@ -106,6 +107,34 @@ fn tombstones(_shared: &str) -> Result<()> {
     ensure!(has(&new, "erased")?, "a failback would miss the tombstone");
     link(&new, "delete old")?;
     compact_away(&new, "erased")
+}
+
+/// The reverse link has copied two values without storing a checkpoint. Compaction then leaves only a third, which equals the first.
+fn recurring_value(_shared: &str) -> Result<()> {
+    let (old, new) = (Broker::start(&OPTIONS)?, Broker::start(&OPTIONS)?);
+    create(&old.address, "t", &[1], &[("cleanup.policy", "compact")])?;
+    link(&new, &format!("create old --from {}", old.address))?;
+    link(&new, "promote old")?;
+    let alter = "topics alter t --config segment.ms=1 --config min.cleanable.dirty.ratio=0";
+    new.client_command(&Vec::from_iter(alter.split(' ')))?;
+    for value in ["open", "closed", "open"] {
+        put(&new, "door", Some(value))?;
+    }
+    compact_away(&new, "closed")?;
+    let cluster: serde_json::Value = serde_json::from_str(&new.http_get("/ensemble")?)?;
+    let mark = format!("{} 0 ", cluster["cluster_id"].as_str().unwrap_or_default());
+    let producer = dohle_links_logic::reverse_link::producer(&mark, 0);
+    let records =
+        ["open", "closed"].map(|value| json!({"key": "door", "value": value, "timestamp": "now"}));
+    let batch = json!({"records": records, "producer_id": producer.0});
+    let topic = json!({"name": "t", "partition_data": [{"records": batch}]});
+    let request = json!({"acks": -1, "timeout_ms": 30_000, "topic_data": [topic]});
+    settled(&old.address, "Produce", 9, &request)?;
+    link(&new, "reverse old --finish")?;
+    let copied = old.client_command(&["consume", "t", "--raw"])?;
+    let door = copied.split_whitespace().filter(|value| *value != "v");
+    ensure!(door.eq(["open", "closed", "open"]), "{copied}");
+    Ok(())
 }
 
 fn unclean_election(_shared: &str) -> Result<()> {

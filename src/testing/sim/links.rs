@@ -4,7 +4,7 @@
 //! reverse link. `tasks` and `lifecycle` stand in for the drivers in `dohle-links`. Logs and coordinators are models (`cluster`).
 //!
 //! `checks` verifies that no record or offset is lost, that a pending step always reports a blocker, and that every step completes
-//! once the faults end. `mutation` lists the bugs that the simulation must find. `compaction` is a separate simulation of one compacted partition.
+//! once the faults end. `mutation` lists the bugs that the simulation must find. `compaction` and `resumption` are separate simulations of one compacted partition.
 //!
 //! Not simulated: replica fetchers and disks (see `replication`), share groups, ACLs, and commands that reach the
 //! controller late.
@@ -16,6 +16,7 @@ mod compaction;
 mod lifecycle;
 mod mutation;
 mod operator;
+mod resumption;
 mod runs;
 mod tasks;
 mod world;

@@ -8,3 +8,4 @@ pub mod mirrored_offsets;
 pub mod mirroring;
 pub mod reverse_batches;
 pub mod reverse_link;
+pub mod reverse_resume;

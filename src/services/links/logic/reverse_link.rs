@@ -111,13 +111,18 @@ pub fn producer(mark: &str, generation: u32) -> ProducerId {
     ProducerId(OWN_IDS | (hash.cast_signed() & (OWN_IDS - 1)))
 }
 
+/// Whether a reverse link has written the records with this producer id.
+pub fn is_own_producer(id: ProducerId) -> bool {
+    id.0 >= OWN_IDS
+}
+
 /// The sequence number of the next record. It wraps to 0.
 pub fn sequence(own_from: i64, written: Written) -> i32 {
     let count = (written.there - own_from).rem_euclid(1 << 31);
     i32::try_from(count).unwrap_or(0)
 }
 
-/// Whether the source has records after `written`. If so, they must be compared with the local records before more are sent. The source counts sequence numbers
+/// Whether the source has records after `written`. If so, `reverse_resume` must count them before more are sent. The source counts sequence numbers
 /// per producer, so it would not reject a batch that follows another producer's records.
 pub fn has_unknown_records(written: Written, source_end: i64) -> bool {
     source_end > written.there
@@ -127,37 +132,6 @@ pub fn has_unknown_records(written: Written, source_end: i64) -> bool {
 /// there. Such a group has already resumed on the source, so its local offset is stale.
 pub fn would_rewind(written: Written, current: i64, wanted: i64) -> bool {
     current > written.there && current > wanted
-}
-
-/// A record's offset, and a hash of its contents.
-pub type Digest = (i64, u64);
-
-/// Compares the source's records after the checkpoint with the local ones. They were either copied just before a crash, or written by another producer.
-/// Returns the position up to which they match, or `None` if the first ones differ.
-pub fn recognize(
-    noted: Written,
-    source_digests: &[Digest],
-    local_digests: &[Digest],
-) -> Option<Written> {
-    let mut written = noted;
-    for (theirs, ours) in source_digests.iter().zip(local_digests) {
-        if *theirs != (written.there, ours.1) {
-            break;
-        }
-        written = Written {
-            here: ours.0 + 1,
-            there: theirs.0 + 1,
-        };
-    }
-    (written != noted).then_some(written)
-}
-
-/// The source offset at which the comparison of a compacted partition continues: the next matching record, or the end of `source_digests`.
-pub fn behind_others(source_digests: &[Digest], local_digests: &[Digest]) -> Option<i64> {
-    let next = local_digests.first().map(|ours| ours.1);
-    let same = source_digests.iter().find(|theirs| Some(theirs.1) == next);
-    let behind = source_digests.last().map(|last| last.0 + 1);
-    same.map(|same| same.0).or(behind)
 }
 
 /// How to compute a group's offset on the source.
@@ -237,30 +211,6 @@ mod tests {
 
     fn at(here: i64, there: i64) -> Written {
         Written { here, there }
-    }
-
-    #[test]
-    fn only_what_was_written_back_is_not_written_again() {
-        let ours = [(120, 7), (123, 8), (124, 9)];
-        let table: [(&[Digest], _); 5] = [
-            (&[(115, 7), (116, 8)], Some(at(124, 117))),
-            // The remaining records are compared with the next read.
-            (
-                &[(115, 7), (116, 8), (117, 9), (118, 1)],
-                Some(at(125, 118)),
-            ),
-            // Another producer has written to the source.
-            (&[(115, 1)], None),
-            (&[(115, 7), (117, 8)], Some(at(121, 116))),
-            (&[], None),
-        ];
-        for (theirs, expected) in table {
-            assert_eq!(recognize(at(120, 115), theirs, &ours), expected);
-        }
-        assert_eq!(recognize(at(120, 115), &[(115, 7)], &[]), None);
-        assert_eq!(behind_others(&[(115, 1), (116, 7)], &ours), Some(116));
-        assert_eq!(behind_others(&[(115, 1), (116, 8)], &ours), Some(117));
-        assert_eq!(behind_others(&[], &ours), None);
     }
 
     #[test]

@@ -29,6 +29,7 @@ mod reverse_checkpoints;
 mod reverse_groups;
 mod reverse_link;
 mod reverse_placement;
+mod reverse_reads;
 mod reverse_rejections;
 mod sealing;
 mod source;

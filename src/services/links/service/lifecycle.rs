@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::groups::is_mirrored_by;
 use super::reverse_groups::OffsetCopy;
+use super::reverse_reads::{local_entries, source_records};
 use super::source::Source;
 use super::{
     LinkState, Part, access, epochs, offset_lookup, reverse_checkpoints, reverse_link, submit_all,
@@ -23,7 +24,7 @@ use dohle_links_logic::link_lifecycle::blocker::Blocker;
 use dohle_links_logic::link_lifecycle::query::{
     Action, GroupOffsets, NextRecords, Query, Response, ReverseProgress, SourceLog, TopicEnds,
 };
-use dohle_links_logic::reverse_link::{Digest, Written};
+use dohle_links_logic::reverse_link::Written;
 use dohle_node::Node;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -222,8 +223,14 @@ impl Driver<'_> {
         let mut found = BTreeMap::new();
         for (partition, written) in positions {
             let records = NextRecords {
-                source: first_records(self.source, &partition, written.there).await?,
-                here: first_records(&own, &partition, written.here).await?,
+                source: first_records(self.source, &partition, written.there, |at| {
+                    source_records(self.source, &partition, at)
+                })
+                .await?,
+                here: first_records(&own, &partition, written.here, |at| {
+                    local_entries(&own, &partition, at)
+                })
+                .await?,
                 is_compacted: reverse_link::is_compacted(self.node, &partition),
             };
             found.insert(partition, records);
@@ -232,12 +239,13 @@ impl Driver<'_> {
     }
 }
 
-/// The first committed records at or after `offset`.
-async fn first_records(
+/// The first result of `read` at or after `offset` that is not empty.
+async fn first_records<T, F: Future<Output = Result<(Vec<T>, i64), ClientError>>>(
     client: &Client,
     partition: &TopicPartition,
     offset: i64,
-) -> Result<Vec<Digest>, ClientError> {
+    read: impl Fn(Position) -> F,
+) -> Result<Vec<T>, ClientError> {
     let leaders = client.leaders_of([partition].into_iter()).await?;
     let mut position = Position {
         leader: leaders.get(partition).copied().unwrap_or(-1),
@@ -245,7 +253,7 @@ async fn first_records(
         until: i64::MAX,
     };
     for _ in 0..MAX_FETCHES {
-        let (records, next) = reverse_link::digests(client, partition, position).await?;
+        let (records, next) = read(position).await?;
         if !records.is_empty() || next <= position.next {
             return Ok(records);
         }

@@ -8,7 +8,8 @@ use super::commits::{self, Commits};
 use super::groups::is_mirrored_by;
 use super::offset_lookup::{self, Positions};
 use super::reverse_checkpoints;
-use super::reverse_link::{WrittenPositions, digests, is_compacted};
+use super::reverse_link::{WrittenPositions, is_compacted};
+use super::reverse_reads::local_entries;
 use crate::audit::record_source_offsets;
 use dohle_base::types::TopicPartition;
 use dohle_client::{Client, ClientError, ListedGroup, Position};
@@ -17,6 +18,7 @@ use dohle_controller::links::{Link, MirrorState, Note};
 use dohle_links_logic::link_lifecycle::owner;
 use dohle_links_logic::mirrored_commits::{self, Commit, Return, to_return};
 use dohle_links_logic::reverse_link::{Translation, Written, translation, would_rewind};
+use dohle_links_logic::reverse_resume::LocalEntry;
 use dohle_node::Node;
 
 pub(super) struct OffsetCopy<'a> {
@@ -286,12 +288,15 @@ async fn count(
 ) -> Result<i64, ClientError> {
     let mut count = 0;
     while range.next < range.until {
-        let (records, next) = digests(local_client, partition, range).await?;
+        let (entries, next) = local_entries(local_client, partition, range).await?;
         if next <= range.next {
             // The leader has changed. The next round uses the new one.
             return Err(ClientError::NoBroker(range.leader));
         }
-        count += i64::try_from(records.len()).unwrap_or(i64::MAX);
+        let records = entries
+            .iter()
+            .filter(|entry| matches!(entry, LocalEntry::Record { .. }));
+        count += i64::try_from(records.count()).unwrap_or(i64::MAX);
         range.next = next;
     }
     Ok(count)

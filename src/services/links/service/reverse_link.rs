@@ -1,12 +1,11 @@
 //! The reverse link (`dohle link reverse`): copies new records of promoted topics back to the source cluster, to allow failback.
 //!
 //! Each partition's leader writes them as a producer. Progress is stored on the source cluster as group offsets, and
-//! `dohle_links_logic::reverse_link` determines how to resume from them. Two leaders may briefly write at the same time; the source cluster accepts
+//! `dohle_links_logic::reverse_resume` determines how to resume from them. Two leaders may briefly write at the same time; the source cluster accepts
 //! each record from only one. If another producer has written to a source partition, that partition is stopped and reported while the
 //! others continue.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,9 +15,9 @@ use tokio::time::{Instant, sleep};
 use super::offset_lookup;
 use super::reverse_checkpoints::{self, noted, truncated};
 use super::reverse_placement::{end_of, foreign};
+use super::reverse_reads::{contents_of, local_entries, size_of, source_records, unreadable};
 use super::reverse_rejections::Rejections;
 use super::{LinkState, Part, current, submit};
-use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{
@@ -30,22 +29,18 @@ use dohle_controller::links::{
 };
 use dohle_controller::records::ConfigResourceType;
 use dohle_links_logic::reverse_batches::{Placement, Round, RoundSize};
-use dohle_links_logic::reverse_link::{self, Digest, Promotion, Written, behind_others, recognize};
+use dohle_links_logic::reverse_link::{self, Promotion, Written};
+use dohle_links_logic::reverse_resume::Recount;
 use dohle_node::Node;
-use dohle_protocol::record::{Header, Record};
+use dohle_protocol::record::Header;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a stopped partition is retried.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// How often all checkpoints are committed again, so that they do not expire.
 const NOTE_AGAIN_AFTER: Duration = Duration::from_secs(3600);
-/// The uncompressed bytes that one call of `digests` hashes.
-const MAX_DIGEST_BYTES: usize = 32 << 20;
 /// How long a produce request is retried before its error appears in the status.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Upper bounds of the lengths and deltas in an encoded record and header.
-const RECORD_OVERHEAD_BYTES: usize = 32;
-const HEADER_OVERHEAD_BYTES: usize = 10;
 
 /// The promoted partitions that this node leads.
 pub(super) type LedPromotions = BTreeMap<TopicPartition, Promotion>;
@@ -298,38 +293,31 @@ impl<'a> Writing<'a> {
         &self,
         local_client: &Client,
         partition: &TopicPartition,
-        mut written: Written,
+        checkpoint: Written,
         leader: i32,
         end: i64,
     ) -> Result<Option<Written>, ClientError> {
-        while written.there < end {
-            let at = |leader, next, until| Position {
-                leader,
-                next,
-                until,
-            };
-            let ours = at(self.node.id.0, written.here, i64::MAX);
-            let (ours, next) = digests(local_client, partition, ours).await?;
-            if ours.is_empty() && next > written.here {
-                written.here = next;
+        let mut recount = Recount::new(checkpoint, is_compacted(self.node, partition));
+        while recount.position().there < end && !recount.has_diverged() {
+            let Written { here, there } = recount.position();
+            let ours = range(self.node.id.0, here..i64::MAX);
+            let (ours, next) = local_entries(local_client, partition, ours).await?;
+            if ours.is_empty() && next > here {
+                recount.skip_local(next);
                 continue;
             }
-            let theirs = at(leader, written.there, end);
-            let (theirs, _) = digests(self.there, partition, theirs).await?;
-            match recognize(written, &theirs, &ours) {
-                Some(further) => written = further,
-                // Compaction may have removed the records to compare. No local record is skipped, but some may be copied twice.
-                None if is_compacted(self.node, partition) => {
-                    let Some(behind) = behind_others(&theirs, &ours) else {
-                        return Ok(None);
-                    };
-                    self.pass(partition, written.there..written.there).await;
-                    written.there = behind;
-                }
-                None => return Ok(None),
+            let (theirs, _) =
+                source_records(self.there, partition, range(leader, there..end)).await?;
+            if theirs.is_empty() {
+                return Ok(None);
             }
+            recount.count(&theirs, &ours);
         }
-        Ok(Some(written).filter(|written| written.there == end))
+        let resumed = recount.finish(end);
+        if let Some(offset) = resumed.and_then(|resumed| resumed.passed_at) {
+            self.pass(partition, offset..offset).await;
+        }
+        Ok(resumed.map(|resumed| resumed.position))
     }
 
     /// Records in the metadata that the source has another producer's records at `offsets`. An empty range means that such records may exist from its
@@ -436,7 +424,8 @@ impl<'a> Writing<'a> {
             let id = promotion.producer(generation.unwrap_or(0));
             let sequence = reverse_link::sequence(promotion.own_from, before);
             producer.resume_as(partition.partition.0, id, sequence);
-            sent.push((partition, before, add(producer, fetched, round)?));
+            let verifies = is_compacted(self.node, partition);
+            sent.push((partition, before, add(producer, fetched, round, verifies)?));
         }
         let mut placed = Vec::new();
         let flushed = producer.flush(&mut placed).await;
@@ -469,7 +458,11 @@ impl<'a> Writing<'a> {
         &mut self,
         partition: &TopicPartition,
         mut before: Written,
-        Added { next, count }: Added,
+        Added {
+            next,
+            count,
+            contents,
+        }: Added,
         placed: &[Placed],
         failure: Option<&(Option<i32>, ClientError)>,
     ) -> Result<Option<Written>, ClientError> {
@@ -497,7 +490,7 @@ impl<'a> Writing<'a> {
                 self.history.errors.remove(partition);
             }
             let written = Written { here: next, there };
-            let written = self.arrived(partition, before, written).await?;
+            let written = self.arrived(partition, before, written, &contents).await?;
             self.is_overtaken |= written.is_none();
             return Ok(written);
         }
@@ -526,7 +519,7 @@ impl<'a> Writing<'a> {
         Ok(None)
     }
 
-    /// Verifies the position after a write to a compacted partition.
+    /// Verifies the first write to a compacted partition, which is repeated unless the source has stored the `contents` that were sent.
     ///
     /// The source acknowledges a batch as a duplicate if the previous leader used the same sequence numbers. That leader's batch may hold different records if
     /// the two replicas were compacted differently.
@@ -535,22 +528,34 @@ impl<'a> Writing<'a> {
         partition: &TopicPartition,
         before: Written,
         sent: Written,
+        contents: &[u64],
     ) -> Result<Option<Written>, ClientError> {
-        let is_empty = sent.there == before.there;
-        if is_empty || self.compared.contains(partition) || !is_compacted(self.node, partition) {
+        if contents.is_empty() || self.compared.contains(partition) {
             return Ok(Some(sent));
         }
         let leaders = self.there.leaders_of([partition].into_iter()).await?;
         let Some(leader) = leaders.get(partition) else {
             return Ok(None);
         };
-        let local_client = offset_lookup::own_client(self.node)?;
-        let resumed = self.resume(&local_client, partition, before, *leader, sent.there);
-        let found = resumed.await?;
-        if found.is_some_and(|found| found.here > before.here) {
-            self.compared.insert(partition.clone());
+        let (mut stored, mut next) = (Vec::new(), before.there);
+        while next < sent.there {
+            let position = range(*leader, next..sent.there);
+            let (records, after) = source_records(self.there, partition, position).await?;
+            if after <= next {
+                return Ok(None);
+            }
+            stored.extend(records.iter().map(|record| record.contents));
+            next = after;
         }
-        Ok(found)
+        if stored == contents {
+            self.compared.insert(partition.clone());
+            return Ok(Some(sent));
+        }
+        self.pass(partition, before.there..before.there).await;
+        Ok(Some(Written {
+            here: before.here,
+            ..sent
+        }))
     }
 
     fn stop(&mut self, partition: &TopicPartition, reason: String) {
@@ -593,23 +598,20 @@ fn explain(error: &ClientError, names_partition: bool) -> String {
     }
 }
 
-fn unreadable(fetched: &Fetched, error: impl std::fmt::Display) -> ClientError {
-    ClientError::Other(format!("{}: {error}", fetched.partition))
-}
-
-/// An upper bound of a record's uncompressed size in a batch.
-fn size_of(record: &Record<'_>) -> usize {
-    let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let headers = record.headers;
-    let headers =
-        headers.map(|header| HEADER_OVERHEAD_BYTES + header.key.len() + len(header.value));
-    RECORD_OVERHEAD_BYTES + len(record.key) + len(record.value) + headers.sum::<usize>()
-}
-
 /// The records of one partition that were added to the producer, and the next local offset to read.
 struct Added {
     next: i64,
     count: i64,
+    /// The hashes of the added records, if the partition is compacted.
+    contents: Vec<u64>,
+}
+
+fn range(leader: i32, offsets: Range<i64>) -> Position {
+    Position {
+        leader,
+        next: offsets.start,
+        until: offsets.end,
+    }
 }
 
 /// Adds as many records to the producer as fit the round.
@@ -617,7 +619,9 @@ fn add(
     producer: &mut Producer<'_>,
     fetched: &Fetched,
     round: &mut Round,
+    verifies: bool,
 ) -> Result<Added, ClientError> {
+    let mut contents = Vec::new();
     let partition = fetched.partition.partition.0;
     let (mut added, mut count, mut deferred) = (Ok(false), 0, None);
     let next = each_record(fetched, |batch, record| {
@@ -631,6 +635,7 @@ fn add(
             }
         }
         count += 1;
+        contents.extend(verifies.then(|| contents_of(record)));
         let headers: Vec<Header<'_>> = record.headers.collect();
         added = producer.add(&NewRecord {
             key: record.key,
@@ -647,36 +652,9 @@ fn add(
     added?;
     let next = next.map_err(|error| unreadable(fetched, error))?;
     let next = deferred.unwrap_or(next);
-    Ok(Added { next, count })
-}
-
-/// Hashes the committed records of one fetch, and returns the next offset to read. Timestamps are excluded, because a topic may set its own.
-pub(super) async fn digests(
-    client: &Client,
-    partition: &TopicPartition,
-    position: Position,
-) -> Result<(Vec<Digest>, i64), ClientError> {
-    let positions = std::iter::once((partition.clone(), position)).collect_map();
-    let (mut digests, mut next, mut bytes) = (Vec::new(), position.next, 0);
-    let reads = Reader::new(client, positions, true).next().await?;
-    for read in reads {
-        next = match read {
-            Read::Gone { begins, .. } => begins,
-            Read::Records(fetched) => each_record(&fetched, |_, record| {
-                let mut digest = DefaultHasher::new();
-                (record.key, record.value).hash(&mut digest);
-                for header in record.headers {
-                    (header.key, header.value).hash(&mut digest);
-                }
-                digests.push((record.offset.0, digest.finish()));
-                bytes += size_of(record);
-                match bytes < MAX_DIGEST_BYTES {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break(()),
-                }
-            })
-            .map_err(|error| unreadable(&fetched, error))?,
-        };
-    }
-    Ok((digests, next))
+    Ok(Added {
+        next,
+        count,
+        contents,
+    })
 }

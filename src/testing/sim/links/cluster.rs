@@ -6,7 +6,7 @@ use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
 use dohle_controller::links::source::SourceTopic;
 use dohle_links_logic::cutover::SourceEnd;
 use dohle_links_logic::mirrored_commits::Commit;
-use dohle_links_logic::reverse_link::Digest;
+use dohle_links_logic::reverse_resume::{LocalEntry, SourceRecord};
 use uuid::Uuid;
 
 pub(super) const TOPICS: [(&str, i32); 2] = [("a", 2), ("b", 1)];
@@ -119,9 +119,22 @@ impl Log {
         (from..self.ends().stable).filter_map(visible).collect()
     }
 
-    pub(super) fn digests(&self, from: i64) -> Vec<Digest> {
+    pub(super) fn source_records(&self, from: i64) -> Vec<SourceRecord> {
         let records = self.committed(from.max(self.start)).into_iter();
-        records.map(|(offset, value, _)| (offset, value)).collect()
+        let records = records.map(|(offset, value, _)| SourceRecord {
+            offset,
+            is_copy: self.records[offset as usize].is_local,
+            key: 0,
+            contents: value,
+        });
+        records.collect()
+    }
+
+    pub(super) fn local_entries(&self, from: i64) -> Vec<LocalEntry> {
+        let removed = (from < self.start).then_some(LocalEntry::Removed(from..self.start));
+        let records = self.committed(from.max(self.start)).into_iter();
+        let records = records.map(|(offset, contents, _)| LocalEntry::Record { offset, contents });
+        removed.into_iter().chain(records).collect()
     }
 
     /// The latest leader epoch up to `epoch`, and the offset at which it ends.

@@ -166,8 +166,8 @@ impl World {
             Query::NextRecords(positions) => {
                 let records = positions.into_iter().filter_map(|(partition, written)| {
                     let records = NextRecords {
-                        source: self.source.logs[&partition].digests(written.there),
-                        here: self.logs.get(&partition)?.digests(written.here),
+                        source: self.source.logs[&partition].source_records(written.there),
+                        here: self.logs.get(&partition)?.local_entries(written.here),
                         is_compacted: false,
                     };
                     Some((partition, records))

@@ -23,7 +23,8 @@ use dohle_links_logic::link_lifecycle::{self, owner};
 use dohle_links_logic::mirrored_commits::{self, Commit, CommitSize, Forward};
 use dohle_links_logic::mirroring::{self, Next, Outside, SourceQuota};
 use dohle_links_logic::reverse_batches::{Placement, RoundSize};
-use dohle_links_logic::reverse_link::{Promotion, Written, recognize};
+use dohle_links_logic::reverse_link::{Promotion, Written};
+use dohle_links_logic::reverse_resume::Recount;
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::mirror_rules;
@@ -423,14 +424,22 @@ impl World {
         };
         let (theirs, ours) = (&self.source.logs[partition], &self.logs[partition]);
         let start = Written::at_promotion(promotion.own_from);
-        let mut written = self.checkpoint(partition).unwrap_or(start);
-        while written.there < theirs.end() {
-            let (theirs, ours) = (theirs.digests(written.there), ours.digests(written.here));
-            written = recognize(written, &theirs, &ours).ok_or("foreign records")?;
-        }
-        if written.there > theirs.end() {
+        let mut recount = Recount::new(self.checkpoint(partition).unwrap_or(start), false);
+        if recount.position().there > theirs.end() {
             return Err("the source has lost records");
         }
+        while recount.position().there < theirs.end() {
+            let Written { here, there } = recount.position();
+            let records = theirs.source_records(there);
+            if records.is_empty() {
+                break;
+            }
+            recount.count(&records, &ours.local_entries(here));
+        }
+        let mut written = recount
+            .finish(theirs.end())
+            .ok_or("foreign records")?
+            .position;
         let (records, stable) = (ours.committed(written.here), ours.ends().stable);
         self.source
             .checkpoints

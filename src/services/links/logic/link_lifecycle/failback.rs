@@ -12,7 +12,8 @@ use super::query::{Action, NextRecords, Query, Response, ReverseProgress, Source
 use super::sealing::seal_blocker;
 use super::{Context, Step};
 use crate::cutover::{self, Progress, SourceEnd, Watch};
-use crate::reverse_link::{Written, recognize};
+use crate::reverse_link::Written;
+use crate::reverse_resume::Recount;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{TopicId, TopicPartition};
 use dohle_controller::links::{LinkCommand, MirrorState, Note, Returns, Reverse};
@@ -230,10 +231,10 @@ impl Finishing {
     fn on_records(&mut self, records: &BTreeMap<TopicPartition, NextRecords>, now: Tick) {
         for (partition, next) in records {
             if let Some(stall) = self.stalls.get_mut(partition) {
-                let is_ours = recognize(stall.written, &next.source, &next.here).is_some();
-                // In a compacted topic, the reverse link continues after other producers' records.
-                let is_skipped = next.is_compacted && !next.source.is_empty();
-                (stall.has_diverged, stall.since) = (!is_ours && !is_skipped, now);
+                let mut recount = Recount::new(stall.written, next.is_compacted);
+                recount.count(&next.source, &next.here);
+                stall.has_diverged = next.source.is_empty() || recount.has_diverged();
+                stall.since = now;
             }
         }
     }

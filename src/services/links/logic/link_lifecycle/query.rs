@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::cutover::SourceEnd;
-use crate::reverse_link::{Digest, Written};
+use crate::reverse_link::Written;
+use crate::reverse_resume::{LocalEntry, SourceRecord};
 use dohle_base::types::{TopicId, TopicPartition};
 use dohle_controller::links::{LinkCommand, Note};
 
@@ -101,7 +102,7 @@ pub enum SourceLog {
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NextRecords {
-    pub source: Vec<Digest>,
-    pub here: Vec<Digest>,
+    pub source: Vec<SourceRecord>,
+    pub here: Vec<LocalEntry>,
     pub is_compacted: bool,
 }

@@ -5,6 +5,7 @@ use super::sealing::{self, Sealer};
 use super::*;
 use crate::cutover::SourceEnd;
 use crate::reverse_link::Written;
+use crate::reverse_resume::{LocalEntry, SourceRecord};
 use dohle_base::types::{LeaderEpoch, TopicId, TopicPartition};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::links::{LinkCommand, MirrorTopic, Promote, Returns, Reverse};
@@ -167,7 +168,7 @@ fn a_finish_ends_unless_the_reverse_link_can_still_make_progress() {
         here: 15,
         there: 14,
     });
-    // The local end, the checkpoint, the source's log, and the source's next record. The next local record is 1.
+    // The local end, the checkpoint, the source's log, and the producer of the source's next record. The link is producer 1.
     let table = [
         (15, copied, EndsAt(14), 0, Stopped),
         (10, None, EndsAt(11), 2, Stopped),
@@ -192,8 +193,16 @@ fn a_finish_ends_unless_the_reverse_link_can_still_make_progress() {
             }
             Query::NextRecords(_) => {
                 let records = NextRecords {
-                    source: vec![(10, next)],
-                    here: vec![(10, 1)],
+                    source: vec![SourceRecord {
+                        offset: 10,
+                        is_copy: next == 1,
+                        key: 0,
+                        contents: 1,
+                    }],
+                    here: vec![LocalEntry::Record {
+                        offset: 10,
+                        contents: 1,
+                    }],
                     is_compacted: false,
                 };
                 Response::NextRecords([(partition(), records)].into())
