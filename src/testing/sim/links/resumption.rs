@@ -15,8 +15,8 @@ const STALE_VALUE: &str = "a key has a stale value after the failback";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mutation {
-    /// The next local record is taken for the next copy if their contents are equal.
-    IgnoreRemovedOffsets,
+    /// The link skips local records as long as their contents equal those on the source.
+    TrustEqualContents,
 }
 
 /// A key and a value. `None` is a transaction marker.
@@ -39,9 +39,9 @@ fn contents((key, value): (u64, u64)) -> u64 {
     key << 8 | value
 }
 
-/// Cleans the offsets below a random one. The last offset always stays.
+/// Cleans all but the last few offsets.
 fn compact(log: &mut Log, chance: &mut Chance) {
-    let below = chance.below(end(log).max(1) as u64) as i64;
+    let below = end(log) - 1 - chance.below(3) as i64;
     let cleaned = records(log, 0).take_while(|(offset, _)| *offset < below);
     let newest: BTreeMap<u64, i64> = cleaned.map(|(offset, (key, _))| (key, offset)).collect();
     log.retain(|offset, record| {
@@ -62,7 +62,7 @@ impl World {
     fn local_entries(&self, leader: usize, from: i64) -> Vec<LocalEntry> {
         let (mut entries, mut expected) = (Vec::new(), from);
         for (&offset, record) in self.replicas[leader].range(from..) {
-            if offset > expected && self.mutation != Some(Mutation::IgnoreRemovedOffsets) {
+            if offset > expected && self.mutation != Some(Mutation::TrustEqualContents) {
                 entries.push(LocalEntry::Removed(expected..offset));
             }
             entries.extend(
@@ -91,7 +91,10 @@ impl World {
             local.truncate(self.chance.between(1, 6) as usize);
             recount.count(&source, &local);
         }
-        recount.finish(end(&self.source)).unwrap().position
+        match self.mutation {
+            Some(Mutation::TrustEqualContents) => recount.position(),
+            None => recount.finish(end(&self.source)).unwrap().position,
+        }
     }
 
     /// Starts the link, and copies up to `limit` records. The checkpoint after them is lost.
@@ -119,7 +122,7 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Result<(), &'static str> {
         match chance.below(12) {
             0..=4 => {
                 let record =
-                    Some((chance.below(3), chance.below(2))).filter(|_| chance.permille(800));
+                    Some((chance.below(2), chance.below(2))).filter(|_| chance.permille(800));
                 for replica in &mut world.replicas {
                     replica.insert(end(replica), record);
                 }
@@ -132,6 +135,11 @@ fn run(seed: u64, mutation: Option<Mutation>) -> Result<(), &'static str> {
                 let limit = chance.below(6) as usize;
                 world.copy(limit);
             }
+        }
+    }
+    if compacts {
+        for replica in &mut world.replicas {
+            compact(replica, &mut world.chance);
         }
     }
     world.copy(usize::MAX);
@@ -158,5 +166,5 @@ fn every_key_has_its_last_value_after_a_failback() {
 
 #[test]
 fn mutations_are_detected() {
-    SIMULATION.detect(&[(Some(Mutation::IgnoreRemovedOffsets), 1, STALE_VALUE)]);
+    SIMULATION.detect(&[(Some(Mutation::TrustEqualContents), 17, STALE_VALUE)]);
 }
