@@ -29,6 +29,7 @@ mod link_oauth;
 mod listeners;
 mod login;
 mod metadata_formats;
+mod option_drift;
 mod partition_capacity;
 mod process;
 mod quotas;

@@ -7,7 +7,7 @@ use dohle_testkit::ports::free_port;
 use dohle_testkit::process::{Process, printed};
 use dohle_testkit::{http, wait};
 
-const BINARY: &str = env!("CARGO_BIN_EXE_dohle");
+pub(crate) const BINARY: &str = env!("CARGO_BIN_EXE_dohle");
 
 pub(crate) fn free_address() -> String {
     format!("127.0.0.1:{}", free_port().unwrap())
@@ -43,6 +43,10 @@ impl BrokerProcess {
         let mut command = Command::new(BINARY);
         command.args(all.split(' ').flat_map(|option| ["--set", option]));
         self.process = Some(Process::start(command.current_dir(dir), &dir.join("log")).unwrap());
+    }
+
+    pub(crate) fn log(&self) -> String {
+        std::fs::read_to_string(self.dir.path().join("log")).unwrap()
     }
 
     fn try_http(&self, request: &str, body: &str) -> Result<String> {

@@ -19,6 +19,7 @@ pub mod lag;
 pub mod legacy_clients;
 pub mod low_space;
 pub mod memory;
+pub mod options;
 pub mod partition;
 pub mod retention;
 pub mod retention_hold;

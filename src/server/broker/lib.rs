@@ -41,6 +41,7 @@ mod declared_topics;
 mod kill;
 mod listeners;
 pub mod offline_audit;
+mod option_drift;
 mod registration;
 mod security;
 mod services;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::declared_access::DeclarationGuard;
 use crate::listeners::ClientListeners;
+use crate::option_drift::OptionDrift;
 use crate::storage::StorageThreads;
 use crate::{BrokerError, Feature, registration};
 use dohle_base::config::BrokerConfig;
@@ -84,6 +85,7 @@ pub(crate) fn list(
         Arc::new(Task(crate::capacity::keep_reported)),
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
+        Arc::new(OptionDrift),
         Arc::new(Task(cluster_events::run)),
         Arc::new(Task(|node, stop| async move {
             group_lag::run(&node.group_lag, &node.share_context, stop).await;

@@ -27,6 +27,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::PartitionState;
 use dohle_explain::broker::{self, BrokerFacts};
 use dohle_explain::damage::DamagedReplica;
+use dohle_explain::options::Subject;
 use dohle_explain::partition::{self, PartitionFacts};
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
 use dohle_host::task::spawn_blocking;
@@ -183,6 +184,8 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     findings.extend(facts::missing_replicas(&client, None).await);
     findings.extend(facts::slow_replicas(&client, None).await);
     findings.extend(facts::differing_declarations(&client).await);
+    let is_visible = |subject: &Subject| may_see(viewer, subject);
+    let findings = facts::with_option_differences(&client, &brokers, &is_visible, findings).await;
     let findings = broker::offer_drains(&drainable(state, &brokers).await?, findings);
     let damaged = facts::damage_on_brokers(&client, &brokers).await;
     let findings = with_damage(viewer, damaged, findings);
@@ -199,6 +202,17 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let answer = Answer::of(findings, cluster::HEALTHY_SUMMARY.to_owned());
     let legacy = facts::legacy_clients_on(&client, &brokers).await;
     Ok(dohle_explain::legacy_clients::add(answer, legacy))
+}
+
+/// The viewer may describe the cluster.
+fn may_see(viewer: &Viewer, subject: &Subject) -> bool {
+    match subject {
+        Subject::Voters => true,
+        Subject::Options => viewer.may_describe_configs_of_cluster(),
+        Subject::Topic(topic) => {
+            viewer.may_describe_configs_of_cluster() && viewer.may_describe_configs(topic)
+        }
+    }
 }
 
 async fn explain(

@@ -231,6 +231,7 @@ pub(crate) async fn whole_cluster(client: &Client) -> Result<Answer, Failure> {
     findings.extend(facts::missing_replicas(client, None).await);
     findings.extend(facts::slow_replicas(client, None).await);
     findings.extend(facts::differing_declarations(client).await);
+    let findings = facts::with_option_differences(client, &brokers, &|_| true, findings).await;
     let findings = broker::offer_drains(&facts::drainable(client, &brokers).await, findings);
     let findings = damage::explain(facts::damage_on_brokers(client, &brokers).await, findings);
     let findings = facts::with_low_space(client, &brokers, &disks.0, findings).await;

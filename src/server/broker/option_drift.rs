@@ -1,0 +1,195 @@
+//! Reports options that the cluster's stored state overrides, or on which the nodes disagree, if that weakens the cluster.
+//!
+//! Each node publishes the relevant options in the metadata. Every node can therefore compare all of them, including those of dedicated
+//! controllers, which `dohle explain` cannot query. This module is the driver, and its submodules are pure.
+
+mod comparison;
+mod first_users;
+mod node_options;
+#[cfg(test)]
+mod tests;
+mod topics;
+mod values;
+mod voters;
+mod warnings;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use comparison::{Inputs, compare};
+use dohle_base::config::BrokerConfig;
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
+use dohle_explain::options::{Difference, Subject, TAG};
+use dohle_host::monotonic_clock;
+use dohle_host::task::spawn_blocking;
+use dohle_node::Node;
+use dohle_node::hooks::Hooks;
+use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
+use dohle_security::authorizer::CLUSTER;
+use dohle_security::{Operation, ResourceType};
+use dohle_service::{Context, Service, Stop, Task, records};
+use dohle_zab::Role;
+use node_options::NodeOptions;
+use warnings::Warnings;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct OptionDrift;
+
+impl Service for OptionDrift {
+    fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
+        hooks.on_query(Self);
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        Task(run).start(context)
+    }
+}
+
+async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
+    tokio::select! {
+        () = monitor(&node) => {}
+        _ = shutdown.wait_for(|stopping| *stopping) => {}
+    }
+}
+
+async fn monitor(node: &Node) {
+    let (config, image) = (node.config(), node.metadata());
+    let mut own = NodeOptions::of(&config, node.metadata.incarnation());
+    let previous = stored(&image, node.id).unwrap_or_default().first_users;
+    // The comparison hashes passwords.
+    let compared =
+        spawn_blocking(move || first_users::states(&config, image.security(), &previous));
+    own.first_users = compared.await.unwrap_or_default();
+    let mut warnings = Warnings::default();
+    loop {
+        if node.metadata.leader().is_some() {
+            publish(node, &own).await;
+        }
+        if let Some(found) = differences(node).await {
+            for due in warnings.due(found, monotonic_clock()) {
+                dohle_base::warn!(
+                    cause = %due.cause,
+                    evidence = %due.evidence.join("; "),
+                    remedy = %due.next,
+                    "the cluster does not match its options"
+                );
+            }
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+}
+
+fn stored(image: &MetadataImage, node: NodeId) -> Option<NodeOptions> {
+    image.service_record(&node).ok()?
+}
+
+/// Stores this node's options. The active controller also removes those of one node that has left the cluster.
+async fn publish(node: &Node, own: &NodeOptions) {
+    let (image, Some(status)) = (node.metadata(), node.metadata.last_status()) else {
+        return;
+    };
+    let is_member = |id: NodeId| {
+        image.broker(id).is_some()
+            || status.voters.contains(id)
+            || status.learners.iter().any(|learner| learner.node == id)
+    };
+    // A cluster of one node needs the record only to remember its first users.
+    let is_alone = status.voters.nodes().eq([node.id])
+        && status.learners.is_empty()
+        && image.brokers().all(|broker| broker.id == node.id);
+    let wanted = Some(own).filter(|own| !is_alone || !own.first_users.is_empty());
+    let (id, record) = if stored(&image, node.id).as_ref() != wanted {
+        (node.id, wanted)
+    } else if status.role == Role::Leader
+        && let Some((id, _)) = image
+            .service_records::<NodeOptions>()
+            .find(|(id, _)| !is_member(*id))
+    {
+        (id, None)
+    } else {
+        return;
+    };
+    if let Err(error) = records::replace(node, &image, &id, record).await {
+        dohle_base::debug!(%error, "cannot publish this node's options; retrying");
+    }
+}
+
+/// `None` without an active controller, which alone knows the running nodes.
+async fn differences(node: &Node) -> Option<Vec<Difference>> {
+    let (config, image) = (node.config(), node.metadata());
+    let status = node.metadata.last_status()?;
+    let mut nodes = NodeOptions::published(&image);
+    let own = || NodeOptions::of(&config, node.metadata.incarnation());
+    nodes.entry(node.id).or_insert_with(own);
+    let listed = nodes.values().flat_map(|options| options.voters.keys());
+    let former_voters = listed.filter(|id| node.metadata.has_seen_vote(**id));
+    let mut inputs = Inputs {
+        config: &config,
+        image: &image,
+        voters: &status.voters,
+        former_voters: former_voters.copied().collect(),
+        running: nodes.keys().copied().chain(status.voters.nodes()).collect(),
+        nodes,
+    };
+    // Stopped nodes add no difference where there is none, so a healthy cluster needs no request.
+    if compare(&inputs).is_empty() {
+        return Some(Vec::new());
+    }
+    let quorum = tokio::time::timeout(QUORUM_TIMEOUT, node.metadata.describe_quorum()).await;
+    let members = quorum.ok()?.ok()?.members.into_iter();
+    let connected = members.filter(|member| member.silent_ms.is_some());
+    let running: BTreeSet<NodeId> = connected.map(|member| member.node).collect();
+    inputs.nodes.retain(|id, _| running.contains(id));
+    inputs.running = running;
+    Some(compare(&inputs))
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct DifferenceQuery;
+
+impl PeerRequest for DifferenceQuery {
+    const NAME: &'static str = "options.differences";
+    const TAG: i32 = TAG;
+    type Response = Vec<Difference>;
+
+    fn decode(_: &[u8]) -> Option<Self> {
+        Some(Self)
+    }
+}
+
+impl QueryHandler for OptionDrift {
+    type Request = DifferenceQuery;
+
+    async fn respond(
+        &self,
+        node: &Node,
+        sender: &dyn Sender,
+        _: DifferenceQuery,
+    ) -> Option<Vec<Difference>> {
+        if !sender.may(Operation::Describe, ResourceType::Cluster, CLUSTER) {
+            return None;
+        }
+        let mut found = differences(node).await?;
+        found.retain(|difference| may_see(sender, &difference.subject));
+        Some(found)
+    }
+}
+
+fn may_see(sender: &dyn Sender, subject: &Subject) -> bool {
+    let may = |kind, name| sender.may(Operation::DescribeConfigs, kind, name);
+    match subject {
+        Subject::Voters => true,
+        Subject::Options => may(ResourceType::Cluster, CLUSTER),
+        Subject::Topic(topic) => {
+            may(ResourceType::Cluster, CLUSTER) && may(ResourceType::Topic, topic)
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The comparison of the nodes' options with the cluster's stored state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::node_options::NodeOptions;
+use super::{first_users, topics, values, voters};
+use dohle_base::config::BrokerConfig;
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
+use dohle_explain::listed;
+use dohle_explain::options::Difference;
+use dohle_zab::Voters;
+
+pub(super) struct Inputs<'a> {
+    /// The config of the node that compares, including dynamic overrides.
+    pub config: &'a BrokerConfig,
+    pub image: &'a MetadataImage,
+    /// The voters in the metadata log.
+    pub voters: &'a Voters,
+    /// The listed nodes that have been voters at some time since this node started.
+    pub former_voters: BTreeSet<NodeId>,
+    pub running: BTreeSet<NodeId>,
+    /// The options of the running nodes. Nodes of older releases are missing.
+    pub nodes: BTreeMap<NodeId, NodeOptions>,
+}
+
+/// The differences that weaken the cluster, most important first.
+pub(super) fn compare(inputs: &Inputs<'_>) -> Vec<Difference> {
+    let mut found = voters::compare(inputs);
+    found.extend(values::compare(inputs));
+    found.extend(topics::compare(inputs));
+    found.extend(first_users::compare(inputs));
+    found
+}
+
+/// Formats ids as `node 1` or `nodes 1 and 2`.
+pub(super) fn nodes<'a>(ids: impl IntoIterator<Item = &'a NodeId>) -> String {
+    let ids = Vec::from_iter(ids.into_iter().map(NodeId::to_string));
+    let plural = if ids.len() == 1 { "" } else { "s" };
+    format!("node{plural} {}", listed(&ids))
+}
+
+/// Quotes a word for a shell, if necessary.
+pub(super) fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.,:/=@".contains(c);
+    match word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}

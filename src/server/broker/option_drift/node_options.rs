@@ -1,0 +1,91 @@
+//! The metadata record in which a node publishes the static options that are compared. It contains no secret.
+
+use std::collections::BTreeMap;
+
+use minicbor::{Decode, Encode};
+use uuid::Uuid;
+
+use super::first_users::FirstUser;
+use super::values;
+use crate::registration::is_broker;
+use dohle_base::cold::CollectMap;
+use dohle_base::config::BrokerConfig;
+use dohle_base::config::broker::absolute;
+use dohle_base::types::NodeId;
+use dohle_controller::MetadataImage;
+use dohle_service::records::{OpaqueRecord, ServiceRecord};
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct NodeOptions {
+    /// Identifies the process. A later process of an older release leaves the record unchanged.
+    #[n(0)]
+    process: u64,
+    #[n(1)]
+    pub is_broker: bool,
+    #[n(2)]
+    pub has_controller_role: bool,
+    #[n(3)]
+    pub has_observer_topics: bool,
+    /// The addresses in `ensemble.voters`.
+    #[n(4)]
+    pub voters: BTreeMap<NodeId, String>,
+    /// Whether `voters` comes from `ensemble.bootstrap.servers`, and therefore states no intent.
+    #[n(5)]
+    pub has_discovered_voters: bool,
+    /// The first log directory, which `kafka-metadata-quorum.sh add-controller` reads.
+    #[n(6)]
+    pub metadata_dir: String,
+    /// The options of `values.rs` that are set explicitly.
+    #[n(7)]
+    pub values: BTreeMap<String, String>,
+    #[n(8)]
+    pub first_users: Vec<FirstUser>,
+}
+
+impl ServiceRecord for NodeOptions {
+    const NAME: &'static str = "node.options";
+    type Key = NodeId;
+}
+
+impl OpaqueRecord for NodeOptions {}
+
+fn process(incarnation: Uuid) -> u64 {
+    incarnation.as_u64_pair().1
+}
+
+/// Formats an address as in `ensemble.voters`.
+pub(super) fn address(host: &str, port: u16) -> String {
+    match host.trim_matches(['[', ']']) {
+        host if host.contains(':') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
+    }
+}
+
+impl NodeOptions {
+    /// Leaves `first_users` empty.
+    pub fn of(config: &BrokerConfig, incarnation: Uuid) -> Self {
+        let voters = config.ensemble_voters.iter();
+        let voters = voters.map(|voter| (NodeId(voter.node), address(&voter.host, voter.port)));
+        let dir = config.log_dirs.first().map(|dir| absolute(dir));
+        Self {
+            process: process(incarnation),
+            is_broker: is_broker(config),
+            has_controller_role: config.process_roles.iter().any(|role| role == "controller"),
+            has_observer_topics: config.observer_topics.is_some(),
+            voters: voters.collect_map(),
+            has_discovered_voters: !config.ensemble_bootstrap_servers.is_empty(),
+            metadata_dir: dir.unwrap_or_default().display().to_string(),
+            values: values::explicit(config),
+            first_users: Vec::new(),
+        }
+    }
+
+    /// All records, except those of brokers that have registered another process since.
+    pub fn published(image: &MetadataImage) -> BTreeMap<NodeId, Self> {
+        let is_current = |(id, options): &(NodeId, Self)| {
+            let broker = image.broker(*id).filter(|_| options.is_broker);
+            broker.is_none_or(|broker| process(broker.incarnation) == options.process)
+        };
+        image.service_records().filter(is_current).collect_map()
+    }
+}

@@ -1,0 +1,410 @@
+//! Tests of the comparison, with clusters that are described by their nodes' options.
+
+use uuid::Uuid;
+
+use super::*;
+use dohle_base::config::{ConfigOverrides, load};
+use dohle_base::state_machine::Tick;
+use dohle_controller::ConfigResource;
+use dohle_controller::command::{AlterConfigOp, Command};
+use dohle_controller::records::ConfigResourceType;
+use dohle_controller::records::{ConfigRecord, Record};
+use dohle_controller::security_image::{
+    ScramRecord, SecurityImage, SecurityRecord, ServerKeyRecord,
+};
+use dohle_controller::testing::{cluster_of, commit, fence, make, registration, run, topic};
+use dohle_zab::{Voter, Voters};
+
+fn config(options: &str) -> BrokerConfig {
+    let options = Vec::from_iter(options.split_whitespace().map(str::to_owned));
+    load(None, &options).unwrap()
+}
+
+/// `ensemble.voters` for these one-digit ids.
+fn list(ids: &str) -> String {
+    let entries = Vec::from_iter(ids.chars().map(|id| format!("{id}@host{id}:9192")));
+    format!("ensemble.voters={}", entries.join(","))
+}
+
+fn ids(digits: &str) -> impl Iterator<Item = NodeId> {
+    digits.bytes().map(|digit| NodeId(i32::from(digit - b'0')))
+}
+
+struct Cluster {
+    image: MetadataImage,
+    voters: Voters,
+    former_voters: BTreeSet<NodeId>,
+    /// The options of the running nodes, from node 1 on.
+    options: Vec<String>,
+}
+
+impl Cluster {
+    fn new(voters: &str, options: &[&str]) -> Self {
+        let voter = |id| {
+            (
+                id,
+                Voter::at(format!("host{id}"), 9192).with_directory(Uuid::max()),
+            )
+        };
+        Self {
+            image: cluster_of(&[(1, None), (2, None), (3, None)]),
+            voters: Voters::new(ids(voters).map(voter)),
+            former_voters: BTreeSet::new(),
+            options: options
+                .iter()
+                .map(|options| (*options).to_owned())
+                .collect(),
+        }
+    }
+
+    fn set_dynamic(&mut self, broker: &str, option: &str) {
+        let (key, value) = option.split_once('=').unwrap();
+        let record = Record::Config(ConfigRecord {
+            resource_type: ConfigResourceType::Broker,
+            resource_name: broker.into(),
+            key: key.into(),
+            value: Some(value.into()),
+        });
+        commit(&mut self.image, &[record]);
+    }
+
+    fn differences(&self) -> Vec<Difference> {
+        let configs = (1..).zip(&self.options);
+        let configs = configs.map(|(id, options)| config(&format!("node.id={id} {options}")));
+        let configs = Vec::from_iter(configs);
+        let options = |config| NodeOptions::of(config, Uuid::nil());
+        let nodes = configs
+            .iter()
+            .map(|config| (NodeId(config.node_id), options(config)));
+        let stored = self.image.configs(ConfigResourceType::Broker, "");
+        compare(&Inputs {
+            config: &configs[0].with_dynamic(stored, &ConfigOverrides::default()),
+            image: &self.image,
+            voters: &self.voters,
+            former_voters: self.former_voters.clone(),
+            running: nodes.clone().map(|(id, _)| id).collect(),
+            nodes: nodes.collect(),
+        })
+    }
+
+    /// Each expected text is `CAUSE => REMEDY`, with a part of each. It starts with `~` if the difference may be temporary.
+    #[track_caller]
+    fn assert_reports(&self, expected: &[&str]) {
+        let found = self.differences();
+        assert_eq!(found.len(), expected.len(), "{found:#?}");
+        for (found, expected) in found.iter().zip(expected) {
+            let (cause, next) = expected.trim_start_matches('~').split_once(" => ").unwrap();
+            let is_match = found.cause.contains(cause)
+                && found.next.contains(next)
+                && found.may_be_temporary == expected.starts_with('~');
+            assert!(is_match, "{expected}: {found:#?}");
+        }
+    }
+}
+
+#[test]
+fn healthy_clusters_have_no_differences() {
+    let three = &list("123");
+    Cluster::new("1", &[""]).assert_reports(&[]);
+    Cluster::new("123", &[three, three]).assert_reports(&[]);
+    let observer = &format!("{three} observer.topics=.* log.retention.hours=1");
+    let discovered = &format!("{} ensemble.bootstrap.servers=host1:9192", list("12"));
+    Cluster::new("123", &[three, three, three, three, observer, discovered]).assert_reports(&[]);
+
+    let controller = &format!(
+        "{} process.roles=controller log.retention.hours=999",
+        list("1")
+    );
+    let broker = &format!(
+        "{} process.roles=broker delete.topic.enable=false",
+        list("1")
+    );
+    Cluster::new("1", &[controller, broker, broker]).assert_reports(&[]);
+
+    let proxied = "ensemble.voters=1@host1:9192,2@direct:9192,3@proxy:1";
+    Cluster::new("123", &[three, proxied, three]).assert_reports(&[]);
+}
+
+#[test]
+fn listed_nodes_without_a_vote_are_reported() {
+    let three = &format!("{} log.dirs=/data", list("123"));
+    let add = "node.id=3 log.dirs=/data controller.listener.names=CONTROLLER listeners=CONTROLLER://host3:9192 >";
+    let mut cluster = Cluster::new("1", &[three, three, three]);
+    cluster.assert_reports(&[&format!("nodes 2 and 3 cannot vote => {add}")]);
+    cluster.options.pop();
+    cluster.assert_reports(&["nodes 2 and 3 cannot vote => start node 3"]);
+    cluster.voters = Voters::of([NodeId(1)]);
+    cluster.assert_reports(&["~nodes 2 and 3 cannot vote => start node 3. "]);
+
+    let one = &list("1");
+    Cluster::new("1", &[one, &list("2")]).assert_reports(&["node 2 cannot vote => node.id=2"]);
+    let controller = &format!("{one} process.roles=controller");
+    Cluster::new("1", &[one, controller]).assert_reports(&["~process.roles => add node 2"]);
+}
+
+#[test]
+fn voters_that_the_lists_omit_are_reported() {
+    let (three, edited) = (&list("123"), &list("124"));
+    Cluster::new("12345", &[three, three, three]).assert_reports(&[
+        "include nodes 4 and 5 => --controller-id 5 --controller-directory-id ____",
+    ]);
+    Cluster::new("125", &[edited, edited, edited, edited]).assert_reports(&[
+        "node 4 cannot vote => node.id=4",
+        "include node 5 => --controller-id 5",
+    ]);
+
+    // The steps of a planned replacement log nothing.
+    let mut cluster = Cluster::new("1234", &[three, three, three, three]);
+    let expected = format!("~include node 4 => {}", list("1234"));
+    cluster.assert_reports(&[&expected]);
+    cluster.voters = cluster.voters.without(NodeId(3));
+    cluster.former_voters = ids("123").collect();
+    cluster.assert_reports(&[&format!("~include node 4 => {edited}")]);
+    cluster.options = [edited, three, edited, edited].map(String::clone).into();
+    cluster.assert_reports(&[&format!("~outdated on node 2 => {edited}")]);
+}
+
+#[test]
+fn an_outdated_address_is_reported() {
+    let moved = &list("123").replace("host2", "new");
+    let mut cluster = Cluster::new("123", &[moved, moved, &list("123")]);
+    cluster.assert_reports(&[&format!(
+        "~address of voter 2 is outdated on node 3 => {moved}"
+    )]);
+    cluster.options[2].clone_from(moved);
+    cluster.assert_reports(&[]);
+}
+
+#[test]
+fn only_a_less_safe_override_of_an_explicit_option_is_reported() {
+    for (set, broker, dynamic, remedy) in [
+        (
+            "min.insync.replicas=2",
+            "",
+            "min.insync.replicas=1",
+            "set broker min.insync.replicas=2",
+        ),
+        ("min.insync.replicas=2", "", "min.insync.replicas=3", ""),
+        ("min.insync.replicas=4", "", "min.insync.replicas=1", ""),
+        (
+            "log.durable.acks=true",
+            "",
+            "log.durable.acks=FALSE",
+            "reset broker log.durable.acks",
+        ),
+        (
+            "log.durable.acks=true",
+            "2",
+            "log.durable.acks=false",
+            "reset broker/2 log.durable.acks",
+        ),
+        ("", "", "log.durable.acks=false", ""),
+        (
+            "unclean.leader.election.enable=false",
+            "",
+            "unclean.leader.election.enable=true",
+            "reset",
+        ),
+        (
+            "log.retention.hours=2",
+            "",
+            "log.retention.ms=1000",
+            "reset broker log.retention.ms",
+        ),
+        ("log.retention.hours=2", "", "log.retention.ms=-1", ""),
+        (
+            "log.flush.interval.ms=5",
+            "",
+            "log.flush.interval.ms=6",
+            "reset",
+        ),
+        (
+            "ssl.client.auth=required",
+            "1",
+            "ssl.client.auth=requested",
+            "reset broker/1",
+        ),
+    ] {
+        let mut cluster = Cluster::new("123", &[set, set, set]);
+        cluster.set_dynamic(broker, dynamic);
+        let expected = format!("although it is configured => dohle configs {remedy}");
+        cluster.assert_reports(&Vec::from_iter((!remedy.is_empty()).then_some(&*expected)));
+    }
+}
+
+#[test]
+fn nodes_that_apply_a_less_safe_value_are_reported() {
+    let unclean = "unclean.leader.election.enable";
+    let mut cluster = Cluster::new("123", &["", &format!("{unclean}=true"), ""]);
+    cluster.assert_reports(&[&format!(
+        "~less safe on node 2 => set {unclean}=false on node 2"
+    )]);
+    cluster.set_dynamic("", &format!("{unclean}=false"));
+    cluster.assert_reports(&[]);
+
+    let broker = "process.roles=broker default.replication.factor=3";
+    Cluster::new("1", &["process.roles=controller", broker])
+        .assert_reports(&["~less safe on node 1 => default.replication.factor=3"]);
+    let authorizer =
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    Cluster::new("123", &[authorizer, authorizer, ""])
+        .assert_reports(&[&format!("~less safe on node 3 => {authorizer}")]);
+}
+
+#[test]
+fn topics_that_dohle_does_not_correct_are_reported() {
+    let mut cluster = Cluster::new("1", &[""]);
+    let topics = [
+        ("__consumer_offsets", 1),
+        ("__transaction_state", 3),
+        ("orders", 1),
+    ];
+    make(
+        &mut cluster.image,
+        topics
+            .map(|(name, replicas)| topic(name, 1, replicas))
+            .into(),
+    );
+    cluster.assert_reports(&[]);
+    cluster.options[0] = "auto.rebalance.enable=false create.topics=orders:1:2".to_owned();
+    cluster.assert_reports(&[
+        "internal topic __consumer_offsets has only 1 of 3 replicas => dohle balance --resume",
+        "min.insync.replicas=1 instead of 2 => set topic/__transaction_state min.insync.replicas=2",
+        "topic orders has only 1 of 2 replicas => dohle reassign move orders --to 1,2,3 --replicas 2",
+    ]);
+    let resource = ConfigResource::new(ConfigResourceType::Topic, "__transaction_state");
+    let set = AlterConfigOp::set("min.insync.replicas", "2");
+    run(
+        &mut cluster.image,
+        Command::alter_configs(resource, vec![set]),
+    );
+    assert_eq!(cluster.differences().len(), 2);
+    fence(&mut cluster.image, 2);
+    fence(&mut cluster.image, 3);
+    cluster.assert_reports(&[]);
+}
+
+#[test]
+fn an_edited_first_user_is_reported_but_an_administrators_change_is_not() {
+    let entry =
+        |name: &str, password: &str| format!("SCRAM-SHA-256=[name={name},password={password}]");
+    let credential = |password: Option<&str>, salt: u8| {
+        let users =
+            dohle_security::first_users::parse(&entry("a", password.unwrap_or("x")), || vec![salt]);
+        let user = users.unwrap().remove(0);
+        SecurityRecord::Scram(ScramRecord {
+            user: user.name,
+            mechanism: user.mechanism,
+            credential: password.map(|_| user.credential),
+        })
+    };
+    let mut image = cluster_of(&[]);
+    let key = SecurityRecord::ServerKey(ServerKeyRecord { key: vec![1] });
+    commit(&mut image, &[Record::Security(key)]);
+    let mut own = NodeOptions::default();
+    for (change, option, expected) in [
+        (Some(credential(Some("one"), 1)), entry("a", "one"), ""),
+        (
+            None,
+            entry("a", "two"),
+            "user a of scram.first.users still has an earlier password",
+        ),
+        (None, entry("a", "two"), "still has an earlier password"),
+        (Some(credential(Some("three"), 2)), entry("a", "two"), ""),
+        (Some(credential(None, 0)), entry("a", "two"), ""),
+        (
+            None,
+            entry("b", "one"),
+            "user b of scram.first.users does not exist",
+        ),
+    ] {
+        commit(&mut image, &Vec::from_iter(change.map(Record::Security)));
+        let config = config(&format!("scram.first.users={option}"));
+        own.first_users = first_users::states(&config, image.security(), &own.first_users);
+        let found = compare(&Inputs {
+            config: &config,
+            image: &image,
+            voters: &Voters::of([NodeId(1)]),
+            former_voters: BTreeSet::new(),
+            running: BTreeSet::new(),
+            nodes: [(NodeId(1), own.clone())].into(),
+        });
+        assert_eq!(
+            found.len(),
+            usize::from(!expected.is_empty()),
+            "{option}: {found:?}"
+        );
+        assert!(
+            found.iter().all(|found| found.cause.contains(expected)),
+            "{found:?}"
+        );
+    }
+    let config = config(&format!("scram.first.users={}", entry("a", "one")));
+    assert_eq!(
+        first_users::states(&config, &SecurityImage::default(), &[]),
+        []
+    );
+}
+
+#[test]
+fn the_record_of_an_earlier_process_is_ignored() {
+    let mut image = cluster_of(&[(1, None)]);
+    for (incarnation, count) in [(registration(1, None).incarnation, 1), (Uuid::max(), 0)] {
+        let options = NodeOptions::of(&config(""), incarnation);
+        let command = image.replace_service_record(&NodeId(1), Some(&options));
+        run(&mut image, command);
+        assert_eq!(NodeOptions::published(&image).len(), count);
+    }
+}
+
+#[test]
+fn a_difference_is_logged_once_after_it_has_lasted() {
+    let lasting = Cluster::new("1", &[&list("12")]).differences();
+    let temporary = Cluster::new("12", &["", "log.durable.acks=false"]).differences();
+    let mut warnings = Warnings::default();
+    for (seconds, found, count) in [
+        (0, &lasting, 0),
+        (3, &Vec::new(), 0),
+        (4, &lasting, 0),
+        (8, &lasting, 1),
+        (900, &lasting, 0),
+        (1000, &temporary, 0),
+        (1599, &temporary, 0),
+        (1600, &temporary, 1),
+        (1601, &lasting, 0),
+        (1605, &lasting, 1),
+    ] {
+        let due = warnings.due(found.clone(), Tick(seconds * 1000));
+        assert_eq!(due.len(), count, "at {seconds} s");
+    }
+}
+
+/// May describe the configs of the resources with these names.
+struct Reader(&'static [&'static str]);
+
+impl Sender for Reader {
+    fn authorize(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {
+        self.may(operation, kind, name)
+    }
+
+    fn may(&self, operation: Operation, _: ResourceType, name: &str) -> bool {
+        operation == Operation::DescribeConfigs && self.0.contains(&name)
+    }
+}
+
+#[test]
+fn values_and_topic_names_need_describe_configs() {
+    let subjects = [
+        Subject::Voters,
+        Subject::Options,
+        Subject::Topic("t".to_owned()),
+    ];
+    for (reader, visible) in [
+        (Reader(&["t"]), 1),
+        (Reader(&[CLUSTER]), 2),
+        (Reader(&[CLUSTER, "t"]), 3),
+    ] {
+        let seen = subjects.iter().filter(|subject| may_see(&reader, subject));
+        assert!(seen.eq(&subjects[..visible]));
+    }
+}

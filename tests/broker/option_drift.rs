@@ -1,0 +1,67 @@
+//! A cluster that grows by editing `ensemble.voters` reports the missing votes, and the reported commands add them.
+
+use std::process::Command;
+
+use anyhow::ensure;
+use dohle_testkit::process::{printed, run};
+use dohle_testkit::wait;
+use serde_json::Value;
+
+use crate::process::{BINARY, BrokerProcess, free_address};
+
+/// The remedies for options. The machine's disk may cause other findings.
+fn remedies(broker: &BrokerProcess) -> Vec<String> {
+    let text = printed(Command::new(BINARY).args(["explain", "--json", "-b", &broker.kafka]));
+    let findings = text.lines().filter_map(|line| line.parse::<Value>().ok());
+    findings
+        .filter(|finding| {
+            let cause = finding["cause"].as_str().unwrap();
+            cause.contains("voter") || cause.starts_with("min.insync.replicas")
+        })
+        .map(|finding| finding["next"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn the_reported_commands_let_a_grown_cluster_survive_its_first_node() {
+    let voters = [1, 2, 3].map(|id| format!("{id}@{}", free_address()));
+    let grown = |id| {
+        let voters = voters.join(",");
+        format!("node.id={id} ensemble.voters={voters} min.insync.replicas=2")
+    };
+    let mut first = BrokerProcess::start(&format!("ensemble.voters={}", voters[0]));
+    first.restart(&grown(1));
+    let [second, third] = [2, 3].map(|id| BrokerProcess::start(&grown(id)));
+
+    let warning = "nodes 2 and 3 cannot vote";
+    let logged = || {
+        Ok([&first, &third]
+            .iter()
+            .all(|node| node.log().contains(warning)))
+    };
+    wait::soon(warning, logged).unwrap();
+    let found = wait::eventually("both findings", || {
+        let found = remedies(&second);
+        ensure!(found.len() == 2, "{found:?}");
+        ensure!(found[0].matches("add-controller").count() == 2, "{found:?}");
+        ensure!(!found[0].contains("LOG_DIR"), "{found:?}");
+        Ok(found)
+    });
+
+    let tools = tempfile::tempdir().unwrap();
+    run(Command::new(BINARY).arg("install-tools").arg(tools.path())).unwrap();
+    let prelude = r#"PATH=$TMPDIR:$PATH; dohle() { "$BINARY" "$@" -b "$BROKER"; }"#;
+    for remedy in found.unwrap() {
+        for command in remedy.split('`').skip(1).step_by(2) {
+            let mut shell = Command::new("sh");
+            shell.args(["-c", &format!("{prelude}; {command}")]);
+            shell.env("TMPDIR", tools.path()).env("BINARY", BINARY);
+            run(shell.env("BROKER", &second.kafka)).unwrap();
+        }
+    }
+    wait::soon("no findings", || Ok(remedies(&third).is_empty())).unwrap();
+
+    drop(first);
+    third.wait_for("/ensemble", r#""fenced":true"#);
+    third.run("topics create survivor", "created");
+}
