@@ -18,8 +18,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
 use comparison::{Inputs, compare};
 use dohle_base::config::BrokerConfig;
@@ -27,13 +27,13 @@ use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_explain::options::{Difference, Subject, TAG};
 use dohle_host::monotonic_clock;
-use dohle_host::task::spawn_blocking;
+use dohle_host::task::{boxed, spawn_blocking};
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
 use dohle_security::authorizer::CLUSTER;
 use dohle_security::{Operation, ResourceType};
-use dohle_service::{Context, Service, Stop, Task, records};
+use dohle_service::{Context, Service, Stop, records};
 use dohle_zab::Role;
 use node_options::NodeOptions;
 use warnings::Warnings;
@@ -41,26 +41,32 @@ use warnings::Warnings;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) struct OptionDrift;
+#[derive(Clone, Default)]
+pub(crate) struct OptionDrift {
+    /// The nodes that have been voters since this node joined. `has_seen_vote` would not do: until a new node has joined, it takes all listed
+    /// nodes for voters.
+    seen_voters: Arc<Mutex<BTreeSet<NodeId>>>,
+}
 
 impl Service for OptionDrift {
     fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
-        hooks.on_query(Self);
+        hooks.on_query(self.clone());
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
-        Task(run).start(context)
+        let (service, node) = (self.clone(), Arc::clone(&context.node));
+        let mut shutdown = context.shutdown.clone();
+        tokio::spawn(boxed(async move {
+            tokio::select! {
+                () = monitor(&service, &node) => {}
+                _ = shutdown.wait_for(|stopping| *stopping) => {}
+            }
+        }));
+        Ok(Stop::default())
     }
 }
 
-async fn run(node: Arc<Node>, mut shutdown: watch::Receiver<bool>) {
-    tokio::select! {
-        () = monitor(&node) => {}
-        _ = shutdown.wait_for(|stopping| *stopping) => {}
-    }
-}
-
-async fn monitor(node: &Node) {
+async fn monitor(service: &OptionDrift, node: &Node) {
     let (config, image) = (node.config(), node.metadata());
     let mut own = NodeOptions::of(&config, node.metadata.incarnation());
     let previous = stored(&image, node.id).unwrap_or_default().first_users;
@@ -73,7 +79,7 @@ async fn monitor(node: &Node) {
         if node.metadata.leader().is_some() {
             publish(node, &own).await;
         }
-        if let Some(found) = differences(node).await {
+        if let Some(found) = differences(service, node).await {
             for due in warnings.due(found, monotonic_clock()) {
                 dohle_base::warn!(
                     cause = %due.cause,
@@ -123,19 +129,19 @@ async fn publish(node: &Node, own: &NodeOptions) {
 }
 
 /// `None` without an active controller, which alone knows the running nodes.
-async fn differences(node: &Node) -> Option<Vec<Difference>> {
+async fn differences(service: &OptionDrift, node: &Node) -> Option<Vec<Difference>> {
+    let status = node.metadata.status().await.ok()?;
+    service.seen_voters.lock().extend(status.voters.nodes());
+    let former_voters = service.seen_voters.lock().clone();
     let (config, image) = (node.config(), node.metadata());
-    let status = node.metadata.last_status()?;
     let mut nodes = NodeOptions::published(&image);
     let own = || NodeOptions::of(&config, node.metadata.incarnation());
     nodes.entry(node.id).or_insert_with(own);
-    let listed = nodes.values().flat_map(|options| options.voters.keys());
-    let former_voters = listed.filter(|id| node.metadata.has_seen_vote(**id));
     let mut inputs = Inputs {
         config: &config,
         image: &image,
         voters: &status.voters,
-        former_voters: former_voters.copied().collect(),
+        former_voters,
         running: nodes.keys().copied().chain(status.voters.nodes()).collect(),
         nodes,
     };
@@ -177,7 +183,7 @@ impl QueryHandler for OptionDrift {
         if !sender.may(Operation::Describe, ResourceType::Cluster, CLUSTER) {
             return None;
         }
-        let mut found = differences(node).await?;
+        let mut found = differences(self, node).await?;
         found.retain(|difference| may_see(sender, &difference.subject));
         Some(found)
     }

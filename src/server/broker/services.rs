@@ -85,7 +85,7 @@ pub(crate) fn list(
         Arc::new(Task(crate::capacity::keep_reported)),
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
-        Arc::new(OptionDrift),
+        Arc::new(OptionDrift::default()),
         Arc::new(Task(cluster_events::run)),
         Arc::new(Task(|node, stop| async move {
             group_lag::run(&node.group_lag, &node.share_context, stop).await;

@@ -17,7 +17,7 @@ pub(super) struct Inputs<'a> {
     pub image: &'a MetadataImage,
     /// The voters in the metadata log.
     pub voters: &'a Voters,
-    /// The listed nodes that have been voters at some time since this node started.
+    /// The nodes that have been voters at some time since this node joined.
     pub former_voters: BTreeSet<NodeId>,
     pub running: BTreeSet<NodeId>,
     /// The options of the running nodes. Nodes of older releases are missing.
