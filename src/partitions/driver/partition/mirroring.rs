@@ -117,7 +117,9 @@ impl Partition {
     pub fn lacks_predecessor(&self, batch: &BatchHeader) -> bool {
         let state = self.state.lock();
         state.log.producers().entry(batch.producer_id).is_none()
-            || state.log.follows_lost_batches(batch, state.leader_epoch)
+            || state
+                .log
+                .follows_lost_batches(batch, state.assignment.leader_epoch)
     }
 
     /// Whether a DeleteRecords request may move the log start offset.
