@@ -87,7 +87,7 @@ pub fn keep_records_of_unknown_age<'a>(
         for (partition, offset) in first {
             if let Some(kept) = kept.get_mut(&partition) {
                 warnings.push(format!(
-                    "{partition} keeps its records from offset {offset}, because some have no timestamp and may be young. To delete them, give an offset, such as {}",
+                    "the records of {partition} from offset {offset} are not deleted, because some have no timestamp and may be recent. To delete them, give an offset, such as {}",
                     kept.next
                 ));
                 kept.next = offset;

@@ -191,7 +191,7 @@ pub async fn missing_timestamp_warning(
         .await
         .pop_first()?;
     Some(format!(
-        "some records before the new offsets have no timestamp, and may be younger than this time; in {partition}, they start at offset {offset}. To consume them, reset to an offset"
+        "some records before the new offsets have no timestamp, and may be more recent than this time; in {partition}, they start at offset {offset}. To consume them, reset to an offset"
     ))
 }
 

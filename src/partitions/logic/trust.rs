@@ -10,7 +10,7 @@
 //! | `MaybeShort`, `Short` | `Unproven` | the controller knows of the loss, or the loss does not matter (`is_settled_by`) |
 //! | `MaybeShort`, `Short` | `Trusted` | a controller of an earlier release has rejected the report, and the replica has caught up |
 //! | `Unproven` | `Trusted` | the replica has caught up with a confirmed leader |
-//! | any | `Trusted` | the replica is elected regardless of its log |
+//! | any | `Trusted` | the replica is elected regardless of its log. If it has lost its whole log, it first offers to resign |
 //!
 //! In `MaybeShort` and `Short`, the replica reports its loss to the controller, neither leads nor confirms a leader, and is listed in its log
 //! directory's loss checkpoint. An `Unproven` leader resigns if another eligible replica has more records. Every process starts at least as `Unproven`, so
@@ -86,6 +86,8 @@ pub struct Trust {
 struct TermTrust {
     yields: bool,
     refusals: u8,
+    /// This leader was elected uncleanly with a lost log. It leads only if no other replica is available.
+    declines_unclean_election: bool,
     /// This follower has fetched from an unconfirmed leader.
     awaits_confirmation: bool,
     /// When this leader first acknowledged an unreplicated record.
@@ -105,8 +107,30 @@ impl Trust {
         }
     }
 
-    /// Starts a leadership term. `elected` is `None` if another replica leads. `on_metadata` must follow.
-    pub fn on_term(&mut self, elected: Option<Elected>) {
+    /// Starts a leadership term. `on_metadata` must follow.
+    pub fn begin_term(
+        &mut self,
+        committed: &PartitionState,
+        me: NodeId,
+        is_durable: bool,
+        log_end: Offset,
+    ) {
+        let elected = (committed.leader == me).then(|| Elected::of(committed, is_durable));
+        // The controller may have chosen this replica before it could know of the loss. Any other log is at least as good as an empty one.
+        let declines = elected == Some(Elected::AsItIs)
+            && self.confidence.is_loss()
+            && log_end == Offset::ZERO
+            && committed.replicas.len() > 1;
+        self.on_term(if declines {
+            Some(Elected::ByItsDisk)
+        } else {
+            elected
+        });
+        self.term.declines_unclean_election = declines;
+    }
+
+    /// `elected` is `None` if another replica leads.
+    pub(crate) fn on_term(&mut self, elected: Option<Elected>) {
         if elected == Some(Elected::AsItIs) {
             *self = Self::default();
         }
@@ -150,7 +174,7 @@ impl Trust {
                 .any(|node| *node != me),
         };
         let is_certain = was_flushed && matches!(self.confidence, LogConfidence::Short(_));
-        !is_certain && !is_dispensable
+        !is_certain && !is_dispensable && !self.term.declines_unclean_election
     }
 
     pub(crate) fn settle_loss(&mut self) {
@@ -273,6 +297,9 @@ impl Trust {
     /// The controller has responded to a request. An accepted report would have changed the partition epoch.
     pub fn on_response(&mut self, partition_epoch: i32) {
         self.term.is_report_rejected |= self.term.reported_in == Some(partition_epoch);
+        if self.term.declines_unclean_election && self.term.is_report_rejected {
+            *self = Self::default();
+        }
         self.recover_without_controller();
         self.on_refused();
     }

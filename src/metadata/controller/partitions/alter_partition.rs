@@ -13,7 +13,7 @@ use crate::command::{
 use crate::decide::Settings;
 use crate::image::MetadataImage;
 use crate::image::topic_image::PartitionState;
-use crate::partitions::partition_change::{PartitionChange, Rules};
+use crate::partitions::partition_change::{Election, PartitionChange, Rules};
 use crate::partitions::quorum::{MIN_MEMBERS, QuorumChange, QuorumSet};
 use crate::records::services::ServiceRecord;
 use crate::records::{PartitionChangeRecord, Record};
@@ -90,6 +90,12 @@ fn decide(
     }
     let mut change = PartitionChange::new(state, rules).with_disk_health(image);
     let yields = requested.lacks.map(|_| broker);
+    // The election was already unclean, so it is repeated without this replica.
+    let declines =
+        state.recovering && broker == state.leader && requested.lacks == Some(Lack::Certain);
+    if declines {
+        change.election = Election::Unclean;
+    }
     if yields.is_some() {
         change.isr.retain(|node| *node != broker);
         change.lossy = yields;
@@ -112,6 +118,7 @@ fn decide(
     });
     let lacks_successor = match quorum {
         Some(QuorumChange::HandOver(successor)) => leader != Some(successor) || is_unclean,
+        _ if declines => leader == Some(NodeId::NONE),
         _ => {
             requested.lacks == Some(Lack::Suspected) && (leader == Some(NodeId::NONE) || is_unclean)
         }

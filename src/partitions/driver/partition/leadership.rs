@@ -16,7 +16,6 @@ use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::high_watermark::{self, ReplicaProgress};
 use dohle_partition_logic::replicas::Replicas;
 use dohle_partition_logic::role::Transition;
-use dohle_partition_logic::trust::Elected;
 
 impl Partition {
     /// Applies the committed leader, leader epoch and ISR.
@@ -40,10 +39,9 @@ impl Partition {
                 // On a follower, the waiters are those that wait for a flush.
                 state.fail_waiters(ErrorCode::NotLeaderOrFollower);
                 state.waiters.unflushed_acks = None;
-                let elected = Elected::of(committed, state.config.durable_acks);
                 state
                     .trust
-                    .on_term((committed.leader == me).then_some(elected));
+                    .begin_term(committed, me, state.config.durable_acks, end);
             }
             Transition::NewEpoch => state.wake_readers(),
             Transition::SameEpoch => {}

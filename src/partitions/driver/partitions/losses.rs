@@ -39,7 +39,10 @@ impl Partitions {
         let of_stores = self.logs.stores().iter().map(|store| {
             let is_here = log.is_none_or(|log| log.directory().starts_with(store.dir().path()));
             let of_directory = store.losses().get(None).filter(|_| is_here);
-            let vanished = log.is_none().then(|| store.vanished_of(name, id)).flatten();
+            // A log that has moved to another directory must still reach its old checkpoint.
+            let vanished = store
+                .vanished_of(name, id)
+                .filter(|committed| log.is_none_or(|log| log.log_end_offset() < *committed));
             let recorded = store.losses().get(Some((id, name.partition)));
             recorded.max(of_directory).max(vanished.map(Loss::Certain))
         });

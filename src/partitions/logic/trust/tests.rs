@@ -12,7 +12,7 @@ fn partition(leader: i32, isr: &[i32]) -> PartitionState {
 
 fn started(confidence: LogConfidence, state: &PartitionState, is_durable: bool) -> Trust {
     let mut trust = Trust::new(confidence);
-    trust.on_term((state.leader == ME).then(|| Elected::of(state, is_durable)));
+    trust.begin_term(state, ME, is_durable, Offset(1));
     trust.on_metadata(state, ME, is_durable);
     trust
 }
@@ -144,4 +144,16 @@ fn in_sync_follower_below_the_high_watermark_has_a_loss() {
         );
         assert_eq!(trust.has_loss(), is_loss);
     }
+}
+
+#[test]
+fn replica_without_its_log_accepts_an_unclean_election_only_as_the_last_one() {
+    let mut state = partition(1, &[1]);
+    state.recovering = true;
+    let mut trust = Trust::new(SHORT);
+    trust.begin_term(&state, ME, false, Offset::ZERO);
+    trust.on_metadata(&state, ME, false);
+    assert_eq!(trust.yields(), Some(Lack::Certain));
+    reject_report(&mut trust);
+    assert_eq!(trust, Trust::default());
 }

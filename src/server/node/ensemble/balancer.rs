@@ -126,7 +126,7 @@ impl Elector {
                 dohle_base::warn!(
                     topic = %topic.name,
                     ?partitions,
-                    "partitions have no leader: the last broker known to have all of their records has lost its disk. Start every broker \
+                    "partitions have no leader: the last broker known to have all of their records has lost its disk or their logs. Start every broker \
                      that has a replica, then run kafka-leader-election.sh --election-type unclean. The new leader may be missing the \
                      latest records"
                 );

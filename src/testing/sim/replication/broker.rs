@@ -50,7 +50,9 @@ impl LogDirs<'_> {
         let whole = found.iter().filter(|found| !found.is_future);
         whole.for_each(|found| look(&found.log));
         let partitions = Partitions::new(me, Arc::new(logs), found, JOURNAL_BYTES);
-        partitions.compare_disks(before_registration.unwrap_or(image));
+        if let Some(image) = before_registration {
+            partitions.compare_disks(image);
+        }
         Ok(partitions)
     }
 

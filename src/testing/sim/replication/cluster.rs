@@ -46,8 +46,7 @@ pub(crate) struct Cluster {
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
     pub(super) has_damage: bool,
-    /// Nodes may start from an old copy of their disks, so they compare their last clean shutdown with their last registration.
-    pub(super) restores_disks: bool,
+
     /// If set, leaders rely only on their leases. It has the expiry time of each node's lease.
     pub(crate) leases: Option<Vec<u64>>,
     /// Whether the topic is occasionally deleted and recreated.
@@ -113,7 +112,7 @@ impl Cluster {
             mixes_releases: false,
             loses_disks,
             has_damage: false,
-            restores_disks: false,
+
             leases: Some(vec![0; NODES as usize]),
             remakes_topics: false,
             is_unclean: false,
@@ -561,7 +560,9 @@ impl Cluster {
 
     /// Starts a node's process, which registers again before it serves.
     pub(crate) fn start(&mut self, at: usize) {
-        self.nodes[at].before_registration = self.restores_disks.then(|| self.image.clone());
+        // The simulation creates its topic before the first start of the nodes.
+        self.nodes[at].before_registration =
+            (self.nodes[at].deaths > 0).then(|| self.image.clone());
         if self.mutation != Mutation::ServeUnregistered {
             self.register(at);
         }

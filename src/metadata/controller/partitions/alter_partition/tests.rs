@@ -223,3 +223,22 @@ fn follower_that_has_lost_records_stops_being_electable() {
         assert_eq!(refusal(&image, 2, loss), ErrorCode::InvalidUpdateVersion);
     }
 }
+
+#[test]
+fn unclean_election_is_repeated_if_its_winner_has_lost_its_log() {
+    for (fenced, leader) in [(&[2][..], 3), (&[2, 3], 1)] {
+        let mut image = cluster(&[1]);
+        fenced.iter().for_each(|id| _ = fence(&mut image, *id));
+        let mut unclean = PartitionChangeRecord::new(image.topic_id("t").unwrap(), PartitionId(0));
+        unclean.recovering = Some(true);
+        commit(&mut image, &[Record::PartitionChange(unclean)]);
+        let loss = PartitionIsr {
+            lacks: Some(Lack::Certain),
+            ..isr_request(&image, &[])
+        };
+        let request = Command::AlterPartition(command(&image, 1, vec![loss]));
+        run(&mut image, request);
+        let state = image.partition("t", PartitionId(0)).unwrap();
+        assert_eq!((state.leader.0, state.recovering), (leader, true));
+    }
+}

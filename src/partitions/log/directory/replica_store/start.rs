@@ -125,7 +125,8 @@ impl ReplicaStore {
             self.flush_recovered(&mut logs, &journal, opening.threads)?;
         }
         self.note_vanished(&found, &logs, clean);
-        self.record_losses(&logs, &journal).map_err(at_dir())?;
+        self.record_losses(&logs, &journal, clean)
+            .map_err(at_dir())?;
         self.rewrite_stale_checkpoints(&found, &logs, clean)
             .map_err(at_dir())?;
         empty_journal()?;
@@ -133,13 +134,21 @@ impl ReplicaStore {
         Ok(logs)
     }
 
-    fn record_losses(&self, logs: &[FoundLog], journal: &JournalContents) -> io::Result<()> {
+    fn record_losses(
+        &self,
+        logs: &[FoundLog],
+        journal: &JournalContents,
+        clean: bool,
+    ) -> io::Result<()> {
         let losses = logs.iter().filter_map(|found| {
             let log = &found.log;
             let loss = if found.is_short() {
                 Loss::Certain(found.high_watermark)
             } else if !found.is_future && journal.continues_after_gap(log) {
                 // A crash during a truncation leaves such a gap too.
+                Loss::Possible
+            } else if !found.is_future && !clean && ends_in_damage(log) {
+                // The manifest restores the log only up to its last update, and a repair would hide that more is missing.
                 Loss::Possible
             } else {
                 return None;
@@ -554,6 +563,11 @@ impl ReplicaStore {
         });
         failure.into_inner().map_or(Ok(()), Err)
     }
+}
+
+fn ends_in_damage(log: &PartitionLog) -> bool {
+    let mut ranges = log.damage().into_iter().flat_map(|segment| segment.ranges);
+    ranges.any(|range| range.has_records() && range.end >= log.log_end_offset())
 }
 
 /// Skips a log whose flush cannot be started.

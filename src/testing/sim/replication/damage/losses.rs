@@ -61,7 +61,7 @@ impl LossWorld {
         let cluster = &mut base.world.cluster;
         // The cluster must not replace disks or reassign the partition by itself, because `promise` would not know of it.
         cluster.has_damage = true;
-        cluster.restores_disks = true;
+
         if has_quorum_acks {
             cluster.enable_quorum_acks(false);
         }

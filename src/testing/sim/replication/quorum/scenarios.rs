@@ -35,6 +35,8 @@ enum Step {
     Switch(bool),
     Checkpoint(usize),
     PowerCut(usize),
+    /// Creates the directory of an empty log, and restarts the node without a power failure.
+    Restart(usize),
     EmptyDisk(usize),
     /// Unlike `EmptyDisk`, the controller does not learn of it.
     LoseLog(usize),
@@ -100,6 +102,15 @@ fn apply(world: &mut World, step: Step) {
                 _ => {}
             }
             node.is_damaged = matches!(step, LoseLog(_));
+            cluster.start(id - 1);
+        }
+        Restart(id) => {
+            cluster.nodes[id - 1]
+                .partitions()
+                .unwrap()
+                .maker()
+                .create_pending();
+            cluster.lose_power(id - 1, CrashOutcome::Everything);
             cluster.start(id - 1);
         }
         Wait(ms) => cluster.pass(ms),
@@ -209,7 +220,15 @@ fn a_new_leader_waits_for_the_lease_of_a_silent_predecessor() {
 
 #[test]
 fn a_crash_of_the_lagging_member_is_not_taken_for_damage() {
-    let commits = [Produce(1), Replicate(2), Replicate(3), Checkpoint(1)];
+    // Without a first flush, the crash would remove the directory, which counts as a possible loss.
+    let commits = [
+        Produce(1),
+        Flush(1),
+        Produce(1),
+        Replicate(2),
+        Replicate(3),
+        Checkpoint(1),
+    ];
     play(&[&commits, &[PowerCut(1), Request(1), IsMember(1)]], None).unwrap();
 }
 
@@ -237,7 +256,7 @@ fn a_member_that_restarts_with_an_empty_log_confirms_no_leader_with_records() {
 
 #[test]
 fn two_members_of_an_empty_partition_confirm_a_leader_after_a_restart() {
-    let restarts = [PowerCut(3), Unfence(3), Fence(1), LEARN];
+    let restarts = [Restart(3), Unfence(3), Fence(1), LEARN];
     let confirms = [Wait(120), Replicate(3), Request(2), Serves(2)];
     play(&[&restarts, &confirms], None).unwrap();
 }
