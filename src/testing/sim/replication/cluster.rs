@@ -46,6 +46,8 @@ pub(crate) struct Cluster {
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
     pub(super) has_damage: bool,
+    /// A restarting node looks for missing logs and old copies.
+    pub(super) checks_disks: bool,
 
     /// If set, leaders rely only on their leases. It has the expiry time of each node's lease.
     pub(crate) leases: Option<Vec<u64>>,
@@ -112,6 +114,7 @@ impl Cluster {
             mixes_releases: false,
             loses_disks,
             has_damage: false,
+            checks_disks: true,
 
             leases: Some(vec![0; NODES as usize]),
             remakes_topics: false,
@@ -561,8 +564,8 @@ impl Cluster {
     /// Starts a node's process, which registers again before it serves.
     pub(crate) fn start(&mut self, at: usize) {
         // The simulation creates its topic before the first start of the nodes.
-        self.nodes[at].before_registration =
-            (self.nodes[at].deaths > 0).then(|| self.image.clone());
+        let is_checked = self.checks_disks && self.nodes[at].deaths > 0;
+        self.nodes[at].before_registration = is_checked.then(|| self.image.clone());
         if self.mutation != Mutation::ServeUnregistered {
             self.register(at);
         }

@@ -487,6 +487,8 @@ fn unclean_election_after_deletion(world: &mut World) -> Result<(), String> {
 fn play(scenario: &Scenario, mutation: Mutation) -> Result<(), String> {
     let mut cluster = Cluster::new(Chance::new(7), scenario.durable, mutation);
     cluster.is_calm = true;
+    // The logs are so new that a power failure removes their directories. That check would hide the broken rule.
+    cluster.checks_disks = false;
     let mut world = World::with(cluster);
     (scenario.play)(&mut world)?;
     world.run_until_stable()

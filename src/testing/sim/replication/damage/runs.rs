@@ -48,7 +48,7 @@ fn the_faults_of_earlier_releases_are_found() {
         (InjectedBug::LogStartFollowsFiles, 9, ANY_FAILURE),
         (InjectedBug::UncheckedLogStart, 8, ANY_FAILURE),
         (InjectedBug::UnverifiedReads, 12, ANY_FAILURE),
-        (InjectedBug::FollowersObey, 70, ANY_FAILURE),
+        (InjectedBug::FollowersObey, 86, ANY_FAILURE),
         (InjectedBug::NoRepair, 1, ANY_FAILURE),
     ]);
 }
