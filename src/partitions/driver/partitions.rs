@@ -515,6 +515,7 @@ impl Partitions {
         let found = self.found_log(&name, topic.id, state, now)?;
         let confidence =
             self.confidence_in(&name, topic.id, found.as_ref().map(|found| &found.log));
+        let confidence = confidence.under_rules(configs.image, state, config.durable_acks);
         let (log, high_watermark) = match found {
             Some(mut found) => {
                 found.log.set_config(log_config);

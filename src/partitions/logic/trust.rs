@@ -20,9 +20,10 @@ use crate::assignment::{Assignment, CommitRule};
 use crate::repair::FollowerAlert;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, Offset};
-use dohle_controller::PartitionState;
 use dohle_controller::command::Lack;
+use dohle_controller::features::ELIGIBLE_LEADER_REPLICAS;
 use dohle_controller::quorum::MEMBERS_TO_CONFIRM;
+use dohle_controller::{MetadataImage, PartitionState};
 
 /// A leader that has held unreplicated records (`acks=1`) for this long no longer resigns on suspicion alone, because resigning would lose those
 /// records.
@@ -37,13 +38,30 @@ pub enum LogConfidence {
     Trusted,
     /// The log was on disk when the process started, and shows no sign of a loss.
     Unproven,
-    /// There is a sign of a loss, such as a missing directory. It may have a harmless cause, so it never takes the partition offline by itself.
+    /// There is a sign of a loss, such as a missing directory. It may have a harmless cause, so the last electable replica keeps its role.
     MaybeShort,
     /// The log lacks committed records. As far as is known, they extend to this offset.
     Short(Offset),
 }
 
 impl LogConfidence {
+    /// Without flushed acknowledgments, every crash may shorten a log. The controller then stops relying on the replica, except in a cluster without the
+    /// ELR, where the last in-sync replica stays and must lead with whatever it has.
+    pub fn under_rules(
+        self,
+        image: &MetadataImage,
+        committed: &PartitionState,
+        is_durable: bool,
+    ) -> Self {
+        let was_flushed = is_durable && !committed.volatile;
+        match self {
+            Self::Short(_) if !was_flushed && image.feature(ELIGIBLE_LEADER_REPLICAS) == 0 => {
+                Self::MaybeShort
+            }
+            confidence => confidence,
+        }
+    }
+
     pub fn is_loss(self) -> bool {
         matches!(self, Self::MaybeShort | Self::Short(_))
     }
@@ -95,6 +113,7 @@ struct TermTrust {
     /// The partition epoch in which this follower has reported its loss.
     reported_in: Option<i32>,
     is_report_rejected: bool,
+    defers_report: bool,
     /// The log end at which this follower has caught up after its loss.
     caught_up_at: Option<Offset>,
 }
@@ -142,9 +161,12 @@ impl Trust {
 
     /// Applies a committed change of the partition. `is_durable` is the topic's `durable.acks`.
     pub fn on_metadata(&mut self, committed: &PartitionState, me: NodeId, is_durable: bool) {
-        if self.confidence.is_loss() && self.is_settled_by(committed, me, is_durable) {
+        if self.confidence.is_loss() && self.is_settled_by(committed, me) {
             self.settle_loss();
         }
+        // Without flushed acknowledgments, every crash may shorten the log. A report would then prevent the election of the last known leader.
+        let was_flushed = is_durable && !committed.volatile;
+        self.term.defers_report = !was_flushed && committed.leader == NodeId::NONE;
         // An idle partition gets no further fetch response after its leader is confirmed.
         if !committed.is_unconfirmed()
             && committed.isr.contains(&me)
@@ -156,14 +178,13 @@ impl Trust {
     }
 
     /// Whether a report of the loss would gain nothing.
-    fn is_settled_by(&self, committed: &PartitionState, me: NodeId, is_durable: bool) -> bool {
-        // Without flushed acknowledgments, every crash may shorten the log, and the controller accounts for that.
-        let was_flushed = is_durable && !committed.volatile;
+    fn is_settled_by(&self, committed: &PartitionState, me: NodeId) -> bool {
+        if committed.replicas.len() < 2 || !committed.replicas.contains(&me) {
+            return true;
+        }
         if !committed.is_electable(me) {
             // The mark makes an unclean election prefer other replicas.
-            return committed.emptied().contains(&me)
-                || !committed.replicas.contains(&me)
-                || !was_flushed;
+            return committed.emptied().contains(&me);
         }
         let is_dispensable = match committed.quorum_set() {
             Some(members) => members.len() > MEMBERS_TO_CONFIRM,
@@ -173,7 +194,7 @@ impl Trust {
                 .chain(committed.elr().iter())
                 .any(|node| *node != me),
         };
-        let is_certain = was_flushed && matches!(self.confidence, LogConfidence::Short(_));
+        let is_certain = matches!(self.confidence, LogConfidence::Short(_));
         !is_certain && !is_dispensable && !self.term.declines_unclean_election
     }
 
@@ -202,7 +223,9 @@ impl Trust {
 
     /// Whether this follower must report its loss. It reports once per partition epoch, because a controller of an earlier release rejects every report.
     pub fn is_report_due(&self, partition_epoch: i32) -> bool {
-        self.confidence.is_loss() && self.term.reported_in != Some(partition_epoch)
+        self.confidence.is_loss()
+            && !self.term.defers_report
+            && self.term.reported_in != Some(partition_epoch)
     }
 
     /// `None` means that the outcome of the last report is unknown.

@@ -11,7 +11,7 @@ use crate::partition::Partition;
 use dohle_base::types::{NodeId, TopicId, TopicPartition};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::DirectoryId;
-use dohle_log::{LogManager, Loss, OpenError, PartitionLog};
+use dohle_log::{LogManager, Loss, OpenError, PartitionLog, ReplicaStore};
 use dohle_partition_logic::trust::LogConfidence;
 
 /// Records a loss for the directories that were restored from an old copy. Must be called before the logs are loaded, and before this process registers.
@@ -50,9 +50,19 @@ impl Partitions {
     }
 
     /// Records the losses of the replicas that the previous process had. `image` must precede this process's registration.
-    pub(super) fn record_startup_losses(&self, image: &MetadataImage) {
+    pub(super) fn record_startup_losses(&self, image: &MetadataImage, has_new_disks: bool) {
         let (found, mut losses) = (self.found.lock(), Vec::new());
-        for topic in image.topics().filter(|_| image.broker(self.me).is_some()) {
+        // Directories are created in the background, so a missing one is suspicious only if no checkpoint shows that it had no records.
+        let stores = || {
+            self.logs
+                .stores()
+                .iter()
+                .filter(|store| store.dir().is_online())
+        };
+        let lacks_checkpoint = stores().any(ReplicaStore::lacks_high_watermarks);
+        // The registration itself tells the controller that new disks are empty.
+        let had_replicas = image.broker(self.me).is_some() && !has_new_disks;
+        for topic in image.topics().filter(|_| had_replicas) {
             for (index, state) in topic.partitions() {
                 if !state.replicas.contains(&self.me) || state.replicas.len() < 2 {
                     continue;
@@ -71,12 +81,15 @@ impl Partitions {
                 }
                 let loss = self
                     .known_loss(&name, topic.id, log)
-                    .or(log.is_none().then_some(Loss::Possible));
+                    .or((log.is_none() && lacks_checkpoint).then_some(Loss::Possible));
                 losses.extend(loss.map(|loss| (Some((topic.id, index)), loss)));
             }
         }
-        if let Some(store) = self.logs.stores().first()
-            && let Err(error) = store.losses().record(losses)
+        let recorded = stores()
+            .next()
+            .map_or(Ok(()), |store| store.losses().record(losses));
+        if let Err(error) =
+            recorded.and_then(|()| stores().try_for_each(ReplicaStore::create_high_watermarks))
         {
             dohle_base::warn!(%error, "cannot write the list of replicas that have lost records yet; continuing startup");
         }

@@ -60,10 +60,7 @@ impl Partitions {
         let has_new_disks = self.has_other_disks(image);
         let known = &self.recreated.has_new_disks;
         known.store(has_new_disks, Ordering::Relaxed);
-        // The registration itself tells the controller that new disks are empty.
-        if !has_new_disks {
-            self.record_startup_losses(image);
-        }
+        self.record_startup_losses(image, has_new_disks);
     }
 
     /// Called when an empty log was created for a partition that may have had records here.

@@ -194,6 +194,10 @@ impl JournalContents {
             .any(|entry| entry.from > log.log_end_offset())
     }
 
+    pub(crate) fn keys(&self) -> impl Iterator<Item = JournalKey> {
+        self.logs.keys().copied()
+    }
+
     pub(crate) fn contains(&self, key: JournalKey) -> bool {
         self.logs.contains_key(&key)
     }

@@ -19,6 +19,7 @@ mod cuts;
 mod file_removal;
 mod folders;
 pub(crate) mod inventory;
+mod loss_evidence;
 pub(crate) mod losses;
 mod moves;
 mod relocated;
@@ -31,7 +32,7 @@ mod unassigned;
 use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
@@ -42,9 +43,10 @@ pub use self::cuts::CutLog;
 use self::file_removal::FileRemoval;
 use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, retired_name};
 pub(crate) use self::folders::{FUTURE_SUFFIX, is_system_entry};
+pub(crate) use self::loss_evidence::LOSS_NOT_STORED;
 use self::losses::LossCheckpoint;
 pub use self::start::FoundLog;
-pub(crate) use self::start::{LOSS_NOT_STORED, Opening, unless_full};
+pub(crate) use self::start::{Opening, unless_full};
 use super::checkpoint::PARTITION_METADATA;
 use super::journal::{Journal, JournalError};
 use crate::partition::log_config::LogConfig;
@@ -77,6 +79,8 @@ pub struct ReplicaStore {
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
     doomed: Mutex<PendingDeletions>,
     losses: Arc<LossCheckpoint>,
+    /// Startup found no readable high watermark checkpoint, and none has been written since.
+    lacks_high_watermarks: AtomicBool,
     /// Logs that had committed records and are missing.
     vanished: Mutex<HashMap<TopicPartition, checkpoints::Vanished>>,
 }
@@ -93,6 +97,7 @@ impl ReplicaStore {
             journal: OnceLock::new(),
             file_system: OnceLock::new(),
             doomed: Mutex::default(),
+            lacks_high_watermarks: AtomicBool::new(false),
             vanished: Mutex::default(),
         }
     }

@@ -33,7 +33,7 @@ fn leader_resigns_if_it_may_lack_committed_records() {
         (SHORT, &shared, true, (certain, certain)),
         (SHORT, &alone, true, (certain, certain)),
         (SHORT, &shared, false, (certain, certain)),
-        (SHORT, &alone, false, (None, suspected)),
+        (SHORT, &alone, false, (certain, certain)),
         (SHORT, &unclean, true, (None, None)),
         (MaybeShort, &shared, true, (certain, certain)),
         (MaybeShort, &alone, true, (None, suspected)),
@@ -124,8 +124,9 @@ fn follower_reports_its_loss_once_per_partition_epoch() {
             [false, true]
         );
     }
-    // A short log is normal after a crash without `durable.acks`.
-    assert!(!started(SHORT, &partition(2, &[2]), false).has_loss());
+    // Without `durable.acks`, the last known leader must stay a candidate, and must not forget its loss either.
+    let waiting = started(SHORT, &partition(-1, &[]), false);
+    assert!(waiting.has_loss() && !waiting.is_report_due(0));
 }
 
 #[test]

@@ -11,11 +11,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::checkpoints::{
-    CheckpointKind, CheckpointedOffsets, LoadedCheckpoints, LogIncarnation, fingerprint,
-};
+use super::checkpoints::{CheckpointKind, CheckpointedOffsets, LoadedCheckpoints, LogIncarnation};
 use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
-use super::losses::Loss;
+
 use super::{CheckpointDraft, ReplicaStore};
 use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::journal;
@@ -32,16 +30,13 @@ use dohle_base::cold::ColdSort;
 use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
 use dohle_base::disk::storage::{FileSystem, write_atomically};
 use dohle_base::parallel;
-use dohle_base::types::{Offset, TimestampMs, TopicId, TopicPartition};
+use dohle_base::types::{Offset, TimestampMs, TopicPartition};
 
 /// The maximum number of ignored entries that are logged by name.
 const MAX_LOGGED_NAMES: usize = 10;
 /// The number of deleted logs that startup removes, to free space on a full disk. Thousands would take minutes, so the rest are removed while
 /// the node is serving.
 const MAX_INLINE_DELETIONS: usize = 32;
-
-pub(crate) const LOSS_NOT_STORED: &str =
-    "cannot write the list of replicas that have lost records yet; continuing startup";
 
 /// A log that was found at startup, with its checkpointed high watermark.
 #[derive(Debug)]
@@ -134,33 +129,6 @@ impl ReplicaStore {
         Ok(logs)
     }
 
-    fn record_losses(
-        &self,
-        logs: &[FoundLog],
-        journal: &JournalContents,
-        clean: bool,
-    ) -> io::Result<()> {
-        let losses = logs.iter().filter_map(|found| {
-            let log = &found.log;
-            let loss = if found.is_short() {
-                Loss::Certain(found.high_watermark)
-            } else if !found.is_future && journal.continues_after_gap(log) {
-                // A crash during a truncation leaves such a gap too.
-                Loss::Possible
-            } else if !found.is_future && !clean && ends_in_damage(log) {
-                // The manifest restores the log only up to its last update, and a repair would hide that more is missing.
-                Loss::Possible
-            } else {
-                return None;
-            };
-            Some((
-                Some((log.topic_id(), log.topic_partition().partition)),
-                loss,
-            ))
-        });
-        unless_full(self.losses.record(losses), self.path(), LOSS_NOT_STORED)
-    }
-
     fn rewrite_stale_checkpoints(
         &self,
         found: &LoadedCheckpoints,
@@ -205,37 +173,6 @@ impl ReplicaStore {
         {
             let _ = file_system.sync();
         }
-    }
-
-    fn note_vanished(&self, found: &LoadedCheckpoints, logs: &[FoundLog], clean: bool) {
-        let existing: HashSet<_> = logs
-            .iter()
-            .map(|opened| opened.log.topic_partition())
-            .collect();
-        let gone = found
-            .committed()
-            .filter(|(name, _)| !existing.contains(name));
-        // Remember the missing logs. After a crash, keep only those with a topic fingerprint, because the name may belong to another topic by now.
-        let gone = gone.map(|(name, at)| (name.clone(), (*at, found.fingerprint(&name.topic))));
-        *self.vanished.lock() = gone
-            .filter(|(_, (_, topic))| clean || topic.is_some())
-            .collect();
-    }
-
-    /// The committed offset of a log that the previous process had in this directory, but that startup did not find.
-    pub fn vanished(&self, name: &TopicPartition) -> Option<Offset> {
-        self.vanished
-            .lock()
-            .get(name)
-            .map(|(committed, _)| *committed)
-    }
-
-    /// Like `vanished`, but after any kind of shutdown. Ignores a missing log of another topic with the same name.
-    pub fn vanished_of(&self, name: &TopicPartition, topic: TopicId) -> Option<Offset> {
-        let (committed, known) = self.vanished.lock().get(name).copied()?;
-        known
-            .is_none_or(|known| known == fingerprint(topic))
-            .then_some(committed)
     }
 
     /// The names of the subdirectories, except those of `restored`.
@@ -563,11 +500,6 @@ impl ReplicaStore {
         });
         failure.into_inner().map_or(Ok(()), Err)
     }
-}
-
-fn ends_in_damage(log: &PartitionLog) -> bool {
-    let mut ranges = log.damage().into_iter().flat_map(|segment| segment.ranges);
-    ranges.any(|range| range.has_records() && range.end >= log.log_end_offset())
 }
 
 /// Skips a log whose flush cannot be started.
