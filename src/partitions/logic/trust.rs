@@ -10,7 +10,7 @@
 //! | `MaybeShort`, `Short` | `Unproven` | the controller knows of the loss, or the loss does not matter (`is_settled_by`) |
 //! | `MaybeShort`, `Short` | `Trusted` | a controller of an earlier release has rejected the report, and the replica has caught up |
 //! | `Unproven` | `Trusted` | the replica has caught up with a confirmed leader |
-//! | any | `Trusted` | the replica is elected regardless of its log. If it has lost its whole log, it first offers to resign |
+//! | any | `Trusted` | the replica is elected regardless of its log. If it has lost records, it still resigns for a longer log |
 //!
 //! In `MaybeShort` and `Short`, the replica reports its loss to the controller, neither leads nor confirms a leader, and is listed in its log
 //! directory's loss checkpoint. An `Unproven` leader resigns if another eligible replica has more records. Every process starts at least as `Unproven`, so
@@ -104,8 +104,7 @@ pub struct Trust {
 struct TermTrust {
     yields: bool,
     refusals: u8,
-    /// This leader was elected uncleanly with a lost log. It leads only if no other replica is available.
-    declines_unclean_election: bool,
+    unclean_election: UncleanElection,
     /// This follower has fetched from an unconfirmed leader.
     awaits_confirmation: bool,
     /// When this leader first acknowledged an unreplicated record.
@@ -116,6 +115,17 @@ struct TermTrust {
     defers_report: bool,
     /// The log end at which this follower has caught up after its loss.
     caught_up_at: Option<Offset>,
+}
+
+/// How a leader that has lost records treats its unclean election.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum UncleanElection {
+    #[default]
+    Accepted,
+    /// It serves, but hands over to a replica with more records, until it has an in-sync follower or new records.
+    UntilLongerLog,
+    /// It leads only if the controller finds no successor.
+    Declined(Option<NodeId>),
 }
 
 impl Trust {
@@ -135,17 +145,40 @@ impl Trust {
         log_end: Offset,
     ) {
         let elected = (committed.leader == me).then(|| Elected::of(committed, is_durable));
-        // The controller may have chosen this replica before it could know of the loss. Any other log is at least as good as an empty one.
-        let declines = elected == Some(Elected::AsItIs)
+        // The controller may have chosen this replica before it could know of the loss.
+        let is_blind = elected == Some(Elected::AsItIs)
             && self.confidence.is_loss()
-            && log_end == Offset::ZERO
             && committed.replicas.len() > 1;
-        self.on_term(if declines {
-            Some(Elected::ByItsDisk)
-        } else {
-            elected
-        });
-        self.term.declines_unclean_election = declines;
+        self.on_term(elected);
+        match is_blind {
+            // Any other log is at least as good as an empty one.
+            true if log_end == Offset::ZERO => self.decline_election(None),
+            true => self.term.unclean_election = UncleanElection::UntilLongerLog,
+            false => {}
+        }
+    }
+
+    /// Whether this leader would hand over to any replica with a longer log.
+    pub fn prefers_longer_log(&self) -> bool {
+        self.term.unclean_election == UncleanElection::UntilLongerLog
+    }
+
+    /// Makes this leader ask the controller to repeat its unclean election, with this successor or with any other replica.
+    pub fn decline_election(&mut self, successor: Option<NodeId>) {
+        self.confidence = LogConfidence::MaybeShort;
+        self.term.yields = true;
+        self.term.unclean_election = UncleanElection::Declined(successor);
+    }
+
+    pub fn successor(&self) -> Option<NodeId> {
+        match self.term.unclean_election {
+            UncleanElection::Declined(successor) => successor,
+            UncleanElection::Accepted | UncleanElection::UntilLongerLog => None,
+        }
+    }
+
+    fn has_declined(&self) -> bool {
+        matches!(self.term.unclean_election, UncleanElection::Declined(_))
     }
 
     /// `elected` is `None` if another replica leads.
@@ -163,6 +196,9 @@ impl Trust {
     pub fn on_metadata(&mut self, committed: &PartitionState, me: NodeId, is_durable: bool) {
         if self.confidence.is_loss() && self.is_settled_by(committed, me) {
             self.settle_loss();
+        }
+        if self.prefers_longer_log() && !committed.recovering {
+            self.term.unclean_election = UncleanElection::Accepted;
         }
         // Without flushed acknowledgments, every crash may shorten the log. A report would then prevent the election of the last known leader.
         let was_flushed = is_durable && !committed.volatile;
@@ -195,7 +231,7 @@ impl Trust {
                 .any(|node| *node != me),
         };
         let is_certain = matches!(self.confidence, LogConfidence::Short(_));
-        !is_certain && !is_dispensable && !self.term.declines_unclean_election
+        !is_certain && !is_dispensable && !self.has_declined()
     }
 
     pub(crate) fn settle_loss(&mut self) {
@@ -320,7 +356,7 @@ impl Trust {
     /// The controller has responded to a request. An accepted report would have changed the partition epoch.
     pub fn on_response(&mut self, partition_epoch: i32) {
         self.term.is_report_rejected |= self.term.reported_in == Some(partition_epoch);
-        if self.term.declines_unclean_election && self.term.is_report_rejected {
+        if self.has_declined() && self.term.is_report_rejected {
             *self = Self::default();
         }
         self.recover_without_controller();

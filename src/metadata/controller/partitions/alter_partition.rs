@@ -90,7 +90,7 @@ fn decide(
     }
     let mut change = PartitionChange::new(state, rules).with_disk_health(image);
     let yields = requested.lacks.map(|_| broker);
-    // The election was already unclean, so it is repeated without this replica.
+    // The election was already unclean, so it is repeated without this replica. The request may name the successor.
     let declines =
         state.recovering && broker == state.leader && requested.lacks == Some(Lack::Certain);
     if declines {
@@ -111,7 +111,10 @@ fn decide(
         }
     }
     let (topic, index) = (requested.topic_id, requested.partition);
-    let serves = |node| Some(node) != yields && image.may_lead(state, node);
+    let successor = requested.new_isr.first().filter(|_| declines);
+    let is_wanted =
+        |node| Some(node) != yields && successor.is_none_or(|successor| successor.id == node);
+    let serves = |node| is_wanted(node) && image.may_lead(state, node);
     let record = change.decide(topic, index, &serves);
     let (leader, is_unclean) = record.as_ref().map_or((None, false), |record| {
         (record.leader, record.recovering == Some(true))

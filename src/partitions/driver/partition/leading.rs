@@ -61,7 +61,7 @@ pub struct WantedIsr {
     pub isr: Vec<(NodeId, i64)>,
     /// All members have the committed records on disk, and acknowledge only after flushing.
     pub on_disk: bool,
-    /// If set, the request asks the controller to stop relying on this replica's log, and `isr` is empty.
+    /// If set, the request asks the controller to stop relying on this replica's log, and `isr` has at most the desired successor.
     pub lacks: Option<Lack>,
 }
 

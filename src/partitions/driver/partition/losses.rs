@@ -53,7 +53,7 @@ impl State {
             lacks: Some(lack),
             leader_epoch: self.assignment.leader_epoch,
             partition_epoch,
-            isr: Vec::new(),
+            isr: Vec::from_iter(self.trust.successor().map(|node| (node, -1))),
             on_disk: false,
         })
     }
@@ -122,10 +122,12 @@ impl Partition {
             is_unconfirmed: state.role.is_unconfirmed_leader(),
             awaits_isr: state.is_log_end_unconfirmed(),
         };
+        let prefers_longer_log =
+            state.trust.prefers_longer_log() && state.log.log_end_offset() == end;
         let fetch = Divergence {
             follower: theirs,
             truncate_to: cut,
-            is_electable: state.may_be_replaced_by(follower),
+            is_electable: state.may_be_replaced_by(follower) || prefers_longer_log,
             is_in_sync: state
                 .role
                 .followers()
@@ -142,7 +144,10 @@ impl Partition {
                 Err(ErrorCode::NotLeaderOrFollower)
             }
             Verdict::ElectableAhead => {
-                state.trust.on_heir_ahead(monotonic_clock());
+                match prefers_longer_log {
+                    true => state.trust.decline_election(Some(follower)),
+                    false => state.trust.on_heir_ahead(monotonic_clock()),
+                }
                 if state.trust.yields().is_some() {
                     dohle_base::warn!(
                         partition = %self, end = end.0, follower = follower.0, its_end = theirs.1.0,

@@ -158,3 +158,17 @@ fn replica_without_its_log_accepts_an_unclean_election_only_as_the_last_one() {
     reject_report(&mut trust);
     assert_eq!(trust, Trust::default());
 }
+
+#[test]
+fn replica_with_a_short_log_hands_an_unclean_election_to_a_longer_log() {
+    let mut state = partition(1, &[1]);
+    state.recovering = true;
+    assert!(!started(Unproven, &state, false).prefers_longer_log());
+    let mut trust = started(SHORT, &state, false);
+    assert!(trust.prefers_longer_log() && trust.yields().is_none());
+    trust.decline_election(Some(NodeId(3)));
+    assert_eq!(
+        (trust.yields(), trust.successor()),
+        (Some(Lack::Certain), Some(NodeId(3)))
+    );
+}

@@ -226,7 +226,12 @@ fn follower_that_has_lost_records_stops_being_electable() {
 
 #[test]
 fn unclean_election_is_repeated_if_its_winner_has_lost_its_log() {
-    for (fenced, leader) in [(&[2][..], 3), (&[2, 3], 1)] {
+    for (fenced, named, leader) in [
+        (&[2][..], &[][..], 3),
+        (&[2, 3], &[], 1),
+        (&[], &[3], 3),
+        (&[3], &[3], 1),
+    ] {
         let mut image = cluster(&[1]);
         fenced.iter().for_each(|id| _ = fence(&mut image, *id));
         let mut unclean = PartitionChangeRecord::new(image.topic_id("t").unwrap(), PartitionId(0));
@@ -234,7 +239,7 @@ fn unclean_election_is_repeated_if_its_winner_has_lost_its_log() {
         commit(&mut image, &[Record::PartitionChange(unclean)]);
         let loss = PartitionIsr {
             lacks: Some(Lack::Certain),
-            ..isr_request(&image, &[])
+            ..isr_request(&image, named)
         };
         let request = Command::AlterPartition(command(&image, 1, vec![loss]));
         run(&mut image, request);
