@@ -247,8 +247,8 @@ fn a_deleted_topic_takes_everything_of_its_own_along() {
         Reply::DeleteTopics(vec![unknown(), Ok(()), unknown()])
     );
     // Only the zxid and the used ids have changed.
-    let used = super::used_ids::on_deletion(&before, [id]);
-    crate::testing::commit(&mut before, &used);
+    let used = used_ids::on_deletion(&before, [id]);
+    commit(&mut before, &used);
     image.applied = before.applied;
     assert_eq!(image, before);
 }

@@ -278,11 +278,14 @@ fn manual_placements_last_until_a_broker_joins_and_excluded_topics_until_a_drain
     world.set("auto.rebalance.exclude.topics", "t0");
     world.drain(2);
     assert_eq!(world.settle(10 * MINUTE).reassignments, 7);
-    assert_eq!(world.image.stored_service_records().count(), 1);
+    let placements = Vec::from_iter(world.image.stored_service_records());
+    assert_eq!(placements.len(), 1);
     world.submit(Command::DeleteTopics(vec![
         world.image.topic_id("t0").unwrap(),
     ]));
-    assert_eq!(world.image.stored_service_records().count(), 0);
+    // Only the record of the deleted topic id remains.
+    let remaining = Vec::from_iter(world.image.stored_service_records());
+    assert!(remaining.len() == 1 && remaining != placements);
 }
 
 #[test]

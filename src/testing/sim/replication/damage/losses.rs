@@ -62,6 +62,10 @@ impl LossWorld {
         // The cluster must not replace disks or reassign the partition by itself, because `promise` would not know of it.
         cluster.has_damage = true;
 
+        // A real broker creates this checkpoint at its first start.
+        for partitions in cluster.nodes.iter().filter_map(|node| node.partitions()) {
+            partitions.checkpoint(CheckpointKind::HighWatermark);
+        }
         if has_quorum_acks {
             cluster.enable_quorum_acks(false);
         }

@@ -117,7 +117,11 @@ impl LossWorld {
     /// Makes a stopped node lose its log, unless the manual's guarantees would no longer apply.
     pub(super) fn lose(&mut self, at: usize, kind: LossKind) {
         let node = &self.cluster().nodes[at];
-        let Some(before) = self.recover_copy(at, &node.disk) else {
+        // An earlier loss may have restarted this node, to shelter it.
+        let Some(before) = self
+            .recover_copy(at, &node.disk)
+            .filter(|_| !node.is_running)
+        else {
             return;
         };
         let (kind, disk) = self.disk_after(at, kind, &before.directory);
