@@ -43,7 +43,7 @@ fn known_mistakes_are_found() {
         (Mutation::ForgetSequences, 1, ANY_FAILURE),
         (Mutation::ShowEverything, 1, ANY_FAILURE),
         (Mutation::EndWaitsWithEpoch, 6, ANY_FAILURE),
-        (Mutation::BelieveNames, 296, ANY_FAILURE),
+        (Mutation::BelieveNames, 395, ANY_FAILURE),
         (Mutation::WaitForTheReplaced, 3, "still waits"),
     ]);
 }
