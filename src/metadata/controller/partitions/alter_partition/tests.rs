@@ -233,7 +233,7 @@ fn unclean_election_is_repeated_if_its_winner_has_lost_its_log() {
         (&[3], &[3], 1),
     ] {
         let mut image = cluster(&[1]);
-        fenced.iter().for_each(|id| _ = fence(&mut image, *id));
+        fenced.iter().for_each(|id| fence(&mut image, *id));
         let mut unclean = PartitionChangeRecord::new(image.topic_id("t").unwrap(), PartitionId(0));
         unclean.recovering = Some(true);
         commit(&mut image, &[Record::PartitionChange(unclean)]);
