@@ -17,7 +17,7 @@ use crate::partition::partition_log::PartitionLog;
 use dohle_base::cold::ColdSort;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
-use dohle_protocol::record_batch::{BatchHeader, Batches};
+use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES};
 
 /// The location of a log's batches in the journal.
 #[derive(Debug, Clone)]
@@ -264,6 +264,10 @@ impl JournalContents {
                 dohle_base::warn!(partition = %log.topic_partition(), "ignoring journal entries that predate a truncation");
                 break;
             }
+            if has_other_history(log, &bytes) {
+                dohle_base::warn!(partition = %log.topic_partition(), "ignoring journal entries, because the log has other records at their offsets; it may be an old copy");
+                break;
+            }
             match append_missing(log, &bytes) {
                 // A stale journal file. Its batches belong to a log that has since been truncated.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
@@ -347,6 +351,27 @@ fn has_matching_epochs(log: &PartitionLog, bytes: &[u8]) -> bool {
                 false => log.latest_epoch() <= Some(header.leader_epoch),
             },
         )
+}
+
+/// Whether the log has a batch of an earlier epoch in place of one of these. Continuing such a log would hide its divergence from the leader.
+/// The epoch cache alone is no proof, because it may have been rebuilt from a compacted log.
+fn has_other_history(log: &PartitionLog, bytes: &[u8]) -> bool {
+    let stored_epoch = |offset| {
+        let slice = log.read(offset, 0, log.log_end_offset(), true).ok()??;
+        let mut head = [0; HEADER_BYTES];
+        read_exact_at(&*slice.file, &mut head, slice.position).ok()?;
+        let stored = BatchHeader::parse(&head).ok()?;
+        (stored.base_offset <= offset).then_some(stored.leader_epoch)
+    };
+    Batches::new(bytes)
+        .map_while(Result::ok)
+        .any(|(header, _)| {
+            let is_earlier =
+                |epoch: Option<LeaderEpoch>| epoch.is_some_and(|epoch| epoch < header.leader_epoch);
+            header.base_offset < log.log_end_offset()
+                && is_earlier(log.epoch_of(header.base_offset))
+                && is_earlier(stored_epoch(header.base_offset))
+        })
 }
 
 fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {

@@ -59,6 +59,8 @@ pub(crate) struct Cluster {
     pub(super) unclean: Vec<(TopicId, LeaderEpoch)>,
     /// The last leader that asked to give up its leadership, and the partition epoch at that time.
     pub(super) yielding: Option<(NodeId, i32)>,
+    /// Every leader that asked to resign on suspicion, and the partition epoch at that time.
+    pub(super) resigned: Vec<(NodeId, i32)>,
     /// Whether machines occasionally get each other's disks.
     pub(super) mixes_up_disks: bool,
     /// The two nodes whose disks are currently swapped.
@@ -120,6 +122,7 @@ impl Cluster {
             remakes_topics: false,
             is_unclean: false,
             yielding: None,
+            resigned: Vec::new(),
             unclean: Vec::new(),
             mixes_up_disks: false,
             mixed_up: None,

@@ -12,7 +12,7 @@ use dohle_broker::stop::has_other_in_sync;
 use dohle_controller::MetadataDelta;
 use dohle_controller::command::{
     AlterConfigOp, AlterPartition, AssignReplicasToDirs, ChangeBroker, Command, ConfigEntry,
-    CreatableTopic, RegisterBroker, ReplicaAssignment, Reply,
+    CreatableTopic, Lack, RegisterBroker, ReplicaAssignment, Reply,
 };
 use dohle_controller::delta::ConfigResource;
 use dohle_controller::quorum::mutation::QuorumMutation;
@@ -122,6 +122,9 @@ impl Cluster {
         let id = NodeId(self.nodes[at].id);
         if wanted.lacks.is_some() {
             self.yielding = Some((id, wanted.partition_epoch));
+        }
+        if wanted.lacks == Some(Lack::Suspected) {
+            self.resigned.push((id, wanted.partition_epoch));
         }
         let alter = AlterPartition {
             broker: id,

@@ -18,7 +18,7 @@ use super::checkpoint_changes::{Changes, apply_changes};
 use crate::directory::checkpoint::{self, Offsets};
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::log_dir_storage::is_disk_full;
-use dohle_base::types::{Offset, TopicId, TopicPartition};
+use dohle_base::types::{LeaderEpoch, Offset, TopicId, TopicPartition};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CheckpointKind {
@@ -49,6 +49,8 @@ impl CheckpointKind {
 
 /// The prefix of the topic name in the high watermark checkpoint lines that hold a topic's `fingerprint`.
 const TOPIC_ID: &str = "#id:";
+/// The prefix of the lines that hold the leader epoch of a log's last committed record, unless it is 0. Release 0.3 skips them like `TOPIC_ID` lines.
+const COMMITTED_EPOCH: &str = "#id:epoch:";
 
 /// The part of a topic id that fits in an offset field.
 pub(super) fn fingerprint(topic: TopicId) -> Offset {
@@ -61,6 +63,15 @@ pub(super) type Vanished = (Offset, Option<Offset>);
 
 fn fingerprint_key(topic: &str) -> TopicPartition {
     TopicPartition::new(format!("{TOPIC_ID}{topic}"), 0)
+}
+
+fn epoch_key(name: &TopicPartition) -> TopicPartition {
+    TopicPartition::new(format!("{COMMITTED_EPOCH}{}", name.topic), name.partition.0)
+}
+
+/// The epoch of the log's last record below `end`.
+fn last_epoch_below(log: &PartitionLog, end: Offset) -> Option<LeaderEpoch> {
+    log.epoch_of(end.min(log.log_end_offset()).plus(-1))
 }
 
 /// The number of a directory's last checkpoint.
@@ -165,6 +176,18 @@ impl LoadedCheckpoints {
         all.filter(|(name, offset)| offset.0 > 0 && !name.topic.starts_with(TOPIC_ID))
     }
 
+    /// Whether `high_watermark` was checkpointed for a later leader epoch than the log has at that offset. The log is then an old copy, or has lost
+    /// that epoch, and its last records may have been replaced since.
+    pub(super) fn is_of_later_epoch(&self, log: &PartitionLog, high_watermark: Offset) -> bool {
+        let found = last_epoch_below(log, high_watermark);
+        let checkpointed = || {
+            let offsets = self.0.get(&CheckpointKind::HighWatermark)?;
+            offsets.by_name.get(&epoch_key(log.topic_partition()))
+        };
+        high_watermark > log.log_start_offset()
+            && found.is_some_and(|found| checkpointed().is_some_and(|at| at.0 > found.0.into()))
+    }
+
     /// Whether any log with this name has an entry.
     pub(super) fn has_high_watermark(&self, name: &TopicPartition) -> bool {
         let offsets = self.0.get(&CheckpointKind::HighWatermark);
@@ -197,6 +220,7 @@ pub struct CheckpointDraft {
     offsets: Vec<(TopicPartition, Offset)>,
     /// For a high watermark checkpoint, the topics that have committed records.
     topics: HashMap<TopicId, Arc<str>>,
+    epochs: Vec<(TopicPartition, LeaderEpoch)>,
     /// A hash of the logs and offsets that does not depend on their order.
     digest: u64,
     /// The checkpoint's number is high enough to apply to every log in it.
@@ -210,6 +234,7 @@ impl CheckpointDraft {
             number,
             offsets: Vec::new(),
             topics: HashMap::new(),
+            epochs: Vec::new(),
             digest: 0,
             is_trusted: true,
         }
@@ -229,6 +254,9 @@ impl CheckpointDraft {
             .into_iter()
             .map(|(id, name)| (fingerprint_key(&name), fingerprint(id)));
         self.offsets.extend(topics);
+        let epochs = self.epochs.iter();
+        self.offsets
+            .extend(epochs.map(|(name, epoch)| (epoch_key(name), Offset(epoch.0.into()))));
         self.offsets
     }
 
@@ -268,6 +296,8 @@ impl CheckpointDraft {
             self.topics
                 .entry(log.topic_id())
                 .or_insert_with(|| Arc::clone(&name.topic));
+            let epoch = last_epoch_below(log, offset).filter(|epoch| epoch.0 > 0);
+            self.epochs.extend(epoch.map(|epoch| (name.clone(), epoch)));
         }
     }
 }

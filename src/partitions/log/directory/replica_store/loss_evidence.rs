@@ -18,14 +18,19 @@ impl ReplicaStore {
     /// Must be called before the journal is emptied and the checkpoints are rewritten.
     pub(super) fn record_losses(
         &self,
+        checkpoints: &LoadedCheckpoints,
         logs: &[FoundLog],
         journal: &JournalContents,
         clean: bool,
     ) -> io::Result<()> {
         let key = |found: &FoundLog| (found.log.topic_id(), found.log.topic_partition().partition);
         let current = || logs.iter().filter(|found| !found.is_future);
-        let of_found =
-            current().filter_map(|found| Some((Some(key(found)), loss_of(found, journal, clean)?)));
+        let of_found = current().filter_map(|found| {
+            Some((
+                Some(key(found)),
+                loss_of(found, checkpoints, journal, clean)?,
+            ))
+        });
         // A log with journal entries had a durable directory. It may also have been deleted or moved since.
         let mut missing: HashSet<_> = journal.keys().collect();
         current().for_each(|found| _ = missing.remove(&key(found)));
@@ -85,14 +90,21 @@ impl ReplicaStore {
     }
 }
 
-fn loss_of(found: &FoundLog, journal: &JournalContents, clean: bool) -> Option<Loss> {
+fn loss_of(
+    found: &FoundLog,
+    checkpoints: &LoadedCheckpoints,
+    journal: &JournalContents,
+    clean: bool,
+) -> Option<Loss> {
     let log = &found.log;
     if found.is_short() {
         return Some(Loss::Certain(found.high_watermark));
     }
-    // Both signs can be harmless. A crash during a truncation leaves a gap before the journal's entries.
+    // These signs can be harmless. A crash during a truncation leaves a gap before the journal's entries, and rebuilt epochs may lack a compacted one.
     // The manifest restores a damaged log only up to its last update, and a repair would hide that more is missing.
-    let is_possible = journal.continues_after_gap(log) || !clean && ends_in_damage(log);
+    let is_possible = journal.continues_after_gap(log)
+        || found.lacks_committed_epoch(checkpoints)
+        || !clean && ends_in_damage(log);
     is_possible.then_some(Loss::Possible)
 }
 

@@ -52,6 +52,10 @@ impl FoundLog {
     pub fn is_short(&self) -> bool {
         !self.is_future && self.log.log_end_offset() < self.high_watermark
     }
+
+    pub(super) fn lacks_committed_epoch(&self, checkpoints: &LoadedCheckpoints) -> bool {
+        !self.is_future && checkpoints.is_of_later_epoch(&self.log, self.high_watermark)
+    }
 }
 
 /// A log to be opened.
@@ -120,9 +124,9 @@ impl ReplicaStore {
             self.flush_recovered(&mut logs, &journal, opening.threads)?;
         }
         self.note_vanished(&found, &logs, clean);
-        self.record_losses(&logs, &journal, clean)
+        self.record_losses(&found, &logs, &journal, clean)
             .map_err(at_dir())?;
-        self.rewrite_stale_checkpoints(&found, &logs, clean)
+        self.rewrite_stale_checkpoints(&found, &mut logs, clean)
             .map_err(at_dir())?;
         empty_journal()?;
         logs.iter().for_each(|_| self.dir.log_added());
@@ -132,14 +136,20 @@ impl ReplicaStore {
     fn rewrite_stale_checkpoints(
         &self,
         found: &LoadedCheckpoints,
-        logs: &[FoundLog],
+        logs: &mut [FoundLog],
         clean: bool,
     ) -> io::Result<()> {
-        // A high watermark beyond a log's end would later cover records that are not committed.
-        let is_any_short = logs.iter().any(FoundLog::is_short);
+        // A high watermark beyond a log's end, or of another history, would cover records that are not committed.
+        let mut is_any_wrong = logs.iter().any(FoundLog::is_short);
+        for opened in &mut *logs {
+            if opened.lacks_committed_epoch(found) {
+                opened.high_watermark = opened.log.log_start_offset();
+                is_any_wrong = true;
+            }
+        }
         for kind in CheckpointKind::ALL {
             let is_due = kind == CheckpointKind::RecoveryPoint && !clean
-                || kind == CheckpointKind::HighWatermark && is_any_short;
+                || kind == CheckpointKind::HighWatermark && is_any_wrong;
             if !is_due && !found.is_unnumbered(kind) {
                 continue;
             }
@@ -148,7 +158,7 @@ impl ReplicaStore {
                     log,
                     high_watermark,
                     ..
-                } in logs
+                } in &*logs
                 {
                     draft.add(log, log.log_end_offset().min(*high_watermark));
                 }

@@ -12,7 +12,7 @@ use crate::{LogManager, RecoveryProgress};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, write_atomically};
-use dohle_base::types::{Offset, TopicId};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TopicId};
 
 const DIR: &str = "/data";
 
@@ -227,6 +227,46 @@ fn an_empty_unflushed_log_does_not_block_directory_startup() {
     let metadata = storage.open(&metadata, OpenMode::Write).unwrap();
     metadata.truncate(0).unwrap();
     assert!(start(&storage).1.is_empty());
+}
+
+#[test]
+fn a_high_watermark_of_a_later_epoch_commits_no_record() {
+    // The first record of epoch 7 in the log that was checkpointed, the length of the log that is found, and the resulting high watermark.
+    for (replaced_from, length, expected) in [(10, 10, 10), (10, 4, 10), (3, 10, 0), (3, 4, 0)] {
+        let [checkpointed, restored] = [(replaced_from, 10), (10, length)].map(|(from, length)| {
+            let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+            let (logs, _) = start(&storage);
+            let mut log = make(&logs, 1);
+            for at in 0..length {
+                let epoch = LeaderEpoch(if at < from { 2 } else { 7 });
+                log.append_as_leader(
+                    &batch(at, 1, 50),
+                    epoch,
+                    AppendOrigin::Client,
+                    TimestampMs(at),
+                )
+                .unwrap();
+            }
+            flush(&mut log);
+            (storage, logs, log)
+        });
+        let gather = |draft: &mut CheckpointDraft| draft.add(&checkpointed.2, Offset(10));
+        restored.1.stores()[0]
+            .checkpoint(CheckpointKind::HighWatermark, gather)
+            .unwrap();
+        let (logs, found) = start(&restored.0);
+        assert_eq!(found[0].high_watermark, Offset(expected));
+        let key = (
+            found[0].log.topic_id(),
+            found[0].log.topic_partition().partition,
+        );
+        let has_loss = logs.stores()[0].losses().get(Some(key)).is_some();
+        assert_eq!(has_loss, replaced_from < 10 || length < 10);
+        assert_eq!(
+            start(&restored.0).1[0].high_watermark,
+            Offset(expected.min(length))
+        );
+    }
 }
 
 /// Earlier releases and Kafka write checkpoints without a number.

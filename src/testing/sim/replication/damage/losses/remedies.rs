@@ -1,6 +1,6 @@
 //! Ends an episode as the manual describes: the operator starts every broker, and intervenes only if the partition stays unavailable.
 
-use super::LossWorld;
+use super::{LossWorld, index};
 use crate::disk::CrashOutcome;
 use crate::runner::{Check, count};
 use dohle_controller::command::{Command, ElectLeaders, ElectionType};
@@ -51,16 +51,27 @@ impl LossWorld {
             if std::mem::replace(&mut has_elected, true) {
                 return self.failure("the partition is unavailable after an unclean election");
             }
-            if self
+            let is_single = self
                 .losses
                 .iter()
-                .all(|loss| loss.node == self.losses[0].node)
-            {
+                .all(|loss| loss.node == self.losses[0].node);
+            if is_single && !self.has_resigned_on_suspicion() {
                 return self.failure("the partition is unavailable after a single loss");
             }
             self.elect_uncleanly();
         }
         self.failure("the replicas do not converge")
+    }
+
+    /// Whether an intact replica has resigned for a longer log, which was then lost. No clean election can choose either of them.
+    fn has_resigned_on_suspicion(&self) -> bool {
+        let resigned = self.cluster().resigned.iter();
+        let mut intact = resigned.filter(|(id, _)| !self.has_lost(index(*id)));
+        intact.any(|(id, partition_epoch)| {
+            let states = self.cluster().versions.iter().map(|version| &version.state);
+            let mut later = states.filter(|state| state.partition_epoch > *partition_epoch);
+            later.all(|state| !state.is_electable(*id))
+        })
     }
 
     /// The election must prefer an intact replica, so it may lose records only if one of those lacks any.

@@ -43,6 +43,12 @@ fn rare_losses_in_a_quorum_set_cost_no_record() {
     SIMULATION.check([113, 143]);
 }
 
+/// An old copy of a directory has records that a later leader replaced. It is longer than its checkpoint in the first seed, and shorter in the second.
+#[test]
+fn a_checkpoint_does_not_commit_the_records_of_another_history() {
+    SIMULATION.check([1_886_074_757_448_117, 1_886_074_757_448_421]);
+}
+
 #[test]
 fn a_seed_repeats_its_run() {
     SIMULATION.check_determinism(1);
