@@ -28,7 +28,7 @@ use dohle_controller::{MetadataImage, PartitionState};
 /// A leader that has held unreplicated records (`acks=1`) for this long no longer resigns on suspicion alone, because resigning would lose those
 /// records.
 const ALONE_FOR_MS: i64 = 5_000;
-/// The maximum number of attempts to resign on suspicion. A controller of an earlier release rejects all of them.
+/// The maximum number of attempts to resign on suspicion, or to decline an election. A controller of an earlier release rejects all of them.
 const ATTEMPTS: u8 = 20;
 
 /// Whether a replica's log is known to hold every record that the replica has acknowledged.
@@ -357,7 +357,13 @@ impl Trust {
     pub fn on_response(&mut self, partition_epoch: i32) {
         self.term.is_report_rejected |= self.term.reported_in == Some(partition_epoch);
         if self.has_declined() && self.term.is_report_rejected {
+            // No successor is available yet, but one may still show a longer log.
+            let refusals = self.term.refusals.saturating_add(1);
             *self = Self::default();
+            if refusals < ATTEMPTS {
+                self.term.unclean_election = UncleanElection::UntilLongerLog;
+                self.term.refusals = refusals;
+            }
         }
         self.recover_without_controller();
         self.on_refused();

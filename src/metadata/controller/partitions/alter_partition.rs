@@ -85,7 +85,7 @@ fn decide(
 ) -> Result<Option<PartitionChangeRecord>, ErrorCode> {
     let isr: Vec<NodeId> = requested.new_isr.iter().map(|replica| replica.id).collect();
     let is_sidelined = |id: &NodeId| disk_health::is_sidelined(image, state, *id, rules.min_isr);
-    if isr.iter().any(is_sidelined) {
+    if requested.lacks.is_none() && isr.iter().any(is_sidelined) {
         return Err(ErrorCode::IneligibleReplica);
     }
     let mut change = PartitionChange::new(state, rules).with_disk_health(image);

@@ -155,6 +155,11 @@ fn replica_without_its_log_accepts_an_unclean_election_only_as_the_last_one() {
     trust.begin_term(&state, ME, false, Offset::ZERO);
     trust.on_metadata(&state, ME, false);
     assert_eq!(trust.yields(), Some(Lack::Certain));
+    for _ in 1..ATTEMPTS {
+        reject_report(&mut trust);
+        assert!(trust.prefers_longer_log() && trust.yields().is_none() && !trust.has_loss());
+        trust.decline_election(Some(NodeId(3)));
+    }
     reject_report(&mut trust);
     assert_eq!(trust, Trust::default());
 }
