@@ -17,7 +17,7 @@ from fetch import AUTHORITY, WORK, Failed, run
 from results import Figures
 from work import franz
 
-SIZE = 1024
+SIZE, EVENT_SIZE = 1024, 240
 RESERVED_BYTES = 3e9
 DISCARDS_WITHIN_S = 15
 WARM_UP_PASS_S = 5
@@ -25,7 +25,8 @@ WARM_UP_RETRIES = 5
 FLUSH_EACH = "flush.messages=1"
 FIGURES = {"MB/s": "mb_per_s", "requests/s": "per_s", "p50 ms": "p50_ms", "p99 ms": "p99_ms", "p99.9 ms": "p999_ms", "longest ms": "max_ms",
            "CPU s/GB": "cpu_s_per_gb", "CPU µs/request": "cpu_us_per_request", "measured s": "seconds",
-           "generator cores": "client_cpu_share", "compiler %": "compiler_percent", "unsent": "unsent"}
+           "generator cores": "client_cpu_share", "compiler %": "compiler_percent", "unsent": "unsent",
+           "delivery p50 ms": "delivery_p50_ms", "delivery p99 ms": "delivery_p99_ms"}
 
 
 @dataclass(frozen=True)
@@ -40,10 +41,14 @@ class Load:
     every_ms: float = 0
     consumers: int = 0
     tls: bool = False
+    # Keyed JSON events with this codec, instead of random bytes.
+    codec: str = ""
+    # How many times each record is fetched, without being decoded.
+    readers: int = 0
 
     @property
     def request_bytes(self) -> int:
-        return self.records * self.batches * SIZE
+        return self.records * self.batches * (EVENT_SIZE if self.codec else SIZE)
 
 
 def named(seen: Figures) -> Figures:
@@ -120,7 +125,8 @@ class Contender:
         members = self.cluster.members
         flags = {"bootstrap": ",".join(member.secured if load.tls else member.bootstrap for member in members), "topic": topic,
                  "records": load.records, "batches": load.batches, "connections": load.connections, "pipelined": load.pipelined,
-                 "every": f"{load.every_ms:.6f}ms", "consumers": load.consumers, "authority": AUTHORITY if load.tls else "", **flags}
+                 "every": f"{load.every_ms:.6f}ms", "consumers": load.consumers, "authority": AUTHORITY if load.tls else "",
+                 "codec": load.codec, "readers": load.readers, **flags}
         return [str(WORK / "franz-go"), "flood", *(f"-{flag}={value}" for flag, value in flags.items()),
                 *(f"-pid={member.process.pid}" for member in members)]
 

@@ -72,9 +72,6 @@ GOALS = {
     ("1,000 partitions failed over", "every leader answers s"): ("≤", 1, None),
     ("10,000 partitions failed over", "every leader answers s"): ("≤", 1, None),
     ("10,000 partitions failed over", "all in sync again s"): ("≤", 3, None),
-    **{(row, figure): (sign, factor, (row, "kafka", figure))
-       for row in ("move: a link beside MirrorMaker 2, 1 KiB", "move: a link beside MirrorMaker 2, 100 B")
-       for figure, sign, factor in (("records/s", "≥", 2), ("CPU s/M records", "≤", 1 / 2))},
     ("tiered, catch-up read", "MB/s"): ("≥", 2, ("tiered, catch-up read", "kafka", "MB/s")),
     ("tiered, catch-up read", "CPU s/GB"): ("≤", 1 / 2, ("tiered, catch-up read", "kafka", "CPU s/GB")),
     ("tiered, 100 ms per store request", "MB/s"): ("≥", 100, None),

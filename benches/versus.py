@@ -12,12 +12,10 @@ from pathlib import Path
 
 import audit_work
 import beside
-import beside_upkeep
 import cluster_work
 import ensemble_work
 import group_work
 import idle_work
-import moving
 import operating
 import published
 import registry_work
@@ -62,8 +60,7 @@ def selected_mode(parser, options):
 
 def suites(options):
     brokers = Suite("kafka", Dohle, Kafka,
-                    lambda few: [row for part in (work, group_work, scaling, beside, beside_upkeep, operating, registry_work,
-                                                  audit_work)
+                    lambda few: [row for part in (work, group_work, scaling, beside, operating, registry_work, audit_work)
                                  for row in part.rows(few)],
                     work.floor, prepare_brokers)
     replicas = Suite("kafka", *(partial(replication_work.started, kind, options) for kind in (DohleCluster, TunedKafkaCluster)),
@@ -72,12 +69,10 @@ def suites(options):
     # What one broker shows of the machine holds for three.
     clusters = Suite("kafka", DohleCluster, KafkaCluster, cluster_work.rows, lambda _: {}, prepare_brokers)
     idle = Suite("kafka", DohleCluster, KafkaCluster, idle_work.rows, lambda _: {}, lambda _: [])
-    # Kafka is the source of every row, whoever is measured.
-    moves = Suite("kafka", Dohle, Kafka, moving.rows, lambda _: {}, lambda _: prepare_brokers(True))
     tiered = Suite("kafka", Dohle, Kafka, tiered_work.rows, lambda _: {}, prepare_tiered)
     ensembles = Suite("zookeeper", DohleEnsemble, ZooKeeper, ensemble_work.rows, ensemble_work.floor,
                       prepare_ensembles)
-    return [brokers, replicas, baseline, clusters, idle, moves, tiered, ensembles]
+    return [brokers, replicas, baseline, clusters, idle, tiered, ensembles]
 
 
 def main():

@@ -51,8 +51,8 @@ def generated(load: Load, seconds: float, side: Contender) -> Figures:
         if seen["bytes_in_flight"] != load.request_bytes * load.connections * load.pipelined:
             raise Failed(f"the generator had only {seen['bytes_in_flight']} bytes in flight, because a broker leads too few partitions")
         figures = named(seen) | final_sync(side, before, seen["total_bytes"])
-        if load.consumers:
-            produced, consumed = seen["mb_per_s"], seen["consumed_mb_per_s"]
+        if load.consumers or load.readers:
+            produced, consumed = seen["mb_per_s"], seen["consumed_mb_per_s"] / (load.readers or 1)
             figures |= {"MB/s": min(produced, consumed), "produced MB/s": produced, "consumed MB/s": consumed}
         return figures
 
@@ -232,12 +232,16 @@ MANY = Row("16 KiB × 96, 48 connections", "bytes", replace(SMALL, connections=4
 FEW_WIDE = Row("16 KiB × 960", "bytes", replace(SMALL, partitions=960))
 MANY_WIDE = Row("16 KiB × 960, 48 connections", "bytes", replace(SMALL, partitions=960, connections=48))
 LARGE = Row("256 KiB × 12", "bytes", Load(12, 256))
+EVENTS = {codec: Row(f"events, {codec}", "bytes", Load(48, 64, batches=8, connections=12, codec=codec, readers=2))
+          for codec in ("lz4", "zstd", "snappy", "gzip")}
+READ_REQUESTS = Row("1 KiB with two readers", "requests", Load(96, 1, connections=96, pipelined=1, readers=2))
+DELIVERY = Row("5,000 small requests/s with two readers", "delivery", Load(48, 4, connections=48, every_ms=9.6, codec="lz4", readers=2))
 HALF = Row("half of the highest rate", "half", MANY.work)
 CATCH_UP = Row("bystander of a catch-up read", "bystander", catch_up_read)
 FIRST_WRITES = Row("bystander of first writes to 3,000 partitions", "bystander", first_writes)
 # Small requests come first, because they warm up a JVM for the other rows.
 ROWS = [
-    REQUESTS, MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
+    REQUESTS, READ_REQUESTS, DELIVERY, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
     Row("256 KiB × 1", "bytes", Load(1, 256)),
     HALF,
     Row("a fixed 20 MB/s", "paced", Load(96, 16, batches=2, every_ms=10)),
@@ -253,4 +257,5 @@ ROWS = [
     FIRST_WRITES,
 ]
 # By number of brokers.
-HEADLINE = {1: [REQUESTS, MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE, HALF, CATCH_UP, FIRST_WRITES], 3: [REQUESTS, MANY, LARGE]}
+HEADLINE = {1: [REQUESTS, DELIVERY, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE, HALF, CATCH_UP, FIRST_WRITES],
+            3: [REQUESTS, DELIVERY, EVENTS["lz4"], MANY, LARGE]}

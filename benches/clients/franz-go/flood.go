@@ -8,8 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"os"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -26,12 +28,21 @@ const (
 )
 
 type floodLoad struct {
-	topic                       string
-	records, batches, pipelined int
-	every                       time.Duration
-	once                        bool
-	tls                         *tls.Config
-	meter                       floodMeter
+	topic, codec                         string
+	records, batches, pipelined, readers int
+	every                                time.Duration
+	once                                 bool
+	tls                                  *tls.Config
+	meter                                floodMeter
+	// At a fixed rate with readers: the scheduled send time of each batchID.
+	scheduled sync.Map
+}
+
+func (load *floodLoad) valueBytes() int {
+	if load.codec == "" {
+		return floodValueBytes
+	}
+	return eventBytes
 }
 
 // flood produces to every partition of an existing topic with acks=all. It does not retry: any error fails the run.
@@ -39,7 +50,9 @@ func flood(ctx context.Context, args []string) (figures, error) {
 	set, bootstrap, topic := flags("flood")
 	load := &floodLoad{}
 	meter := &load.meter
-	set.IntVar(&load.records, "records", 16, "records of 1 KiB per batch")
+	set.IntVar(&load.records, "records", 16, "records per batch")
+	set.StringVar(&load.codec, "codec", "", "send keyed JSON events with this codec, instead of 1 KiB of random bytes")
+	set.IntVar(&load.readers, "readers", 0, "how many times each record is fetched by sessions that do not decode it")
 	set.IntVar(&load.batches, "batches", 8, "batches per request")
 	set.IntVar(&load.pipelined, "pipelined", 5, "requests in flight per connection")
 	set.DurationVar(&load.every, "every", 0, "interval between the requests of a connection (default: full speed)")
@@ -103,6 +116,11 @@ func (load *floodLoad) run(ctx context.Context, client *kgo.Client, led []partit
 	body, producers, connections := encodeRecords(load.records), make([]*floodProducer, count), make([]*rawConnection, count)
 	for i := range count {
 		leader := led[i%len(led)]
+		if load.codec != "" {
+			if body, err = compress(encodeEvents(load.records), load.codec, framing(i/len(led))%framings); err != nil {
+				return err
+			}
+		}
 		if producers[i], err = load.newProducer(ctx, client, body, leader.partitions); err != nil {
 			return err
 		}
@@ -111,11 +129,13 @@ func (load *floodLoad) run(ctx context.Context, client *kgo.Client, led []partit
 		}
 		defer connections[i].Close()
 	}
+	load.startReaders(ctx, led, before, outcomes)
 	load.meter.start()
+	turns := rand.Perm(count)
 	for i, producer := range producers {
 		go func() {
-			// Spread the connections evenly over the interval and over their leader's partitions.
-			time.Sleep(load.every * time.Duration(i) / time.Duration(count))
+			// Spread the connections evenly over the interval and over their leader's partitions. In the same order, neighbors would share flushes.
+			time.Sleep(load.every * time.Duration(turns[i]) / time.Duration(count))
 			producer.position = i * len(producer.partitions) / count
 			outcomes <- load.drive(connections[i], producer)
 		}()
@@ -126,6 +146,9 @@ func (load *floodLoad) run(ctx context.Context, client *kgo.Client, led []partit
 		}
 	}
 	load.meter.end.CompareAndSwap(nil, load.meter.counters())
+	if err := load.awaitReaders(outcomes); err != nil {
+		return err
+	}
 	after, err := endOffsets(ctx, client, load.topic)
 	if err != nil {
 		return err
@@ -152,7 +175,7 @@ func (load *floodLoad) drive(connection *rawConnection, producer *floodProducer)
 				return fmt.Errorf("partition %d: %w", partition.Partition, err)
 			}
 		}
-		load.meter.acknowledge(due, len(partitions)*load.records*floodValueBytes)
+		load.meter.acknowledge(due, len(partitions)*load.records*load.valueBytes())
 		<-slots
 	}
 	return sendError
@@ -185,7 +208,12 @@ func (load *floodLoad) send(to io.Writer, producer *floodProducer, slots chan<- 
 			load.meter.abandon(due, load.every)
 			break
 		}
-		if _, err := to.Write(producer.next()); err != nil {
+		request := producer.next(func(batch batchID) {
+			if ticker != nil && load.readers > 0 {
+				load.scheduled.Store(batch, due)
+			}
+		})
+		if _, err := to.Write(request); err != nil {
 			return err
 		}
 		sent <- due
@@ -215,7 +243,7 @@ func (load *floodLoad) startGroup(
 					failures <- errors.Join(errors.New("a consumer failed"), err)
 					return
 				}
-				load.meter.consumed.Add(int64(fetches.NumRecords()) * floodValueBytes)
+				load.meter.consumed.Add(int64(fetches.NumRecords() * load.valueBytes()))
 			}
 		}()
 	}

@@ -44,7 +44,7 @@ type floodMeter struct {
 	measuring             bool
 	unsent                int
 	bytes, requests       int64
-	samples               []time.Duration
+	samples, deliveries   []time.Duration
 	failure               error
 }
 
@@ -135,18 +135,35 @@ func (meter *floodMeter) acknowledge(due time.Time, bytes int) {
 	}
 }
 
+// deliver records that a reader has received a batch.
+func (meter *floodMeter) deliver(due time.Time) {
+	latency := time.Since(due)
+	meter.lock.Lock()
+	defer meter.lock.Unlock()
+	if meter.measuring {
+		meter.deliveries = append(meter.deliveries, latency)
+	}
+}
+
 func (meter *floodMeter) endedBefore(due time.Time) bool {
 	end := meter.end.Load()
 	return end != nil && end.at.Before(due)
 }
 
 func (meter *floodMeter) report(requestsInFlight int) (figures, error) {
+	meter.lock.Lock()
+	defer meter.lock.Unlock()
 	if len(meter.samples) == 0 {
 		return nil, errors.New("no request was acknowledged after the warm-up")
 	}
 	from, to := meter.phaseStart, meter.end.Load()
 	seconds, bytes := to.at.Sub(from.at).Seconds(), float64(to.bytes-from.bytes)
 	result := latencies(meter.samples)
+	if len(meter.deliveries) > 0 {
+		for name, value := range latencies(meter.deliveries) {
+			result["delivery_"+name] = value
+		}
+	}
 	result["seconds"] = seconds
 	result["mb_per_s"] = bytes / 1e6 / seconds
 	result["consumed_mb_per_s"] = float64(to.consumed-from.consumed) / 1e6 / seconds
@@ -156,6 +173,7 @@ func (meter *floodMeter) report(requestsInFlight int) (figures, error) {
 	result["bytes_in_flight"] = float64(meter.bytes / meter.requests * int64(requestsInFlight))
 	result["cpu_us_per_request"] = (to.brokerCPU - from.brokerCPU) * 1e6 / float64(to.requests-from.requests)
 	result["total_bytes"] = float64(meter.bytes)
+	result["total_requests"] = float64(meter.requests)
 	result["unsent"] = float64(meter.unsent)
 	if len(meter.compilers) > 0 {
 		result["compiler_percent"] = 100 * compilerShare(from, to)

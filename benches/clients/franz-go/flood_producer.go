@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -18,11 +19,13 @@ import (
 
 // Positions in a record batch.
 const (
+	lengthAt         = 8
 	leaderEpochAt    = 12
 	checksumAt       = 17
 	attributesAt     = 21
 	firstTimestampAt = 27
 	maxTimestampAt   = 35
+	producerAt       = 43
 	sequenceAt       = 53
 	recordsAt        = 61
 )
@@ -32,9 +35,19 @@ const partitionHeaderBytes = 8
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
+type batchID struct {
+	producer  uint64
+	partition int32
+	sequence  uint32
+}
+
+func batchIDOf(partition int32, batch []byte) batchID {
+	return batchID{binary.BigEndian.Uint64(batch[producerAt:]), partition, binary.BigEndian.Uint32(batch[sequenceAt:])}
+}
+
 type floodProducer struct {
 	request []byte
-	// All producers share the encoded records, so checksums are computed from the CPU's cache.
+	// Producers share their random records, so checksums are computed from the CPU's cache.
 	body             []byte
 	records, batches int
 	partitions       []int32
@@ -67,6 +80,7 @@ func (load *floodLoad) newProducer(ctx context.Context, client *kgo.Client, body
 	}
 	batch := kmsg.RecordBatch{
 		Length: int32(recordsAt - leaderEpochAt + len(body)), PartitionLeaderEpoch: -1, Magic: 2, LastOffsetDelta: int32(load.records - 1),
+		Attributes: int16(max(slices.Index(codecNames, load.codec), 0)),
 		ProducerID: identity.ProducerID, ProducerEpoch: identity.ProducerEpoch, NumRecords: int32(load.records), Records: body,
 	}
 	topic := kmsg.ProduceRequestTopic{Topic: load.topic}
@@ -81,7 +95,7 @@ func (load *floodLoad) newProducer(ctx context.Context, client *kgo.Client, body
 }
 
 // next returns a request for the next partitions in rotation. The request is valid until the next call.
-func (producer *floodProducer) next() []byte {
+func (producer *floodProducer) next(onBatch func(batchID)) []byte {
 	size, now := partitionHeaderBytes+recordsAt+len(producer.body), uint64(time.Now().UnixMilli())
 	for rest := producer.request[len(producer.request)-producer.batches*size:]; len(rest) > 0; rest = rest[size:] {
 		batch, sequence := rest[partitionHeaderBytes:], &producer.sequences[producer.position]
@@ -91,6 +105,7 @@ func (producer *floodProducer) next() []byte {
 		binary.BigEndian.PutUint32(batch[sequenceAt:], *sequence&math.MaxInt32)
 		header := crc32.Checksum(batch[attributesAt:recordsAt], castagnoli)
 		binary.BigEndian.PutUint32(batch[checksumAt:], crc32.Update(header, castagnoli, producer.body))
+		onBatch(batchIDOf(producer.partitions[producer.position], batch))
 		*sequence += uint32(producer.records)
 		producer.position = (producer.position + 1) % len(producer.partitions)
 	}

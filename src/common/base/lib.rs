@@ -2,6 +2,7 @@
 
 pub mod backoff;
 pub mod cold;
+pub mod collections;
 pub mod config;
 pub mod disk;
 pub mod error;
