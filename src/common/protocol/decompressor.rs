@@ -5,21 +5,24 @@
 //! trailing data: anything after an lz4 frame, garbage after gzip, and further gzip, snappy or zstd frames. A declared size never causes
 //! an allocation larger than the input could produce.
 
+pub(crate) mod scratch;
+
 use std::io::Read;
 
 use twox_hash::XxHash32;
+use zstd::zstd_safe::{self, DCtx, InBuffer, OutBuffer, ResetDirective};
 
+use self::scratch::Scratch;
 use crate::compression::{Compression, DecompressError};
 
 /// The output size of one gzip or zstd step.
 pub const STEP_BYTES: usize = 64 * 1024;
 
 /// A decoder, and its output that has not been consumed yet.
-#[derive(Debug)]
 pub struct Decompressor<'a> {
     codec: Codec<'a>,
-    /// Only `start..end` is valid. The rest is spare space that is already initialized.
-    bytes: Vec<u8>,
+    /// Only `start..end` of its bytes is valid.
+    scratch: Scratch,
     start: usize,
     end: usize,
     output_bytes: usize,
@@ -31,12 +34,18 @@ enum Codec<'a> {
     Gzip(Gzip<'a>),
     Snappy(Snappy<'a>),
     Lz4(Lz4<'a>),
-    Zstd(zstd::stream::read::Decoder<'static, &'a [u8]>),
+    Zstd(Zstd<'a>),
 }
 
-impl std::fmt::Debug for Codec<'_> {
+impl std::fmt::Debug for Decompressor<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Codec")
+        f.write_str("Decompressor")
+    }
+}
+
+impl Drop for Decompressor<'_> {
+    fn drop(&mut self) {
+        std::mem::take(&mut self.scratch).put_back(self.output_bytes);
     }
 }
 
@@ -52,16 +61,11 @@ impl<'a> Decompressor<'a> {
             Compression::Gzip => Codec::Gzip(Gzip::new(payload)),
             Compression::Snappy => Codec::Snappy(Snappy::new(payload)?),
             Compression::Lz4 => Codec::Lz4(Lz4::new(payload)?),
-            // A missing frame counts as an empty one.
-            Compression::Zstd if payload.is_empty() => Codec::None(payload),
-            Compression::Zstd => Codec::Zstd(
-                zstd::stream::read::Decoder::with_buffer(payload)
-                    .map_err(|error| DecompressError::invalid("zstd", error))?,
-            ),
+            Compression::Zstd => Codec::Zstd(Zstd::new(payload)),
         };
         Ok(Self {
             codec,
-            bytes: Vec::new(),
+            scratch: Scratch::take(),
             start: 0,
             end: 0,
             output_bytes: 0,
@@ -70,17 +74,21 @@ impl<'a> Decompressor<'a> {
     }
 
     /// The decompressed bytes that have not been consumed.
+    #[inline]
     pub fn available(&self) -> &[u8] {
-        self.bytes.get(self.start..self.end).unwrap_or_default()
+        self.scratch
+            .bytes
+            .get(self.start..self.end)
+            .unwrap_or_default()
     }
 
     /// Decompresses more bytes. Returns `false` at the end of the payload.
     pub fn fill(&mut self) -> Result<bool, DecompressError> {
-        self.bytes.copy_within(self.start..self.end, 0);
+        self.scratch.bytes.copy_within(self.start..self.end, 0);
         self.end -= self.start;
         self.start = 0;
         let mut room = OutputWindow {
-            bytes: &mut self.bytes,
+            bytes: &mut self.scratch.bytes,
             end: self.end,
             left: self.limit - self.output_bytes,
             limit: self.limit,
@@ -95,7 +103,7 @@ impl<'a> Decompressor<'a> {
             Codec::Gzip(gzip) => gzip.step(&mut room)?,
             Codec::Snappy(snappy) => snappy.step(&mut room)?,
             Codec::Lz4(lz4) => lz4.step(&mut room)?,
-            Codec::Zstd(zstd) => room.read("zstd", zstd)?,
+            Codec::Zstd(zstd) => zstd.step(&mut self.scratch.zstd, &mut room)?,
         };
         self.output_bytes += room.end - self.end;
         self.end = room.end;
@@ -105,10 +113,11 @@ impl<'a> Decompressor<'a> {
     /// The buffer's capacity in bytes.
     #[cfg(any(test, fuzzing, feature = "test-hooks"))]
     pub fn memory(&self) -> usize {
-        self.bytes.capacity()
+        self.scratch.bytes.capacity()
     }
 
     /// Consumes the first `bytes` available bytes.
+    #[inline]
     pub fn consume(&mut self, bytes: usize) {
         self.start = self.end.min(self.start + bytes);
     }
@@ -132,6 +141,8 @@ impl OutputWindow<'_> {
     fn free(&mut self, bytes: usize) -> &mut [u8] {
         let need = self.end + bytes;
         if self.bytes.len() < need {
+            self.bytes
+                .reserve_exact(need.next_multiple_of(STEP_BYTES) - self.bytes.len());
             self.bytes.resize(need, 0);
         }
         self.bytes.get_mut(self.end..need).unwrap_or_default()
@@ -154,14 +165,10 @@ impl OutputWindow<'_> {
         self.written(bytes.len())
     }
 
-    fn read(
-        &mut self,
-        codec: &'static str,
-        reader: &mut impl Read,
-    ) -> Result<bool, DecompressError> {
+    fn inflate(&mut self, reader: &mut impl Read) -> Result<bool, DecompressError> {
         let read = reader
             .read(self.free(STEP_BYTES))
-            .map_err(|error| DecompressError::invalid(codec, error))?;
+            .map_err(|error| DecompressError::invalid("gzip", error))?;
         self.written(read)?;
         Ok(read > 0)
     }
@@ -181,12 +188,66 @@ impl<'a> Gzip<'a> {
 
     fn step(&mut self, room: &mut OutputWindow<'_>) -> Result<bool, DecompressError> {
         while let Some(decoder) = &mut self.0 {
-            if room.read("gzip", decoder)? {
+            if room.inflate(decoder)? {
                 return Ok(true);
             }
             let rest = self.0.take().map_or(&[][..], |done| done.into_inner());
             if rest.len() > GZIP_OVERHEAD && rest.starts_with(&GZIP_MAGIC) {
                 *self = Self::new(rest);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// Decodes consecutive frames. A missing frame counts as an empty one.
+struct Zstd<'a> {
+    rest: &'a [u8],
+    is_in_frame: bool,
+}
+
+impl<'a> Zstd<'a> {
+    fn new(rest: &'a [u8]) -> Self {
+        Self {
+            rest,
+            is_in_frame: false,
+        }
+    }
+
+    fn step(
+        &mut self,
+        context: &mut Option<DCtx<'static>>,
+        room: &mut OutputWindow<'_>,
+    ) -> Result<bool, DecompressError> {
+        let invalid = |code| DecompressError::invalid("zstd", zstd_safe::get_error_name(code));
+        while self.is_in_frame || !self.rest.is_empty() {
+            // After an error, the context may have touched any part of its window, so it is dropped.
+            let mut decoder = context
+                .take()
+                .or_else(DCtx::try_create)
+                .ok_or_else(|| DecompressError::invalid("zstd", "out of memory"))?;
+            if !self.is_in_frame {
+                decoder
+                    .reset(ResetDirective::SessionOnly)
+                    .map_err(invalid)?;
+            }
+            let (mut input, mut output) = (
+                InBuffer::around(self.rest),
+                OutBuffer::around(room.free(STEP_BYTES)),
+            );
+            self.is_in_frame = decoder
+                .decompress_stream(&mut output, &mut input)
+                .map_err(invalid)?
+                > 0;
+            let (read, written) = (input.pos(), output.pos());
+            self.rest = self.rest.get(read..).unwrap_or_default();
+            if self.is_in_frame && read + written == 0 {
+                return Err(DecompressError::invalid("zstd", "incomplete frame"));
+            }
+            room.written(written)?;
+            *context = Some(decoder);
+            if written > 0 {
+                return Ok(true);
             }
         }
         Ok(false)
@@ -273,6 +334,9 @@ pub(crate) const LZ4_CONTENT_SIZE: u8 = 0b0000_1000;
 const LZ4_CONTENT_CHECKSUM: u8 = 0b0000_0100;
 /// The bit in a block's size that marks the block as uncompressed.
 pub(crate) const LZ4_STORED: u32 = 0x8000_0000;
+
+/// Few blocks of records expand by more than this factor.
+const LZ4_USUAL_RATIO: usize = 6;
 
 /// The checksum of a frame descriptor.
 pub(crate) fn lz4_head_checksum(description: &[u8]) -> u8 {
@@ -376,16 +440,23 @@ impl<'a> Lz4<'a> {
     }
 
     fn block(&self, block: &[u8], room: &mut OutputWindow<'_>) -> Result<(), DecompressError> {
-        // One input byte yields at most 255 output bytes. This bound keeps allocating and zeroing the buffer linear in the input size.
+        // One input byte yields at most 255 output bytes.
         let max = self
             .max_block
             .min(block.len().saturating_mul(255).saturating_add(64));
         let allowed = max.min(room.left);
-        let target = room.free(allowed);
-        match lz4::block::decompress_to_buffer(block, Some(allowed as i32), target) {
-            Ok(written) => room.written(written),
-            Err(_) if allowed < max => Err(room.too_large()),
-            Err(error) => Err(DecompressError::invalid("lz4", error)),
+        // A block does not declare its output size, and Go clients allow 4 MiB. Guess the size, so that the buffer's cost follows the output.
+        let mut guess = (LZ4_USUAL_RATIO * block.len())
+            .max(STEP_BYTES)
+            .max(room.bytes.len().saturating_sub(room.end));
+        loop {
+            let size = guess.min(allowed);
+            match lz4::block::decompress_to_buffer(block, Some(size as i32), room.free(size)) {
+                Ok(written) => return room.written(written),
+                Err(_) if size < allowed => guess *= 4,
+                Err(_) if allowed < max => return Err(room.too_large()),
+                Err(error) => return Err(DecompressError::invalid("lz4", error)),
+            }
         }
     }
 }

@@ -13,7 +13,8 @@ use bytes::Bytes;
 use kafka_protocol::protocol::Decodable;
 
 use crate::compression::{Compression, DecompressError, compress, decompress};
-use crate::decompressor::{Decompressor, STEP_BYTES};
+use crate::decompressor::Decompressor;
+use crate::decompressor::scratch::KEPT_BYTES;
 use crate::fetch::FetchRequest;
 use crate::guard;
 use crate::header::RequestHeader;
@@ -255,7 +256,7 @@ pub fn decompression(data: &[u8]) {
     };
     assert!(out.len() <= limit);
     // The buffer for one step is bounded by the payload's maximum expansion, and by the limit.
-    let max = (payload.len() * 256 + 64).min(limit).max(STEP_BYTES);
+    let max = (payload.len() * 256 + 64).min(limit).max(KEPT_BYTES);
     assert!(
         steps.memory() <= 2 * max,
         "{} for {}",

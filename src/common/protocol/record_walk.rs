@@ -98,11 +98,13 @@ impl Source for Plain<'_> {
 impl Source for Decompressor<'_> {
     const ENDLESS_SIZE: BatchError = BatchError::Structure("truncated record");
 
+    #[inline]
     fn peek(&mut self, want: usize) -> Result<&[u8], BatchError> {
         while self.available().len() < want && self.fill()? {}
         Ok(self.available())
     }
 
+    #[inline]
     fn consume(&mut self, bytes: usize) {
         Decompressor::consume(self, bytes);
     }
@@ -155,7 +157,23 @@ impl<R: Source> Walker<R> {
         max_record_bytes: usize,
         sink: &mut S,
     ) -> Result<(), BatchError> {
-        self.left = self.size(max_record_bytes)?;
+        let left = self.size(max_record_bytes)?;
+        // Most records are in memory as a whole, and are walked without a check for more input at every field.
+        let Some(record) = self.source.peek(0)?.get(..left) else {
+            self.left = left;
+            return self.fields(sink);
+        };
+        Walker {
+            source: Plain(record),
+            left,
+        }
+        .fields(sink)?;
+        self.source.consume(left);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn fields<S: RecordSink>(&mut self, sink: &mut S) -> Result<(), BatchError> {
         let head = self.head()?;
         sink.head(head);
         let key_size = self.nullable(sink)?;
@@ -225,7 +243,7 @@ impl<R: Source> Walker<R> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn varint<S: RecordSink>(&mut self, sink: &mut S) -> Result<i32, BatchError> {
         let bytes = self.source.peek(VARINT_BYTES.min(self.left))?;
         let bytes = bytes.get(..self.left).unwrap_or(bytes);
@@ -237,7 +255,7 @@ impl<R: Source> Walker<R> {
     }
 
     /// Reads a size and its bytes. Any negative size means null, with no bytes.
-    #[inline]
+    #[inline(always)]
     fn nullable<S: RecordSink>(&mut self, sink: &mut S) -> Result<i32, BatchError> {
         let size = self.varint(sink)?;
         let mut ahead = usize::try_from(size).unwrap_or(0);

@@ -101,6 +101,68 @@ fn lz4_blocks_are_held_to_their_checksums() {
     );
 }
 
+fn lz4_frame(descriptor: u8, block: &[u8]) -> Vec<u8> {
+    let mut frame = [&LZ4_MAGIC[..], &[LZ4_VERSION | LZ4_INDEPENDENT, descriptor]].concat();
+    frame.push(lz4_head_checksum(&frame[4..]));
+    [
+        &frame[..],
+        &(block.len() as u32).to_le_bytes(),
+        block,
+        &[0; 4],
+    ]
+    .concat()
+}
+
+#[test]
+fn an_lz4_buffer_follows_the_output_and_not_the_declared_block_size() {
+    let noise: Vec<u8> = (0..4000_u32)
+        .flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes())
+        .collect();
+    for (input, most) in [(noise, 2 * STEP_BYTES), (vec![7; 3 << 20], 4 << 20)] {
+        let frame = lz4_frame(7 << 4, &lz4_flex::block::compress(&input));
+        drop(Scratch::take());
+        let (out, memory) = drain(Compression::Lz4, &frame, NO_LIMIT).unwrap();
+        assert!(out == input && memory <= most, "{memory}");
+    }
+}
+
+#[test]
+fn a_batch_cannot_copy_from_the_output_of_an_earlier_batch() {
+    // One literal, a match at offset 0, and the final literals. The match would read the buffer at its own position.
+    for (length, padding) in [(&[][..], 12), (&[200], 12), (&[200], 14)] {
+        let token = if length.is_empty() { 0x14 } else { 0x1f };
+        let block = [
+            &[token, b'a', 0, 0],
+            length,
+            &[padding << 4],
+            &vec![b'a'; padding.into()],
+        ]
+        .concat();
+        drain(
+            Compression::Lz4,
+            &packed(Compression::Lz4, &[b's'; 1000]),
+            NO_LIMIT,
+        )
+        .unwrap();
+        let read = drain(Compression::Lz4, &lz4_frame(4 << 4, &block), NO_LIMIT);
+        assert!(!read.is_ok_and(|(out, _)| out.contains(&b's')));
+    }
+}
+
+#[test]
+fn an_abandoned_or_damaged_zstd_frame_does_not_affect_the_next() {
+    let input = b"jackdaw ".repeat(20_000);
+    let frame = packed(Compression::Zstd, &input);
+    Decompressor::new(Compression::Zstd, &frame, NO_LIMIT)
+        .unwrap()
+        .fill()
+        .unwrap();
+    assert!(drain(Compression::Zstd, &frame, NO_LIMIT).unwrap().0 == input);
+    let error = drain(Compression::Zstd, &frame[..frame.len() - 1], NO_LIMIT).unwrap_err();
+    assert_eq!(error.to_string(), "invalid zstd data: incomplete frame");
+    assert!(drain(Compression::Zstd, &frame, NO_LIMIT).unwrap().0 == input);
+}
+
 proptest! {
     #[test]
     fn steps_and_wholes_agree(input: Vec<u8>, repeat in 0usize..300, flip: u8, at: usize, cut in 0usize..20) {
