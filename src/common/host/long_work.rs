@@ -8,8 +8,9 @@ use std::future::{Future, poll_fn};
 use std::num::NonZero;
 use std::pin::Pin;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -28,6 +29,20 @@ static TURNS: LazyLock<Permits> = LazyLock::new(|| Permits::new(processors().max
 
 /// The most threads that `run_immediately` may occupy.
 static SPARE_THREADS: Semaphore = Semaphore::const_new(64);
+
+static BUSY_US: AtomicU64 = AtomicU64::new(0);
+
+/// The thread time of all finished long work in this process. The runtime does not count it as busy time of its workers.
+pub fn busy_time() -> Duration {
+    Duration::from_micros(BUSY_US.load(Ordering::Relaxed))
+}
+
+fn timed<T>(work: impl FnOnce() -> T) -> T {
+    let started = Instant::now();
+    let output = work();
+    BUSY_US.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
+    output
+}
 
 pub fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
@@ -60,7 +75,7 @@ pub async fn block_for<T: Send + 'static>(
     let thread = THREADS.acquire(application).await;
     spawn_blocking(move || {
         let _thread = thread;
-        work()
+        timed(work)
     })
     .await
 }
@@ -121,7 +136,7 @@ async fn step(application: Option<Application>, work: &mut AnyFuture) -> Poll<An
     };
     let _turn = TURNS.acquire(Application::ALL).await;
     drop(queued);
-    poll_fn(|cx| Poll::Ready(block_in_place(|| work.as_mut().poll(cx)))).await
+    poll_fn(|cx| Poll::Ready(block_in_place(|| timed(|| work.as_mut().poll(cx))))).await
 }
 
 /// Runs long work immediately. Use it for work that cannot wait for a permit because it must stay in order with other work.
@@ -132,7 +147,7 @@ pub fn run_immediately<T>(work: impl FnOnce() -> T) -> T {
 fn run_on_spare_thread(work: &mut dyn FnMut()) {
     wakeups::run_delayed();
     match has_threads().then(|| SPARE_THREADS.try_acquire()) {
-        Some(Ok(_thread)) => block_in_place(work),
+        Some(Ok(_thread)) => block_in_place(|| timed(work)),
         _ => work(),
     }
 }

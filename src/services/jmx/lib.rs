@@ -92,10 +92,9 @@ async fn update_rates(metrics: Weak<KafkaMetrics>) {
         let workers = runtime.num_workers();
         let busy =
             (0..workers).map(|worker| runtime.worker_total_busy_duration(worker).as_secs_f64());
-        metrics
-            .threads
-            .lock()
-            .tick(Instant::now(), busy.sum::<f64>() / workers as f64);
+        let [busy, long] = [busy.sum(), dohle_host::long_work::busy_time().as_secs_f64()]
+            .map(|seconds| seconds / workers as f64);
+        metrics.threads.lock().tick(Instant::now(), busy, long);
         memory.resize(metrics.tick());
     }
 }
