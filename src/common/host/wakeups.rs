@@ -5,14 +5,39 @@
 
 use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
+use std::sync::Arc;
+use std::task::Waker;
+
+use tokio::sync::{Notify, oneshot};
 
 use crate::monotonic_clock;
+use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 
 /// Older wake-ups run when any nested delay ends, so that a slow step does not hold them until its end.
 const MAX_DELAY_MS: i64 = 1;
 
-type Wakeup = Box<dyn FnOnce()>;
+/// A thread keeps room for this many wake-ups.
+const KEPT_CAPACITY: usize = 256;
+
+/// An enum, because a closure would need an allocation for every batch.
+pub enum Wakeup {
+    Waker(Waker),
+    Notify(Arc<Notify>),
+    /// Sends `Ok`.
+    Success(oneshot::Sender<Result<(), ErrorCode>>),
+}
+
+impl Wakeup {
+    fn run(self) {
+        match self {
+            Self::Waker(waker) => waker.wake(),
+            Self::Notify(notify) => notify.notify_one(),
+            // The receiver may have stopped waiting.
+            Self::Success(sender) => _ = sender.send(Ok(())),
+        }
+    }
+}
 
 thread_local! {
     static DEPTH: Cell<usize> = const { Cell::new(0) };
@@ -45,56 +70,63 @@ impl Drop for Delay {
 }
 
 /// Runs `wakeup` now, or at the end of the current delay. It may run while this thread holds locks.
-pub fn wake(wakeup: impl FnOnce() + 'static) {
+pub fn wake(wakeup: Wakeup) {
     if DEPTH.get() == 0 {
-        return wakeup();
+        return wakeup.run();
     }
     OLDEST.set(Some(OLDEST.get().unwrap_or_else(monotonic_clock)));
-    DELAYED.with_borrow_mut(|delayed| delayed.push(Box::new(wakeup)));
+    DELAYED.with_borrow_mut(|delayed| delayed.push(wakeup));
 }
 
 /// Call this before an operation that may block, such as a write to a disk that could hang.
 pub fn run_delayed() {
     if OLDEST.take().is_some() {
-        DELAYED.take().into_iter().for_each(|wakeup| wakeup());
+        let mut delayed = DELAYED.take();
+        delayed.drain(..).for_each(Wakeup::run);
+        delayed.shrink_to(KEPT_CAPACITY);
+        // A wake-up may have dropped a task that has added others.
+        DELAYED.with_borrow_mut(|added| {
+            delayed.append(added);
+            *added = delayed;
+        });
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::rc::Rc;
 
     use super::*;
     use crate::clock::testing::SIMULATED;
     use crate::long_work::{for_partitions, run_immediately};
 
-    /// Requests a wake-up in a nested delay, and returns how often it has run.
-    fn request_at(ms: u64) -> Rc<Cell<u32>> {
+    type Receiver = oneshot::Receiver<Result<(), ErrorCode>>;
+
+    /// Requests a wake-up in a nested delay.
+    fn request_at(ms: u64) -> Receiver {
         SIMULATED.set(Some(Tick(ms)));
-        let (_delay, runs) = (delay(), Rc::new(Cell::new(0)));
-        let counter = Rc::clone(&runs);
-        wake(move || counter.set(counter.get() + 1));
-        assert_eq!(runs.get(), 0);
-        runs
+        let (_delay, (sender, receiver)) = (delay(), oneshot::channel());
+        wake(Wakeup::Success(sender));
+        assert!(receiver.is_empty());
+        receiver
     }
 
     #[test]
     fn wakeups_run_once_after_the_last_partition() {
         let all = for_partitions(2, || {
             let all = [request_at(0), request_at(1)];
-            assert!(all.iter().all(|runs| runs.get() == 0));
+            assert!(all.iter().all(Receiver::is_empty));
             all
         });
-        assert_eq!(request_at(1).get(), 1);
-        assert!(all.iter().all(|runs| runs.get() == 1));
+        assert!(!request_at(1).is_empty());
+        assert!(all.iter().all(|woken| !woken.is_empty()));
     }
 
     #[test]
     fn slow_and_blocking_steps_release_their_wakeups() {
         let _delay = delay();
         let all = [request_at(0), request_at(1), request_at(2)];
-        assert!(all.iter().all(|runs| runs.get() == 1));
-        let runs = request_at(2);
-        run_immediately(|| assert_eq!(runs.get(), 1));
+        assert!(all.iter().all(|woken| !woken.is_empty()));
+        let woken = request_at(2);
+        run_immediately(|| assert!(!woken.is_empty()));
     }
 }

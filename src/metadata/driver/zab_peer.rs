@@ -256,6 +256,11 @@ impl MetadataHandle {
         self.image.load_full()
     }
 
+    /// Like `image`, without a change of the reference count.
+    pub fn peek_image(&self) -> arc_swap::Guard<Arc<MetadataImage>> {
+        self.image.load()
+    }
+
     /// The ZAB leader, as far as this node knows.
     pub fn leader(&self) -> Option<NodeId> {
         self.shown.borrow().leader

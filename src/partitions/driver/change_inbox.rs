@@ -6,6 +6,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Wake;
 
 use indexmap::IndexSet;
 use parking_lot::Mutex;
@@ -13,6 +14,7 @@ use tokio::sync::Notify;
 
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
+use dohle_host::wakeups::{Wakeup, wake};
 use dohle_partition_logic::fetch_session::FetchKey;
 use dohle_partition_logic::partition_changes::{Change, Interest};
 
@@ -67,6 +69,12 @@ impl Drop for OwnedInbox {
     }
 }
 
+impl Wake for ChangeInbox {
+    fn wake(self: Arc<Self>) {
+        self.is_due.notify_one();
+    }
+}
+
 impl ChangeInbox {
     /// Returns whether the subscriber needs further changes of this partition. A subscriber that has been woken does not: it subscribes again
     /// before it reads. A stalled consumer therefore adds nothing to the cost of an append.
@@ -83,8 +91,7 @@ impl ChangeInbox {
         let is_due = changes.bytes >= changes.wanted_bytes;
         drop(changes);
         if is_due {
-            let inbox = Arc::clone(self);
-            dohle_host::wakeups::wake(move || inbox.is_due.notify_one());
+            wake(Wakeup::Waker(Arc::clone(self).into()));
         }
         !is_due
     }

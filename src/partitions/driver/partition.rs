@@ -5,6 +5,7 @@
 //! metadata.
 
 mod admission;
+mod append;
 pub mod backup;
 pub(crate) mod damage;
 mod flush;
@@ -34,8 +35,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use tokio::sync::oneshot;
-
+pub use self::append::Appended;
 use self::damage::Health;
 pub(crate) use self::flush::FlushStep;
 
@@ -45,7 +45,7 @@ use self::log_start::StoredStart;
 use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
 pub use self::statistics::{PartitionOffsets, TopicCounters};
-use self::subscribers::{StateGuard, StateLock, Subscribers};
+use self::subscribers::{StateLock, Subscribers};
 use self::tier::Tiering;
 use self::waiters::Waiters;
 
@@ -58,12 +58,10 @@ use dohle_base::config::TopicConfig;
 use dohle_base::disk::{LogDir, is_disk_full};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
-use dohle_base::types::{
-    AppendOrigin, LeaderEpoch, Offset, PartitionId, ProducerId, TimestampMs, TopicId,
-};
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_log::{
-    AppendError, AppendInfo, AppendSource, LogConfig, LossCheckpoint, NewTransaction, PartitionLog,
-    ProducerEntry, VerificationGuard,
+    AppendError, LogConfig, LossCheckpoint, NewTransaction, PartitionLog, ProducerEntry,
+    VerificationGuard,
 };
 use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
@@ -81,14 +79,6 @@ const REPLICATION_BYTES: usize = 768;
 
 /// Sent to an `acks=all` producer when its records are below the high watermark, or never will be.
 pub type CommitOutcome = Result<(), ErrorCode>;
-
-/// The result of a successful append.
-#[derive(Debug)]
-pub struct Appended {
-    pub info: AppendInfo,
-    /// Resolves when the records are committed; `None` when they already are.
-    pub commit: Option<oneshot::Receiver<CommitOutcome>>,
-}
 
 #[derive(Debug)]
 struct State {
@@ -207,117 +197,6 @@ impl Partition {
 
     pub fn config(&self) -> Arc<TopicConfig> {
         Arc::clone(&self.state.lock().config)
-    }
-
-    /// Appends as the leader. With `wait`, the result has a receiver for the commit.
-    pub fn append<'a>(
-        self: &Arc<Self>,
-        records: &[u8],
-        source: impl Into<AppendSource<'a>>,
-        wait: bool,
-        now: TimestampMs,
-    ) -> Result<Appended, ProduceError> {
-        self.append_locked(self.state.lock(), records, source.into(), wait, now)
-    }
-
-    /// Appends like a client with `acks=all`, but only if the leader epoch and the log end are still those that the caller saw.
-    pub fn append_at(
-        self: &Arc<Self>,
-        epoch: LeaderEpoch,
-        end: Offset,
-        records: &[u8],
-        now: TimestampMs,
-    ) -> Result<Appended, ProduceError> {
-        let state = self.state.lock();
-        if state.own_epoch() != Some(epoch) || state.log.log_end_offset() != end {
-            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
-        }
-        self.append_locked(state, records, AppendOrigin::Client.into(), true, now)
-    }
-
-    fn append_locked(
-        self: &Arc<Self>,
-        mut state: StateGuard<'_>,
-        records: &[u8],
-        source: AppendSource<'_>,
-        wait: bool,
-        now: TimestampMs,
-    ) -> Result<Appended, ProduceError> {
-        let epoch = state.leading_epoch().map_err(ProduceError::Unavailable)?;
-        state.check_settled().map_err(ProduceError::Unavailable)?;
-        if state.log.are_producers_unknown() {
-            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
-        }
-        if state.assignment.is_mirrored {
-            return Err(ProduceError::Mirrored);
-        }
-        let admitted = state.check_admission(source.origin, wait);
-        admitted.map_err(ProduceError::Unavailable)?;
-        if wait && state.is_under_min_isr() {
-            return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
-        }
-        self.check_producer_memory(&mut state, source, records, now)?;
-        let space = state.place.dir.space();
-        if !space.admits(source.origin) {
-            return Err(ProduceError::DiskFull {
-                free: space.usable(),
-                floor: space.floor(),
-            });
-        }
-        let origin = source.origin;
-        // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
-        let is_buffered = wait && state.may_buffer(records.len());
-        if !is_buffered {
-            dohle_host::wakeups::run_delayed();
-        }
-        let appended = state.log.buffering(is_buffered, |log| {
-            log.append_as_leader(records, epoch, source, now)
-        });
-        let mut info = match appended {
-            Ok(info) => info,
-            Err(error) => {
-                if let AppendError::Disk(cause) = &error {
-                    state.on_failed_write(self, cause);
-                }
-                if error.code() == ErrorCode::OutOfOrderSequenceNumber
-                    && state.is_log_end_unconfirmed()
-                {
-                    return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
-                }
-                return Err(error.into());
-            }
-        };
-        info.log_start_offset = state.log_start();
-        self.appended(&mut state, &info);
-        if !wait {
-            state.trust.on_answered_alone(dohle_host::monotonic_clock);
-        }
-        if !wait && origin == AppendOrigin::Client {
-            state.on_early_ack();
-        }
-        let target = info.last_offset.plus(1);
-        let commit =
-            (wait && state.high_watermark < target).then(|| state.waiters.wait_for(target));
-        Ok(Appended { info, commit })
-    }
-
-    /// Updates the counters after a leader append, and wakes waiters.
-    fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
-        state.bytes.on_append(info.bytes as u64);
-        state.appended_at = Some(Instant::now());
-        let TopicCounters {
-            messages_in,
-            bytes_in,
-            ..
-        } = &*self.counters;
-        messages_in.fetch_add(info.records as u64, Ordering::Relaxed);
-        self.count_produced(info.bytes as u64);
-        bytes_in.fetch_add(info.bytes as u64, Ordering::Relaxed);
-        let (end, all_bytes) = (state.log.log_end_offset(), state.bytes.appended());
-        if let Some(leading) = state.role.followers_mut() {
-            leading.appended(end, all_bytes, info.bytes);
-        }
-        self.advance_high_watermark(state);
     }
 
     /// Called before a producer writes a transactional batch. Returns `None` if it may write, or a guard if the transaction must first be

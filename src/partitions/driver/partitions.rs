@@ -33,6 +33,7 @@ use crate::storage::log_dirs::LogDirs;
 use crate::storage::repair_signals::RepairSignals;
 use crate::storage::replica_mover::ReplicaMover;
 use crate::storage::upkeep::Upkeep;
+use dohle_base::collections::FastMap;
 use dohle_base::config::{BrokerConfig, TopicConfig, TopicPattern};
 use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
@@ -76,8 +77,8 @@ impl HeldTopic {
 
 #[derive(Debug, Default)]
 struct Table {
-    by_id: HashMap<TopicId, HeldTopic>,
-    ids: HashMap<Arc<str>, TopicId>,
+    by_id: FastMap<TopicId, HeldTopic>,
+    ids: FastMap<Arc<str>, TopicId>,
 }
 
 #[derive(Debug)]

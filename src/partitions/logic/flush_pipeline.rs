@@ -5,6 +5,7 @@
 //! record as acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use crate::fetcher::{FollowedPartition, Position};
 use dohle_base::state_machine::Tick;
@@ -14,9 +15,11 @@ use dohle_protocol::durable_offsets::DurableOffset;
 /// A fetcher pauses when this many of its bytes are unflushed. More would lengthen the flush rounds that other partitions wait for.
 pub const MAX_UNFLUSHED_BYTES: usize = 16 << 20;
 
-/// With fewer unflushed bytes than this, a fetcher waits for the flush before it fetches again. Such a small transfer is not worth overlapping with
-/// the flush, and the next fetch then also serves as the flush report.
+/// On a fast disk, a fetcher with fewer unflushed bytes than this waits for the flush before it fetches again. That saves messages, because the next
+/// fetch also serves as the flush report.
 pub const MIN_UNFLUSHED_BYTES: usize = 128 << 10;
+/// From this flush time on, a fetcher never waits. Records that it fetched only after a flush would miss the next flush, which another fetcher starts at once.
+const SLOW_FLUSH: Duration = Duration::from_micros(800);
 /// A fetcher waits at most this long for such a flush, so that one slow log does not delay the others.
 pub const MAX_FLUSH_WAIT_MS: i64 = 20;
 
@@ -52,6 +55,7 @@ struct Unflushed {
 pub struct FlushPipeline {
     /// The leader has confirmed on the current connection that it reads durable offsets.
     is_confirmed: bool,
+    flush_time: Duration,
     unflushed: BTreeMap<FollowedPartition, Unflushed>,
 }
 
@@ -63,6 +67,11 @@ impl FlushPipeline {
 
     pub fn on_response(&mut self, is_confirmed: bool) {
         self.is_confirmed = is_confirmed;
+    }
+
+    /// Sets the usual duration of a flush on the follower's disk.
+    pub fn set_flush_time(&mut self, flush_time: Duration) {
+        self.flush_time = flush_time;
     }
 
     /// Tracks a new position, which was reached by appending `bytes`.
@@ -116,8 +125,10 @@ impl FlushPipeline {
         let appends = self.unflushed.values().flat_map(|entry| &entry.appends);
         match appends.map(|(_, bytes)| bytes).sum() {
             _ if !self.is_confirmed => None,
-            0..MIN_UNFLUSHED_BYTES => Some(since.plus_ms(MAX_FLUSH_WAIT_MS)),
-            MIN_UNFLUSHED_BYTES..MAX_UNFLUSHED_BYTES => Some(Tick(0)),
+            0..MIN_UNFLUSHED_BYTES if self.flush_time < SLOW_FLUSH => {
+                Some(since.plus_ms(MAX_FLUSH_WAIT_MS))
+            }
+            0..MAX_UNFLUSHED_BYTES => Some(Tick(0)),
             _ => None,
         }
     }
@@ -194,6 +205,19 @@ mod tests {
         assert_eq!(pipeline.for_fetch(due), Some(vec![(PARTITION, Offset(4))]));
         pipeline.on_disconnected();
         assert_eq!(pipeline.for_fetch(due), None);
+    }
+
+    #[test]
+    fn a_follower_with_a_slow_disk_fetches_while_it_flushes() {
+        let mut pipeline = FlushPipeline::default();
+        pipeline.set_flush_time(SLOW_FLUSH);
+        append(&mut pipeline, 10, 1);
+        refresh(&mut pipeline, 4, 10);
+        assert_eq!(listed(&pipeline), None);
+        pipeline.on_response(true);
+        assert_eq!(listed(&pipeline), Some(vec![4]));
+        append(&mut pipeline, 20, MAX_UNFLUSHED_BYTES);
+        assert_eq!(listed(&pipeline), None);
     }
 
     #[test]

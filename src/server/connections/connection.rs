@@ -149,7 +149,8 @@ impl Connection {
             node,
             outbox: Outbox::default(),
             transport,
-            listener,
+            // A copy, because every request changes the reference count, and other connections run on other cores.
+            listener: Arc::from(&*listener),
             broker_hosts,
             principal,
             login,
@@ -405,7 +406,7 @@ impl Connection {
         if header.api_key != API_VERSIONS {
             self.audit_certificate();
         }
-        let limits_time = self.node.metadata().security().quotas().limits_time();
+        let limits_time = self.node.peek_metadata().security().quotas().limits_time();
         if let Some(timer) = &mut self.timer {
             timer.on_started();
         }

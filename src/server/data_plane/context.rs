@@ -106,7 +106,7 @@ impl RequestContext {
         if !self.node.authorizer.is_on() {
             return true;
         }
-        let image = self.node.metadata();
+        let image = self.node.peek_metadata();
         let acls = image.security().acls();
         if self.node.hooks.requires_acl(operation, resource, name) {
             let strict = self.node.authorizer.strict();
@@ -150,13 +150,13 @@ impl RequestContext {
             key,
             amount,
         };
-        let image = self.node.metadata();
+        let image = self.node.peek_metadata();
         self.node.quotas.record(&image, monotonic_clock(), used)
     }
 
     /// `fetch.max.bytes`, or less under a quota, so that one response cannot throttle the client for minutes.
     pub(crate) fn max_fetch_bytes(&self) -> i32 {
-        let (quotas, image) = (&self.node.quotas, self.node.metadata());
+        let (quotas, image) = (&self.node.quotas, self.node.peek_metadata());
         let burst = quotas.fetch_burst_bytes(&image, &self.principal, self.client_id());
         let configured = self.node.config().fetch_max_bytes;
         burst.map_or(configured, |bytes| bytes.min(configured))

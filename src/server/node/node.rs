@@ -238,6 +238,12 @@ impl Node {
         self.view(self.cluster.metadata())
     }
 
+    /// The topics, configs, ACLs and quotas of `metadata`, for one step of a request. It leaves the reference count unchanged, which all cores would
+    /// contend for. Its brokers are not those that an admin-only broker shows. Do not hold it across an await.
+    pub fn peek_metadata(&self) -> impl std::ops::Deref<Target = Arc<MetadataImage>> + use<> {
+        self.cluster.metadata.peek_image()
+    }
+
     /// Whether this broker is admin-only, and a partition of the topic has no other leader.
     pub fn leaves_unserved(&self, topic: &str) -> bool {
         let image = self.metadata();

@@ -262,6 +262,11 @@ impl Partition {
         is_wanted.then(|| state.log.resume_point_update())?
     }
 
+    /// The usual duration of a small flush in the log's directory.
+    pub(crate) fn flush_time(&self) -> Duration {
+        self.state.lock().place.flusher.monitor().flush_time()
+    }
+
     pub(crate) fn pending_bytes(&self) -> u64 {
         self.state.lock().log.pending_bytes().into()
     }

@@ -11,6 +11,7 @@ use crate::fetch_waiter::FetchWaiter;
 use crate::storage::write_window::WritePermit;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
+use dohle_host::wakeups::{Wakeup, wake};
 
 #[derive(Debug)]
 pub(super) struct Waiters {
@@ -61,8 +62,7 @@ impl Waiters {
     /// Completes the waiters whose target offset is at most `reached`.
     pub(super) fn complete_commits(&mut self, reached: Offset) {
         while let Some((_, sender)) = self.commits.pop_front_if(|(target, _)| *target <= reached) {
-            // The producer may have disconnected.
-            dohle_host::wakeups::wake(move || _ = sender.send(Ok(())));
+            wake(Wakeup::Success(sender));
         }
     }
 
@@ -76,7 +76,7 @@ impl Waiters {
 
     pub(super) fn notify_flush_listener(&mut self) {
         if let Some(listener) = self.flush_listener.take() {
-            dohle_host::wakeups::wake(move || listener.notify_one());
+            wake(Wakeup::Notify(listener));
         }
     }
 

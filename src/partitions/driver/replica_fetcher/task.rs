@@ -503,6 +503,10 @@ impl Task {
             return;
         }
         self.fetcher.answered(answer.session_id);
+        // A task serves one log directory.
+        if let Some(partition) = self.partitions.values().next() {
+            self.pipeline.set_flush_time(partition.flush_time());
+        }
         let mut work = Work::default();
         let topics = answer.responses;
         let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();

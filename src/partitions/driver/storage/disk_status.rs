@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -64,6 +65,7 @@ pub struct DiskMonitor {
     pub(super) finished_probe_ms: Mutex<Option<u64>>,
     recent_probes_ms: Mutex<VecDeque<u64>>,
     no_space_until: AtomicU64,
+    flush_us: AtomicU64,
     pub(super) status: Mutex<DiskStatus>,
 }
 
@@ -77,6 +79,22 @@ impl DiskMonitor {
         let mut recent = self.recent_probes_ms.lock();
         recent.push_front(took_ms);
         recent.truncate(RECENT_PROBES);
+    }
+
+    /// Records the duration of a journal flush. A slow one counts less, because it may have been large, or have waited for a processor.
+    pub(super) fn on_flush(&self, took: Duration) {
+        let (usual, took) = (
+            self.flush_us.load(Ordering::Relaxed),
+            took.as_micros() as u64,
+        );
+        let weight = if took < usual { 2 } else { 32 };
+        self.flush_us
+            .store((usual * (weight - 1) + took) / weight, Ordering::Relaxed);
+    }
+
+    /// The usual duration of a small flush.
+    pub(crate) fn flush_time(&self) -> Duration {
+        Duration::from_micros(self.flush_us.load(Ordering::Relaxed))
     }
 
     /// The shortest and the median duration of the recent probes, once there are enough.

@@ -11,11 +11,13 @@ mod journal_size;
 pub mod manual;
 mod priority;
 mod segment_writer;
+mod utilization;
 mod write_back;
 mod write_once;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
+use std::task::Wake;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -31,6 +33,7 @@ use crate::partition::{FlushStep, Partition};
 use dohle_base::disk::open_files::max_held_files;
 use dohle_base::metrics::Metrics;
 use dohle_host::monotonic_clock;
+use dohle_host::wakeups::{self, Wakeup};
 use dohle_log::{Journal, JournalError, JournalPart};
 
 /// A larger write is always flushed in its own segment. `write_once` lowers the limit on a busy disk.
@@ -88,8 +91,8 @@ impl Flusher {
 
     pub(crate) fn enqueue(self: &Arc<Self>, partition: Arc<Partition>) {
         self.queue.lock().dirty.push(partition);
-        let flusher = Arc::clone(self);
-        dohle_host::wakeups::wake(move || _ = flusher.filled.notify_one());
+        // Not only for the first partition: the request that has queued it may delay its wake-up for a long time.
+        wakeups::wake(Wakeup::Waker(Arc::clone(self).into()));
     }
 
     pub(crate) fn enqueue_at(&self, due: Instant, partition: &Arc<Partition>) {
@@ -164,8 +167,7 @@ impl Flusher {
                 if now >= gathered || queue.stopping {
                     // Each partition keeps a file open until its round ends.
                     let count = queue.dirty.len().min(max_held_files());
-                    let later = queue.dirty.split_off(count);
-                    return Some(std::mem::replace(&mut queue.dirty, later));
+                    return Some(queue.dirty.drain(..count).collect());
                 }
                 drop(queue);
                 thread::sleep(gathered - now);
@@ -182,6 +184,12 @@ impl Flusher {
                 None => self.filled.wait(&mut queue),
             }
         }
+    }
+}
+
+impl Wake for Flusher {
+    fn wake(self: Arc<Self>) {
+        self.filled.notify_one();
     }
 }
 
@@ -211,7 +219,7 @@ impl Rounds {
             Some(_) => disk.write_once.lock().journal_bytes(monotonic_clock()),
             None => 0,
         };
-        let (mut parts, mut by_file) = (Vec::new(), Vec::new());
+        let (mut parts, mut by_file) = (Vec::with_capacity(dirty.len()), Vec::new());
         for partition in dirty {
             match partition.begin_round(flusher, max_bytes) {
                 Some(FlushStep::Journal(part)) => parts.push((partition, part)),
@@ -297,7 +305,8 @@ fn write_group(
         Ok(()) => {
             let bytes: usize = parts.iter().map(|part| part.bytes()).sum();
             let elapsed = started.elapsed();
-            let wakeups = dohle_host::wakeups::delay();
+            flusher.monitor.on_flush(elapsed);
+            let wakeups = wakeups::delay();
             let finish = |(partition, part): &Part| partition.finish_journal(part.up_to);
             let tails: Vec<_> = group.iter().map(|part| (part, finish(part))).collect();
             drop(wakeups);

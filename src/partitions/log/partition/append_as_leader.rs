@@ -4,7 +4,6 @@
 //! The producer's bytes are stored unchanged except for the first sixteen.
 
 use std::io::{self, IoSlice};
-use std::sync::Arc;
 
 use super::append::{AppendError, AppendInfo, AppendSource};
 use super::log_validator::{Validated, validate};
@@ -26,8 +25,18 @@ impl PartitionLog {
         now: TimestampMs,
     ) -> Result<AppendInfo, AppendError> {
         let source = source.into();
-        let origin = source.origin;
         let batch = validate(records, &self.topic_partition, &self.config, source, now)?;
+        self.append_validated(&batch, epoch, source.origin, now)
+    }
+
+    /// Like `append_as_leader`, for a batch that was validated with this log's current config.
+    pub fn append_validated(
+        &mut self,
+        batch: &Validated<'_>,
+        epoch: LeaderEpoch,
+        origin: AppendOrigin,
+        now: TimestampMs,
+    ) -> Result<AppendInfo, AppendError> {
         let marker = marker_of(&batch.header, &batch.bytes)?;
         if batch.header.has_producer_id()
             && let Checked::Duplicate(known) =
@@ -53,7 +62,7 @@ impl PartitionLog {
         }
         let last_offset = first_offset.plus(i64::from(batch.header.last_offset_delta));
         self.assign_epoch_start(epoch, first_offset);
-        self.write_batch(&batch, marker, epoch, now)?;
+        self.write_batch(batch, marker, epoch, now)?;
         if batch.header.is_transactional() {
             self.verifications.on_appended(&batch.header);
         }
@@ -144,16 +153,15 @@ impl PartitionLog {
     /// Writes after the last batch. The data is not part of the log until `record` is called.
     pub(crate) fn write_at_end(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.ensure_made()?;
-        let storage = Arc::clone(&self.storage);
         let buffered_from = self.is_buffering.then_some(self.log_end);
         let reserve = self.config.preallocate.then_some(self.config.segment_bytes);
-        let active = self.active_mut()?;
+        let (active, storage) = self.active_with_storage()?;
         if let Some(bytes) = reserve.filter(|_| active.size() == 0) {
-            active.reserve(&*storage, bytes)?;
+            active.reserve(storage, bytes)?;
         }
         let written = match buffered_from {
-            Some(offset) => active.write_buffered(&*storage, offset, slices),
-            None => active.write(&*storage, slices),
+            Some(offset) => active.write_buffered(storage, offset, slices),
+            None => active.write(storage, slices),
         };
         if written.is_err() {
             self.truncate_unrecorded();
@@ -181,10 +189,9 @@ impl PartitionLog {
         let interval = self.config.index_interval_bytes;
         let size = u32::try_from(batch.header.size_in_bytes()).unwrap_or(u32::MAX);
         let aborted = self.producers.aborted_by(batch);
-        let storage = Arc::clone(&self.storage);
-        let active = self.active_mut()?;
+        let (active, storage) = self.active_with_storage()?;
         if let Some(aborted) = aborted
-            && let Err(error) = active.record_aborted(&*storage, aborted)
+            && let Err(error) = active.record_aborted(storage, aborted)
         {
             self.truncate_unrecorded();
             return Err(error);
@@ -196,7 +203,7 @@ impl PartitionLog {
             ..*batch.header
         };
         active.record(&stored, interval);
-        active.spill_indexes(&*storage);
+        active.spill_indexes(storage);
         if self.recent.len() == RECENT_BATCHES {
             self.recent.pop_front();
         }

@@ -410,9 +410,16 @@ impl PartitionLog {
     }
 
     pub(crate) fn active_mut(&mut self) -> io::Result<&mut LogSegment> {
-        self.segments
+        Ok(self.active_with_storage()?.0)
+    }
+
+    /// Saves a clone of the storage, whose reference count all cores would contend for.
+    pub(crate) fn active_with_storage(&mut self) -> io::Result<(&mut LogSegment, &dyn Storage)> {
+        let active = self
+            .segments
             .last_mut()
-            .ok_or_else(|| io::Error::other("the log has no segments"))
+            .ok_or_else(|| io::Error::other("the log has no segments"))?;
+        Ok((active, &*self.storage))
     }
 
     /// Whether a batch needs a new segment. As in Kafka, it does if the active segment is full or too old, its indexes are full, or the
@@ -432,9 +439,8 @@ impl PartitionLog {
             u64::from(self.config.segment_bytes),
             u64::from(self.config.segment_index_bytes),
         );
-        let storage = Arc::clone(&self.storage);
-        let active = self.active_mut()?;
-        let age_ms = active.age_ms(&*storage, now, batch.max_timestamp)?;
+        let (active, storage) = self.active_with_storage()?;
+        let age_ms = active.age_ms(storage, now, batch.max_timestamp)?;
         let active_ms = active.active_ms(now);
         let filled = u64::from(active.size()) + u64::from(pending);
         if i64::from(active.relative(last_offset)) > LARGEST_RELATIVE_OFFSET {

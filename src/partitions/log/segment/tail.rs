@@ -10,7 +10,7 @@ use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use dohle_base::disk::storage::File;
@@ -22,6 +22,12 @@ const CHUNK_OVERHEAD_BYTES: usize = 128;
 /// A large lease grows in steps of this size, so that most appends do not lock the budget.
 const LEASE_STEP_BYTES: usize = 128 << 10;
 
+/// Small appends share blocks of up to this size. Allocations that one thread makes and another frees are slow.
+const BLOCK_BYTES: usize = 64 << 10;
+const MAX_SHARING_BYTES: usize = BLOCK_BYTES / 8;
+/// Readers mostly want one of this many last chunks.
+const NEWEST_CHUNKS: usize = 4;
+
 /// The batches of one append.
 #[derive(Debug, Clone)]
 struct Chunk {
@@ -29,6 +35,8 @@ struct Chunk {
     offset: Offset,
     position: u64,
     bytes: Bytes,
+    /// The unused end of the previous block, if this chunk did not fit there.
+    skipped: usize,
 }
 
 impl Chunk {
@@ -40,6 +48,12 @@ impl Chunk {
 #[derive(Debug)]
 struct State {
     chunks: VecDeque<Chunk>,
+    /// The unused end of the last block, which the slack of the lease covers.
+    spare: BytesMut,
+    /// The bytes that were added since `end_block`. The next block is no larger.
+    run_bytes: usize,
+    /// The sum over all chunks.
+    skipped: usize,
     memory: Lease,
     /// The last write failed. The tail then accepts nothing, so that producers get the error.
     is_failing: bool,
@@ -55,8 +69,17 @@ impl State {
             .map_or(0, |range| (range.end - range.start) as usize)
     }
 
+    fn used_bytes(&self) -> usize {
+        self.bytes() + self.skipped + self.chunks.len() * CHUNK_OVERHEAD_BYTES
+    }
+
+    /// Later chunks start a new block, so that they do not keep the memory of the current ones.
+    fn end_block(&mut self) {
+        (self.spare, self.run_bytes) = (BytesMut::new(), 0);
+    }
+
     fn lease_bytes(&self, more: usize) -> usize {
-        match self.bytes() + self.chunks.len() * CHUNK_OVERHEAD_BYTES + more {
+        match self.used_bytes() + more {
             0 => 0,
             bytes => bytes
                 .next_power_of_two()
@@ -66,6 +89,7 @@ impl State {
 
     fn release_memory(&mut self) {
         self.chunks.shrink_to_fit();
+        self.skipped = self.chunks.iter().map(|chunk| chunk.skipped).sum();
         self.memory.resize(self.lease_bytes(0));
     }
 }
@@ -84,6 +108,9 @@ impl Tail {
         Self {
             state: Mutex::new(State {
                 chunks: VecDeque::new(),
+                spare: BytesMut::new(),
+                run_bytes: 0,
+                skipped: 0,
                 memory,
                 is_failing: false,
             }),
@@ -110,18 +137,33 @@ impl Tail {
             state.range().is_none_or(|range| range.end == position),
             "an append must continue the tail"
         );
-        let needed = state.lease_bytes(len + CHUNK_OVERHEAD_BYTES);
+        let spare = state.spare.capacity();
+        let skipped = if spare < len { spare } else { 0 };
+        let more = len + skipped + CHUNK_OVERHEAD_BYTES;
+        let needed = state.lease_bytes(more);
         if state.is_failing || needed > state.memory.bytes() && !state.memory.try_resize(needed) {
             return false;
         }
-        let mut bytes = Vec::with_capacity(len);
+        if spare < len {
+            let slack = state.run_bytes.min(needed - state.used_bytes() - more);
+            let sharers = if len <= MAX_SHARING_BYTES {
+                slack.min(BLOCK_BYTES - len) / (len + CHUNK_OVERHEAD_BYTES)
+            } else {
+                0
+            };
+            state.spare = BytesMut::with_capacity((1 + sharers) * len);
+        }
         slices
             .iter()
-            .for_each(|slice| bytes.extend_from_slice(slice));
+            .for_each(|slice| state.spare.extend_from_slice(slice));
+        let bytes = state.spare.split().freeze();
+        state.skipped += skipped;
+        state.run_bytes += len;
         state.chunks.push_back(Chunk {
             offset,
             position,
-            bytes: bytes.into(),
+            bytes,
+            skipped,
         });
         true
     }
@@ -140,7 +182,11 @@ impl Tail {
     /// Moves the current chunks to the file. After an error, they stay in memory, and the call can be repeated.
     pub fn write_to(&self, file: &dyn File) -> io::Result<()> {
         let mut modified = self.writing.lock();
-        let chunks = self.state.lock().chunks.clone();
+        let chunks = {
+            let mut state = self.state.lock();
+            state.end_block();
+            state.chunks.clone()
+        };
         let Some(first) = chunks.front() else {
             return Ok(());
         };
@@ -175,6 +221,7 @@ impl Tail {
     fn truncate(&self, len: u64) -> u64 {
         let mut state = self.state.lock();
         let in_file = state.range().map_or(len, |range| range.start.min(len));
+        state.end_block();
         state.chunks.retain(|chunk| chunk.position < len);
         match state.chunks.back_mut() {
             Some(last) => last.bytes.truncate((len - last.position) as usize),
@@ -242,9 +289,17 @@ impl File for TailedFile {
 
     fn visit_buffered(&self, position: u64, len: usize, visit: &mut dyn FnMut(Bytes) -> bool) {
         let (state, end) = (self.tail.state.lock(), position + len as u64);
-        let after = state
+        let is_before = |chunk: &Chunk| chunk.position <= position;
+        let after = match state
             .chunks
-            .partition_point(|chunk| chunk.position <= position);
+            .iter()
+            .rev()
+            .take(NEWEST_CHUNKS)
+            .position(is_before)
+        {
+            Some(newer) => state.chunks.len() - newer,
+            None => state.chunks.partition_point(is_before),
+        };
         let Some(first) = after.checked_sub(1) else {
             return;
         };

@@ -32,7 +32,7 @@ pub(super) struct Verdicts {
 }
 
 pub(super) fn select(ctx: &RequestContext, request: &ProduceRequest) -> Vec<Batch> {
-    let (image, mut selected) = (ctx.node.metadata(), Vec::new());
+    let (image, mut selected) = (ctx.node.peek_metadata(), Vec::new());
     for (topic_at, topic) in request.topics.iter().enumerate() {
         let name = match ctx.version {
             13.. => image

@@ -40,12 +40,13 @@ pub(super) fn needed_bytes(
                 error_message: Some(StrBytes::from_string(message)),
                 ..ProducePartitionResponse::failed(partition.index, ErrorCode::MessageTooLarge)
             };
+            let image = ctx.node.peek_metadata();
             // An append hook counts its own rejections.
             if !verdicts.rejections.contains_key(&(topic_at, partition_at))
-                && let Ok(name) = authorize_topic(ctx, topic)
+                && let Ok(name) = authorize_topic(ctx, &image, &topic.name, topic.topic_id)
             {
                 let received_bytes = partition.records.as_deref().map_or(0, <[u8]>::len);
-                count_rejection(ctx, &name, received_bytes, &rejection);
+                count_rejection(ctx, name, received_bytes, &rejection);
             }
             verdicts
                 .rejections

@@ -73,58 +73,60 @@ enum Session {
 }
 
 pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
-    Box::pin(handle(ctx, body))
+    // The future of `handle` would store the context twice.
+    Box::pin(async move { serve(&ctx, body).await })
 }
 
 pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
+    serve(&ctx, body).await
+}
+
+async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
     let body_bytes = body.len();
     let (request, unflushed) = FetchRequest::parse_pipelined(body, ctx.version)?;
     let from_follower = request.replica_id.0 >= 0;
-    let unflushed = durable_offsets(&ctx, unflushed.filter(|_| from_follower))?;
+    let unflushed = durable_offsets(ctx, unflushed.filter(|_| from_follower))?;
     let (is_pipelined, unflushed) = (unflushed.is_some(), unflushed.as_ref());
-    let mut params = params(&ctx, &request);
+    let mut params = params(ctx, &request);
     if !ctx.principal.is_server() {
         params.max_wait = long_polls::max_wait(budget(), body_bytes, params.max_wait);
     }
     let is_paced =
         !from_follower && ctx.node.config().fetch_pacing_enable && ctx.activity.is_librdkafka();
     if is_paced {
-        keep_pace(&ctx, &mut params).await;
+        keep_pace(ctx, &mut params).await;
     }
-    let session_fetch = session_request(&ctx, &request);
+    let session_fetch = session_request(ctx, &request);
     let named = named_partitions(&session_fetch);
     let sessions = &ctx.node.fetch_sessions;
     let begun = sessions.lock().begin_fetch(session_fetch, ctx.node.now());
     let (requested, session) = match begun {
-        Begun::Refused(code) => return encode(&ctx, failed(code), is_pipelined),
+        Begun::Refused(code) => return encode(ctx, failed(code), is_pipelined),
         Begun::Sessionless(requested) => (requested, Session::None),
         Begun::Full(requested) => (requested, Session::Open),
         Begun::Incremental(mut session) => {
             let mut state = SessionState::take_from(&mut session);
-            if !state.resize(&ctx, from_follower, session.memory_bytes()) {
+            if !state.resize(ctx, from_follower, session.memory_bytes()) {
                 sessions.lock().evict(session.id());
-                return encode(
-                    &ctx,
-                    failed(ErrorCode::FetchSessionIdNotFound),
-                    is_pipelined,
-                );
+                return encode(ctx, failed(ErrorCode::FetchSessionIdNotFound), is_pipelined);
             }
             (Vec::new(), Session::Continue(session, state))
         }
     };
-    let mut session = InSession::new(&ctx, session);
+    let mut session = InSession::new(ctx, session);
     let reader = Reader {
-        ctx: &ctx,
+        ctx,
         request: &request,
         params,
         unflushed,
     };
     let (targets, mut results) = match &mut session.session {
         Session::Continue(session, state) => {
-            let watch = state.watch(&ctx, &request, session, params);
+            let watch = state.watch(ctx, &request, session, params);
             reader.read_changed(session, watch, &named).await
         }
-        _ => reader.read(requested).await,
+        // Boxed, because most fetches continue a session, and each allocates and copies this future.
+        _ => Box::pin(reader.read(requested)).await,
     };
     if results.iter().any(Result::is_err) && ctx.may_mistake_leader() {
         ctx.consult_leaders(Exchange::Fetch(&targets, &mut results))
@@ -137,7 +139,7 @@ pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>
         ctx.pace.lock().on_reply(monotonic_clock(), sent);
     }
     let response = session.answer(&targets, results, &request);
-    let mut response = encode(&ctx, response, is_pipelined)?;
+    let mut response = encode(ctx, response, is_pipelined)?;
     if let Some(response) = &mut response {
         response.to_follower = from_follower;
     }

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::append::{append_all, append_postponed};
-use self::commit::{Waiting, wait_for_commits};
+use self::commit::{Committing, wait_for_commits};
 use super::append_hooks::{self, Verdicts};
 use super::forwarded_produce::{Forwarding, RequestIndex};
 use super::leader_hints::redirect;
@@ -43,7 +43,7 @@ const ACKS_ALL: i16 = -1;
 /// The work that a request still waits for.
 #[derive(Default)]
 struct Pending {
-    committing: Vec<Waiting>,
+    committing: Committing,
     postponed: Vec<DeferredBatch>,
     forwarded: Vec<(RequestIndex, ForwardedBatch)>,
     /// The error of `ProduceHook::resolve`.
@@ -70,11 +70,16 @@ impl RequestOptions {
 }
 
 pub fn start(ctx: RequestContext, body: Bytes) -> ServedRequest {
-    Box::pin(handle(ctx, body))
+    // The future of `handle` would store the context twice.
+    Box::pin(async move { serve(&ctx, body).await })
+}
+
+pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
+    serve(&ctx, body).await
 }
 
 /// Rare steps are boxed, because every request allocates and copies this future.
-pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
+async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, RequestError> {
     let bytes = body.len();
     let mut request = ProduceRequest::parse(body, ctx.version)?;
     let options = RequestOptions::of(&request);
@@ -84,33 +89,40 @@ pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>
     let mut pending = Pending::default();
 
     // Prepare. These steps can wait, so they precede all appends.
-    run_hooks(&ctx, &mut request, &mut pending).await;
-    let reserved = reserve(&ctx, &request, bytes, &mut pending, &mut deadline).await;
+    run_hooks(ctx, &mut request, &mut pending).await;
+    let reserved = reserve(ctx, &request, bytes, &mut pending, &mut deadline).await;
 
     // Authorize, check and append each batch.
-    let mut response = append_reserved(&ctx, request, reserved, &mut pending);
+    let mut response = append_reserved(ctx, request, reserved, &mut pending);
     let forwarded = std::mem::take(&mut pending.forwarded);
-    let forwarding = Forwarding::start(&ctx, forwarded, options, transactional_id.as_deref());
+    let forwarding = Forwarding::start(ctx, forwarded, options, transactional_id.as_deref());
     if let Some(id) = transactional_id.filter(|_| !pending.postponed.is_empty()) {
-        let append = append_postponed(&ctx, &id, options.acks, &mut pending, &mut response);
+        let append = append_postponed(ctx, &id, options.acks, &mut pending, &mut response);
         Box::pin(append).await;
     }
-    let rest_ms = charge_quota(&ctx, bytes, &mut response);
+    let rest_ms = charge_quota(ctx, bytes, &mut response);
 
     // Wait.
     if let Some(forwarding) = forwarding {
-        forwarding.finish(&mut response).await;
+        Box::pin(forwarding.finish(&mut response)).await;
     }
     if options.acks == 0 {
         return finish_without_acks(&response, rest_ms);
     }
-    wait_for_commits(pending.committing, &mut response, deadline, timeout).await;
+    wait_for_commits(
+        ctx,
+        &mut pending.committing,
+        &mut response,
+        deadline,
+        timeout,
+    )
+    .await;
 
     // Respond.
     if first_error(&response).is_some() {
-        Box::pin(redirect(&ctx, &mut response, deadline)).await;
+        Box::pin(redirect(ctx, &mut response, deadline)).await;
     }
-    encode(&ctx, &response, rest_ms)
+    encode(ctx, &response, rest_ms)
 }
 
 /// The append hooks see only the batches that the client may write.

@@ -3,7 +3,6 @@
 //! Each connection updates its own counters under an uncontended lock; `ClientActivities` is only a registry of them. Followers do not
 //! count as clients.
 
-use std::collections::HashMap;
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::os::fd::RawFd;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,10 +12,12 @@ use parking_lot::Mutex;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
 
 use dohle_base::cold::ColdSort;
+use dohle_base::collections::FastMap;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::state_machine::Tick;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity, merged};
 use dohle_host::monotonic_clock;
+use dohle_host::timer::Timer;
 use dohle_partition_driver::fetch_waiter::FetchInterrupt;
 use dohle_security::Principal;
 
@@ -76,7 +77,7 @@ struct ActivityEntry {
     /// When throttling ends. A single throttle can outlast the rate window.
     throttled_until: u64,
     /// Bytes written and read.
-    topics: HashMap<Arc<str>, [Flow; 2]>,
+    topics: FastMap<Arc<str>, [Flow; 2]>,
     /// The interval in which idle topics were last removed. A topic can become idle only when a new interval begins.
     swept_in: u64,
     memory: Option<Lease>,
@@ -106,6 +107,8 @@ pub struct Activity {
     was_refused: AtomicBool,
     is_dismissed: AtomicBool,
     pub fetch_interrupt: FetchInterrupt,
+    /// The timer of the connection's produce requests, while none of them waits.
+    pub commit_timer: Mutex<Timer>,
     pub audited_topics: super::audit::SeenTopics,
     pub forwarding: super::forwarding::ConnectionState,
 }
@@ -119,6 +122,7 @@ impl Activity {
             was_refused: AtomicBool::new(false),
             is_dismissed: AtomicBool::new(false),
             fetch_interrupt: FetchInterrupt::default(),
+            commit_timer: Mutex::default(),
             audited_topics: Default::default(),
             forwarding: Default::default(),
         })

@@ -9,7 +9,10 @@ use std::time::Duration;
 use dohle_base::state_machine::Tick;
 
 use super::JOURNAL_PART_BYTES;
+use super::utilization::Utilization;
 
+/// A flush writes whole blocks, so a write of this size gains nothing by skipping the journal.
+const SMALL_BYTES: u32 = 8 << 10;
 const MIN_BREAK_EVEN_BYTES: u64 = 32 << 10;
 /// Applies without a recent measurement.
 const DEFAULT_BREAK_EVEN_BYTES: u32 = 64 << 10;
@@ -40,12 +43,14 @@ pub(super) struct WriteOnce {
     break_even: Option<(u32, Tick)>,
     busy_until: Option<Tick>,
     sample: Option<Sample>,
+    utilization: Utilization,
 }
 
 impl WriteOnce {
     /// The size of the largest write that should use the journal.
     pub fn journal_bytes(&self, now: Tick) -> u32 {
         match self.busy_until > Some(now) {
+            _ if self.utilization.must_write_once(now) => SMALL_BYTES,
             true => self.break_even_bytes(now),
             false => JOURNAL_PART_BYTES,
         }
@@ -57,6 +62,7 @@ impl WriteOnce {
     }
 
     pub fn on_group(&mut self, bytes: u64, elapsed: Duration, now: Tick) {
+        self.utilization.on_group(bytes, elapsed, now);
         if bytes >= LARGE_GROUP_BYTES {
             self.busy_until = Some(now.plus_ms(BUSY_MS));
         }
@@ -74,6 +80,7 @@ impl WriteOnce {
 
     /// Reports flushes of logs' own files, and whether more of them are pending.
     pub fn on_file_flushes(&mut self, flushes: u64, bytes: u64, is_backlogged: bool, now: Tick) {
+        self.utilization.on_file_flushes(bytes, now);
         let sample = self.sample.take();
         if !is_backlogged {
             return;

@@ -72,7 +72,7 @@ impl SessionState {
         session: &FetchSession,
         params: FetchParams<'_>,
     ) -> &mut SessionWatch {
-        let image = ctx.node.metadata();
+        let image = ctx.node.peek_metadata();
         let (acls, applied) = (image.security().acls(), image.applied());
         // ACLs do not apply to the cluster's own nodes.
         self.watch.take_if(|(access, _)| {

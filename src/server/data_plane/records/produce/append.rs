@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::checks::{Refusal, authorize_topic, check_batch, reject_request};
-use super::commit::{Uncommitted, Waiting};
+use super::commit::{Committing, Uncommitted, Waiting};
 use super::{ACKS_ALL, Pending, RequestOptions};
 use crate::RequestContext;
 use crate::records::forwarded_produce::RequestIndex;
@@ -38,16 +38,16 @@ pub(super) fn append_all(
         .or_else(|| reject_request(ctx, &request));
     let transactional_id = request.transactional_id.as_deref().unwrap_or_default();
     let options = (RequestOptions::of(&request), transactional_id);
-    let now = ctx.node.now();
+    let (now, image) = (ctx.node.now(), ctx.node.peek_metadata());
     let numbered = request.topics.into_iter().enumerate();
     let topics = numbered
         .map(|(at, topic)| {
             let name = match &refusal {
                 Some(refusal) => Err(refusal.code),
-                None => authorize_topic(ctx, &topic),
+                None => authorize_topic(ctx, &image, &topic.name, topic.topic_id),
             };
             let message = refusal.as_ref().and_then(|refusal| refusal.message.clone());
-            let (topic_name, topic_id) = (topic.name, topic.topic_id);
+            let (topic_name, topic_id) = (&topic.name, topic.topic_id);
             let partitions = topic
                 .partitions
                 .into_iter()
@@ -125,7 +125,7 @@ fn answer_of(
     appended: Result<AppendedPartition, ProducePartitionResponse>,
     topic: usize,
     partition: usize,
-    committing: &mut Vec<Waiting>,
+    committing: &mut Committing,
 ) -> ProducePartitionResponse {
     match appended {
         Ok((response, None)) => response,
@@ -224,7 +224,7 @@ fn append_verified(
     acks: i16,
     batches: impl Iterator<Item = (DeferredBatch, Result<(), ProducePartitionResponse>)>,
     response: &mut ProduceResponse,
-    committing: &mut Vec<Waiting>,
+    committing: &mut Committing,
 ) {
     for (postponed, verified) in batches {
         let (topic, index) = postponed.place;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use crate::RequestContext;
 use crate::records::transactional_produce::has_several_producers;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::PartitionId;
+use dohle_base::types::{PartitionId, TopicId};
+use dohle_controller::MetadataImage;
 use dohle_partition_driver::partition::Partition;
-use dohle_protocol::produce::{ProduceRequest, ProduceTopic};
+use dohle_protocol::produce::ProduceRequest;
 use dohle_protocol::record_batch::{BatchError, is_transactional, next_batch, single_batch};
 use dohle_security::{Operation, ResourceType};
 
@@ -87,18 +88,17 @@ fn frame_message(error: &BatchError) -> Option<String> {
 }
 
 /// Resolves the topic by name or id, and authorizes the write.
-pub(crate) fn authorize_topic(
+pub(crate) fn authorize_topic<'a>(
     ctx: &RequestContext,
-    topic: &ProduceTopic,
-) -> Result<Arc<str>, ErrorCode> {
-    let name = if ctx.version >= 13 {
-        let image = ctx.node.metadata();
-        let found = image.topic_by_id(topic.topic_id);
-        Arc::clone(&found.ok_or(ErrorCode::UnknownTopicId)?.name)
-    } else {
-        topic.name.as_str().into()
+    image: &'a MetadataImage,
+    name: &'a str,
+    id: TopicId,
+) -> Result<&'a str, ErrorCode> {
+    let name = match ctx.version {
+        13.. => &image.topic_by_id(id).ok_or(ErrorCode::UnknownTopicId)?.name,
+        _ => name,
     };
-    if ctx.authorize(Operation::Write, ResourceType::Topic, &name) {
+    if ctx.authorize(Operation::Write, ResourceType::Topic, name) {
         Ok(name)
     } else {
         Err(ErrorCode::TopicAuthorizationFailed)

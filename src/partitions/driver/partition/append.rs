@@ -1,0 +1,196 @@
+//! Appends a batch as the leader.
+//!
+//! Decompression, validation and recompression run without the partition's lock, because the directory's flusher and every reader need that lock.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use tokio::sync::oneshot;
+
+use super::{CommitOutcome, Partition, ProduceError, State, TopicCounters};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
+use dohle_log::{AppendError, AppendInfo, AppendSource, Validated, validate};
+
+/// The result of a successful append.
+#[derive(Debug)]
+pub struct Appended {
+    pub info: AppendInfo,
+    /// Resolves when the records are committed; `None` when they already are.
+    pub commit: Option<oneshot::Receiver<CommitOutcome>>,
+}
+
+#[derive(Clone, Copy)]
+struct Append<'a> {
+    records: &'a [u8],
+    source: AppendSource<'a>,
+    wait: bool,
+    now: TimestampMs,
+}
+
+impl State {
+    /// These errors take precedence over those of the batch.
+    fn check_writable(
+        &mut self,
+        Append { source, wait, .. }: Append<'_>,
+    ) -> Result<LeaderEpoch, ProduceError> {
+        let epoch = self.leading_epoch().map_err(ProduceError::Unavailable)?;
+        self.check_settled().map_err(ProduceError::Unavailable)?;
+        if self.log.are_producers_unknown() {
+            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+        }
+        if self.assignment.is_mirrored {
+            return Err(ProduceError::Mirrored);
+        }
+        let admitted = self.check_admission(source.origin, wait);
+        admitted.map_err(ProduceError::Unavailable)?;
+        if wait && self.is_under_min_isr() {
+            return Err(ProduceError::Unavailable(ErrorCode::NotEnoughReplicas));
+        }
+        let space = self.place.dir.space();
+        if !space.admits(source.origin) {
+            return Err(ProduceError::DiskFull {
+                free: space.usable(),
+                floor: space.floor(),
+            });
+        }
+        Ok(epoch)
+    }
+}
+
+impl Partition {
+    /// Appends as the leader. With `wait`, the result has a receiver for the commit.
+    pub fn append<'a>(
+        self: &Arc<Self>,
+        records: &[u8],
+        source: impl Into<AppendSource<'a>>,
+        wait: bool,
+        now: TimestampMs,
+    ) -> Result<Appended, ProduceError> {
+        let source = source.into();
+        self.append_if(
+            None,
+            Append {
+                records,
+                source,
+                wait,
+                now,
+            },
+        )
+    }
+
+    /// Appends like a client with `acks=all`, but only if the leader epoch and the log end are still those that the caller saw.
+    pub fn append_at(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        end: Offset,
+        records: &[u8],
+        now: TimestampMs,
+    ) -> Result<Appended, ProduceError> {
+        let (source, wait) = (AppendOrigin::Client.into(), true);
+        self.append_if(
+            Some((epoch, end)),
+            Append {
+                records,
+                source,
+                wait,
+                now,
+            },
+        )
+    }
+
+    fn append_if(
+        self: &Arc<Self>,
+        position: Option<(LeaderEpoch, Offset)>,
+        append: Append<'_>,
+    ) -> Result<Appended, ProduceError> {
+        let check = |state: &mut State| {
+            if position.is_some_and(|(epoch, end)| {
+                state.own_epoch() != Some(epoch) || state.log.log_end_offset() != end
+            }) {
+                return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+            }
+            state.check_writable(append)
+        };
+        let mut state = self.state.lock();
+        // Repeats only if the topic's config changes meanwhile.
+        let batch = loop {
+            check(&mut state)?;
+            let (config, log_config) = (Arc::clone(&state.config), state.log.config().clone());
+            drop(state);
+            let batch = validate(append.records, self, &log_config, append.source, append.now);
+            state = self.state.lock();
+            if Arc::ptr_eq(&state.config, &config) {
+                break batch;
+            }
+        };
+        let epoch = check(&mut state)?;
+        self.check_producer_memory(&mut state, append.source, append.records, append.now)?;
+        self.append_admitted(&mut state, &batch?, epoch, append)
+    }
+
+    fn append_admitted(
+        self: &Arc<Self>,
+        state: &mut State,
+        batch: &Validated<'_>,
+        epoch: LeaderEpoch,
+        Append {
+            source, wait, now, ..
+        }: Append<'_>,
+    ) -> Result<Appended, ProduceError> {
+        // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
+        let is_buffered = wait && state.may_buffer(batch.bytes.len());
+        if !is_buffered {
+            dohle_host::wakeups::run_delayed();
+        }
+        let appended = state.log.buffering(is_buffered, |log| {
+            log.append_validated(batch, epoch, source.origin, now)
+        });
+        let mut info = match appended {
+            Ok(info) => info,
+            Err(error) => {
+                if let AppendError::Disk(cause) = &error {
+                    state.on_failed_write(self, cause);
+                }
+                if error.code() == ErrorCode::OutOfOrderSequenceNumber
+                    && state.is_log_end_unconfirmed()
+                {
+                    return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
+                }
+                return Err(error.into());
+            }
+        };
+        info.log_start_offset = state.log_start();
+        self.appended(state, &info);
+        if !wait {
+            state.trust.on_answered_alone(dohle_host::monotonic_clock);
+        }
+        if !wait && source.origin == AppendOrigin::Client {
+            state.on_early_ack();
+        }
+        let target = info.last_offset.plus(1);
+        let commit =
+            (wait && state.high_watermark < target).then(|| state.waiters.wait_for(target));
+        Ok(Appended { info, commit })
+    }
+
+    /// Updates the counters after a leader append, and wakes waiters.
+    pub(super) fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
+        state.bytes.on_append(info.bytes as u64);
+        state.appended_at = Some(Instant::now());
+        let TopicCounters {
+            messages_in,
+            bytes_in,
+            ..
+        } = &*self.counters;
+        messages_in.fetch_add(info.records as u64, Ordering::Relaxed);
+        self.count_produced(info.bytes as u64);
+        bytes_in.fetch_add(info.bytes as u64, Ordering::Relaxed);
+        let (end, all_bytes) = (state.log.log_end_offset(), state.bytes.appended());
+        if let Some(leading) = state.role.followers_mut() {
+            leading.appended(end, all_bytes, info.bytes);
+        }
+        self.advance_high_watermark(state);
+    }
+}

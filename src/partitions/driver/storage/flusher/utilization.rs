@@ -1,0 +1,195 @@
+//! Decides when the disk lacks the bandwidth to write records twice. Pure: `write_once` drives it.
+//!
+//! The journal's own groups show the disk's speed: a larger group takes longer by the time of its additional bytes. When the journal and the segments
+//! together would need nearly all of that speed, logs flush their own files instead, before a queue forms. That costs an operation per log, so it continues
+//! only while the disk keeps up with the rate that it had with the journal.
+
+use std::time::Duration;
+
+use dohle_base::state_machine::Tick;
+
+const PERIOD_MS: u64 = 250;
+/// The utilization from which logs write once, in percent.
+const FULL_PERCENT: u64 = 90;
+/// Writing once ends if the rate falls below this percentage of the rate with the journal.
+const KEEPS_UP_PERCENT: u64 = 85;
+/// Groups are compared in classes of this width.
+const CLASS_BYTES: u64 = 128 << 10;
+const CLASSES: usize = 32;
+/// The fastest of fewer groups has probably shared the disk.
+const MIN_GROUPS: u32 = 3;
+/// The disk's speed is the highest of this many periods.
+const SPEED_PERIODS: usize = 4;
+/// After this many periods, the journal is used again, because only its groups can show that the disk has become faster.
+const MAX_PERIODS: u32 = 240;
+/// The wait after an attempt that has failed within this many periods. It doubles with each failure in a row.
+const TRIAL_PERIODS: u32 = 4;
+const FIRST_WAIT_MS: i64 = 2_000;
+const MAX_WAIT_MS: i64 = 120_000;
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Class {
+    groups: u32,
+    /// The bytes and the microseconds of the fastest group.
+    fastest: (u64, u64),
+}
+
+#[derive(Debug, Default)]
+struct Period {
+    started: Option<Tick>,
+    journaled_bytes: u64,
+    file_bytes: u64,
+    classes: [Class; CLASSES],
+}
+
+impl Period {
+    /// In bytes per millisecond. Noise makes it too high rather than too low, which keeps the journal in use.
+    fn disk_speed(&self) -> Option<u64> {
+        let mut measured = self
+            .classes
+            .iter()
+            .filter(|class| class.groups >= MIN_GROUPS)
+            .map(|class| class.fastest);
+        let (base_bytes, base_us) = measured.next()?;
+        let larger = measured.filter(|(bytes, _)| *bytes >= base_bytes + CLASS_BYTES / 2);
+        larger
+            .map(|(bytes, us)| (bytes - base_bytes) * 1000 / us.saturating_sub(base_us).max(1))
+            .max()
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct WritingOnce {
+    /// The rate with the journal, in bytes per millisecond.
+    earlier_rate: u64,
+    periods: u32,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Utilization {
+    period: Period,
+    /// Newest first, or 0.
+    speeds: [u64; SPEED_PERIODS],
+    once: Option<WritingOnce>,
+    wait_ms: i64,
+    next_attempt: Option<Tick>,
+}
+
+impl Utilization {
+    pub fn must_write_once(&self, now: Tick) -> bool {
+        let is_recent = |started: Tick| now.0 < started.0 + 2 * PERIOD_MS;
+        self.once.is_some() && self.period.started.is_some_and(is_recent)
+    }
+
+    pub fn on_group(&mut self, bytes: u64, elapsed: Duration, now: Tick) {
+        self.end_period(now);
+        self.period.journaled_bytes += bytes;
+        if let Some(class) = self.period.classes.get_mut((bytes / CLASS_BYTES) as usize) {
+            let us = elapsed.as_micros() as u64;
+            if class.groups == 0 || us < class.fastest.1 {
+                class.fastest = (bytes, us);
+            }
+            class.groups += 1;
+        }
+    }
+
+    pub fn on_file_flushes(&mut self, bytes: u64, now: Tick) {
+        self.end_period(now);
+        self.period.file_bytes += bytes;
+    }
+
+    fn end_period(&mut self, now: Tick) {
+        let ms = now
+            .0
+            .saturating_sub(self.period.started.get_or_insert(now).0);
+        if ms < PERIOD_MS {
+            return;
+        }
+        let period = std::mem::take(&mut self.period);
+        self.period.started = Some(now);
+        if let Some(speed) = period.disk_speed() {
+            self.speeds.rotate_right(1);
+            self.speeds[0] = speed;
+        }
+        let full = self.speeds.into_iter().max().unwrap_or(0) * FULL_PERCENT / 100;
+        let (journaled, direct) = (period.journaled_bytes / ms, period.file_bytes / ms);
+        let rate = journaled + direct;
+        match &mut self.once {
+            None if full > 0
+                && journaled > direct / 2
+                && rate + journaled > full
+                && self.next_attempt <= Some(now) =>
+            {
+                self.once = Some(WritingOnce {
+                    earlier_rate: rate,
+                    periods: 0,
+                });
+            }
+            None => {}
+            Some(once) if once.periods == MAX_PERIODS => {
+                (self.once, self.speeds, self.wait_ms) = (None, [0; SPEED_PERIODS], 0)
+            }
+            Some(once) => {
+                once.periods += 1;
+                // In the first period, records accumulate while they wait for their logs' turns.
+                if once.periods == 1
+                    || 2 * rate > full && rate * 100 >= once.earlier_rate * KEEPS_UP_PERCENT
+                {
+                    return;
+                }
+                self.wait_ms = match once.periods <= TRIAL_PERIODS {
+                    true => (2 * self.wait_ms).clamp(FIRST_WAIT_MS, MAX_WAIT_MS),
+                    false => 0,
+                };
+                (self.once, self.next_attempt) = (None, Some(now.plus_ms(self.wait_ms)));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Offers `rate` bytes per ms to a disk of 125 MB/s, whose file flushes reach `file_rate`. Returns the milliseconds in which logs wrote once.
+    fn run(policy: &mut Utilization, ms: std::ops::Range<u64>, rate: u64, file_rate: u64) -> usize {
+        let (mut pending, mut once_ms) = (0, 0);
+        for now in ms.map(Tick) {
+            if policy.must_write_once(now) {
+                policy.on_file_flushes(rate.min(file_rate), now);
+                once_ms += 1;
+                continue;
+            }
+            pending += rate;
+            if [0, 2].contains(&(now.0 % 10)) {
+                let bytes = std::mem::take(&mut pending);
+                policy.on_group(bytes, Duration::from_micros(1000 + bytes / 125), now);
+            }
+        }
+        once_ms
+    }
+
+    #[test]
+    fn logs_write_once_only_while_writing_twice_would_fill_the_disk() {
+        let mut policy = Utilization::default();
+        assert_eq!(run(&mut policy, 0..5_000, 50_000, u64::MAX), 0);
+        assert!(run(&mut policy, 5_000..10_000, 60_000, u64::MAX) > 4_400);
+        assert!(run(&mut policy, 10_000..15_000, 50_000, u64::MAX) <= 500);
+        assert!(run(&mut policy, 15_000..20_000, 60_000, u64::MAX) > 4_400);
+        assert!(!policy.must_write_once(Tick(21_000)));
+    }
+
+    #[test]
+    fn the_speed_is_measured_again_every_minute() {
+        let mut policy = Utilization::default();
+        run(&mut policy, 0..30_000, 60_000, u64::MAX);
+        assert!((59_000..60_000).contains(&run(&mut policy, 30_000..90_000, 60_000, u64::MAX)));
+    }
+
+    #[test]
+    fn attempts_become_rare_if_the_disk_lacks_the_operations() {
+        let mut policy = Utilization::default();
+        assert!(run(&mut policy, 0..200_000, 60_000, 20_000) > 0);
+        assert!(run(&mut policy, 200_000..400_000, 60_000, 20_000) <= 1_100);
+    }
+}
