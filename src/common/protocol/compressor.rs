@@ -84,7 +84,9 @@ impl Compressor {
         Ok(Self(match codec.codec {
             Compression::None => Codec::None(out),
             Compression::Gzip => {
-                let level = level.and_then(|level| u32::try_from(level).ok());
+                // At level 1, zlib-rs omits the Huffman tables, and compresses far less than zlib does.
+                let level =
+                    level.and_then(|level| u32::try_from(if level == 1 { 2 } else { level }).ok());
                 let level = level.map_or(flate2::Compression::default(), flate2::Compression::new);
                 Codec::Gzip(flate2::write::GzEncoder::new(out, level))
             }

@@ -31,7 +31,7 @@ pub struct Decompressor<'a> {
 
 enum Codec<'a> {
     None(&'a [u8]),
-    Gzip(Gzip<'a>),
+    Gzip(Box<Gzip<'a>>),
     Snappy(Snappy<'a>),
     Lz4(Lz4<'a>),
     Zstd(Zstd<'a>),
@@ -58,7 +58,7 @@ impl<'a> Decompressor<'a> {
     ) -> Result<Self, DecompressError> {
         let codec = match codec {
             Compression::None => Codec::None(payload),
-            Compression::Gzip => Codec::Gzip(Gzip::new(payload)),
+            Compression::Gzip => Codec::Gzip(Box::new(Gzip::new(payload))),
             Compression::Snappy => Codec::Snappy(Snappy::new(payload)?),
             Compression::Lz4 => Codec::Lz4(Lz4::new(payload)?),
             Compression::Zstd => Codec::Zstd(Zstd::new(payload)),

@@ -244,12 +244,6 @@ enum Message {
     Close,
 }
 
-impl From<LinkEvent> for Message {
-    fn from(event: LinkEvent) -> Self {
-        Message::Link(event)
-    }
-}
-
 impl MetadataHandle {
     /// An immutable snapshot of everything that is committed and locally applied.
     pub fn image(&self) -> Arc<MetadataImage> {

@@ -46,7 +46,15 @@ proptest! {
             builder.build()
         };
         let (from, to) = (Compression::ALL[from], Compression::ALL[to]);
-        prop_assert_eq!(rebuilt(&build(from), to, usize::MAX).unwrap(), build(to));
+        let (actual, expected) = (rebuilt(&build(from), to, usize::MAX).unwrap(), build(to));
+        if to == Compression::Gzip {
+            // The output of the compressor depends on the sizes of its writes.
+            prop_assert!(verify_crc(&actual));
+            prop_assert_eq!(BatchHeader::parse(&actual).unwrap().compression(), Ok(to));
+            prop_assert_eq!(rebuilt(&actual, Compression::None, usize::MAX).unwrap(), build(Compression::None));
+        } else {
+            prop_assert_eq!(actual, expected);
+        }
     }
 }
 

@@ -16,6 +16,12 @@ use dohle_zab::admission::{LocalMembership, disconnect_reason};
 use dohle_zab::founding::Decision;
 use dohle_zab::{Hello, Input, Voter};
 
+impl From<LinkEvent> for Message {
+    fn from(event: LinkEvent) -> Self {
+        Message::Link(event)
+    }
+}
+
 impl Driver {
     /// Starts the peer connections, if they are configured.
     pub(super) async fn link(&mut self, events: mpsc::Sender<Message>) -> Result<(), LinkError> {

@@ -44,6 +44,8 @@ func newClient(encoded string) (*kgo.Client, error) {
 		kgo.RecordPartitioner(kgo.ManualPartitioner()),
 		kgo.MetadataMinAge(500*time.Millisecond),
 		kgo.StopProducerOnDataLossDetected(),
+		// Otherwise, a broker that stops right after accepting a connection is taken for one that requires SASL.
+		kgo.AlwaysRetryEOF(),
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelWarn, nil)),
 	)
 }
