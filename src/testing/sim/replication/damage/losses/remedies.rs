@@ -70,7 +70,8 @@ impl LossWorld {
         intact.any(|(id, partition_epoch)| {
             let states = self.cluster().versions.iter().map(|version| &version.state);
             let mut later = states.filter(|state| state.partition_epoch > *partition_epoch);
-            later.all(|state| !state.is_electable(*id))
+            !self.cluster().latest().state.is_electable(*id)
+                && later.all(|state| !state.is_electable(*id))
         })
     }
 
