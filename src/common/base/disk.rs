@@ -3,7 +3,7 @@
 //! This layer knows nothing about file contents.
 
 pub mod background;
-mod block_buffer;
+pub mod block_buffer;
 pub mod block_writer;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod cold;

@@ -1,8 +1,12 @@
 //! Applies a function to many items on a few threads, for disk-bound work.
 //!
-//! Blocks until all items are done. If no thread can be started, the calling thread does all the work.
+//! Blocks until all items are done. If no thread can be started, the calling thread does all the work. `for_each` starts its threads, and suits rare work.
+
+mod pool;
 
 use parking_lot::Mutex;
+
+pub use self::pool::Pool;
 
 /// Calls `work` once per item, on at most `threads` threads, including the caller's.
 pub fn for_each<T: Send>(items: Vec<T>, threads: usize, work: impl Fn(T) + Sync) {

@@ -21,8 +21,17 @@ pub fn monotonic_clock() -> Tick {
     if let Some(simulated) = testing::SIMULATED.get() {
         return simulated;
     }
+    tick_of(Instant::now())
+}
+
+pub(crate) fn tick_of(instant: Instant) -> Tick {
+    #[cfg(any(test, feature = "test-hooks"))]
+    if let Some(simulated) = testing::SIMULATED.get() {
+        return simulated;
+    }
     static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
-    Tick(u64::try_from(STARTED.elapsed().as_millis()).unwrap_or(u64::MAX))
+    let elapsed = instant.saturating_duration_since(*STARTED);
+    Tick(elapsed.as_secs() * 1000 + u64::from(elapsed.subsec_millis()))
 }
 
 /// The clock for leases. It includes suspended time, because other nodes keep running while this machine sleeps.

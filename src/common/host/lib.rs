@@ -6,6 +6,7 @@ pub mod listen;
 pub mod log_limit;
 pub mod long_work;
 pub mod sharing;
+pub mod step_clock;
 pub mod task;
 pub mod timer;
 pub mod wakeups;

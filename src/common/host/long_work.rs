@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinError, block_in_place, spawn_blocking};
@@ -165,7 +165,7 @@ pub fn for_partitions<T>(count: usize, work: impl FnOnce() -> T) -> T {
 fn run_by_count(count: usize, work: &mut dyn FnMut()) {
     const MANY: usize = 256;
     if count < MANY {
-        let _wakeups = wakeups::delay();
+        let _wakeups = (count > 1).then(wakeups::delay);
         work();
     } else {
         run_on_spare_thread(work);
@@ -176,6 +176,21 @@ fn run_by_count(count: usize, work: &mut dyn FnMut()) {
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     let soon = mutex.try_lock_for(SHORT_WAIT);
     soon.unwrap_or_else(|| run_immediately(|| mutex.lock()))
+}
+
+/// Like `lock`, for a wait on a condition variable.
+pub fn wait_while<T>(
+    condvar: &Condvar,
+    guard: &mut MutexGuard<'_, T>,
+    must_wait: fn(&mut T) -> bool,
+) {
+    wakeups::run_delayed();
+    if condvar
+        .wait_while_for(guard, must_wait, SHORT_WAIT)
+        .timed_out()
+    {
+        run_immediately(|| condvar.wait_while(guard, must_wait));
+    }
 }
 
 #[cfg(test)]

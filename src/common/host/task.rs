@@ -4,7 +4,7 @@
 
 use std::any::Any;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use tokio::task::{JoinError, JoinHandle};
 
@@ -50,6 +50,23 @@ impl<T> Future for BlockingTask<T> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         Pin::new(&mut self.handle).poll(cx).map_ok(self.downcast)
     }
+}
+
+/// Waits for a rare event, such as a shutdown, in a task that is polled often. A poll of `event` takes a lock, so it is repeated only if `has_happened`
+/// returns true.
+pub async fn wait_for_rare<F: Future>(event: F, has_happened: impl Fn() -> bool) -> F::Output {
+    // Without its budget, the future would not register the waker.
+    let mut event = std::pin::pin!(tokio::task::coop::unconstrained(event));
+    let mut registered: Option<Waker> = None;
+    std::future::poll_fn(|cx| {
+        let is_known = |waker: &Waker| waker.will_wake(cx.waker());
+        if registered.as_ref().is_some_and(is_known) && !has_happened() {
+            return Poll::Pending;
+        }
+        registered = Some(cx.waker().clone());
+        event.as_mut().poll(cx)
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use std::task::Waker;
 
 use tokio::sync::{Notify, oneshot};
 
-use crate::monotonic_clock;
+use crate::clock::tick_of;
+use crate::step_clock;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 
@@ -62,7 +63,7 @@ impl Drop for Delay {
     fn drop(&mut self) {
         let is_last = DEPTH.replace(DEPTH.get() - 1) == 1;
         if let Some(oldest) = OLDEST.get()
-            && (is_last || monotonic_clock() > oldest.plus_ms(MAX_DELAY_MS))
+            && (is_last || tick_of(step_clock::fresh()) > oldest.plus_ms(MAX_DELAY_MS))
         {
             run_delayed();
         }
@@ -74,7 +75,7 @@ pub fn wake(wakeup: Wakeup) {
     if DEPTH.get() == 0 {
         return wakeup.run();
     }
-    OLDEST.set(Some(OLDEST.get().unwrap_or_else(monotonic_clock)));
+    OLDEST.set(Some(OLDEST.get().unwrap_or_else(step_clock::recent_tick)));
     DELAYED.with_borrow_mut(|delayed| delayed.push(wakeup));
 }
 

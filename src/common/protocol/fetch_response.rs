@@ -11,6 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 use crate::current_leader::{CurrentLeader, NodeEndpoint, write_endpoints};
 use crate::frame::{LENGTH_BYTES, put_response_header};
 use crate::messages::wire::{self, Count, Sink};
+use dohle_base::collections::SmallVec;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TopicId};
 
@@ -135,7 +136,7 @@ impl RecordsSink for Count {
 /// The response without its records, and the positions at which the records belong.
 struct ResponseSkeleton {
     bytes: BytesMut,
-    at: Vec<usize>,
+    at: SmallVec<[usize; 16]>,
 }
 
 impl Sink for ResponseSkeleton {
@@ -181,7 +182,7 @@ impl<T: HasLength> FetchResponse<T> {
             .sum();
         let mut cuts = ResponseSkeleton {
             bytes: BytesMut::with_capacity(total - foreign),
-            at: Vec::new(),
+            at: SmallVec::new(),
         };
         cuts.bytes.put_i32(i32::try_from(total - LENGTH_BYTES)?);
         put_response_header(

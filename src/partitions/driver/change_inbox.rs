@@ -12,11 +12,15 @@ use indexmap::IndexSet;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use dohle_base::collections::SmallVec;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::NodeId;
 use dohle_host::wakeups::{Wakeup, wake};
 use dohle_partition_logic::fetch_session::FetchKey;
 use dohle_partition_logic::partition_changes::{Change, Interest};
+
+/// This many changes need no allocation.
+const KEPT_KEYS: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct ChangeInbox {
@@ -97,10 +101,14 @@ impl ChangeInbox {
     }
 
     /// Empties the inbox. `min_bytes` is the most that the next `wait` may ask for.
-    pub(crate) fn take(&self, min_bytes: usize) -> IndexSet<FetchKey> {
+    pub(crate) fn take(&self, min_bytes: usize) -> SmallVec<[FetchKey; KEPT_KEYS]> {
         let mut changes = self.changes.lock();
         (changes.bytes, changes.wanted_bytes) = (0, min_bytes.max(1) as u64);
-        std::mem::take(&mut changes.keys)
+        let keys = changes.keys.drain(..).collect();
+        if changes.keys.capacity() > 4 * KEPT_KEYS {
+            changes.keys = IndexSet::new();
+        }
+        keys
     }
 
     /// Waits for an urgent change, or until this many bytes have become readable since `take`.

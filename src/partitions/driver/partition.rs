@@ -37,7 +37,7 @@ use std::time::{Duration, Instant};
 
 pub use self::append::Appended;
 use self::damage::Health;
-pub(crate) use self::flush::FlushStep;
+pub(crate) use self::flush::{FileFlush, FlushStep};
 
 use self::following::TruncationState;
 use self::leading::Leading;
@@ -59,6 +59,7 @@ use dohle_base::disk::{LogDir, is_disk_full};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
+use dohle_host::step_clock;
 use dohle_log::{
     AppendError, LogConfig, LossCheckpoint, NewTransaction, PartitionLog, ProducerEntry,
     VerificationGuard,
@@ -83,6 +84,8 @@ pub type CommitOutcome = Result<(), ErrorCode>;
 #[derive(Debug)]
 struct State {
     log: PartitionLog,
+    /// An append has released the lock to write files.
+    is_writing: bool,
     place: Place,
     config: Arc<TopicConfig>,
     /// The copy in another log directory, during a move.
@@ -149,6 +152,7 @@ impl Partition {
             state: StateLock::new(State {
                 stored_start: StoredStart::new(log.log_start_offset()),
                 log,
+                is_writing: false,
                 place,
                 config,
                 future: None,
@@ -196,7 +200,7 @@ impl Partition {
     }
 
     pub fn config(&self) -> Arc<TopicConfig> {
-        Arc::clone(&self.state.lock().config)
+        Arc::clone(&self.state.lock_during_write().config)
     }
 
     /// Called before a producer writes a transactional batch. Returns `None` if it may write, or a guard if the transaction must first be
@@ -298,7 +302,7 @@ impl Partition {
     }
 
     pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        self.state.lock().leading_epoch()
+        self.state.lock_during_write().leading_epoch()
     }
 
     /// The epoch in which this node's leadership term began. Fails unless this node is the leader.
@@ -308,7 +312,7 @@ impl Partition {
     }
 
     pub fn offsets(&self) -> PartitionOffsets {
-        let state = self.state.lock();
+        let state = self.state.lock_during_write();
         PartitionOffsets {
             log_start: state.log_start(),
             high_watermark: state.high_watermark,
@@ -332,11 +336,11 @@ impl Partition {
     }
 
     pub fn dir(&self) -> Arc<LogDir> {
-        Arc::clone(&self.state.lock().place.dir)
+        Arc::clone(&self.state.lock_during_write().place.dir)
     }
 
     pub fn is_online(&self) -> bool {
-        let state = self.state.lock();
+        let state = self.state.lock_during_write();
         state.role.closed() != Some(ErrorCode::KafkaStorageError) && state.place.dir.is_online()
     }
 
@@ -396,7 +400,7 @@ impl State {
 
     fn has_recent_append(&self) -> bool {
         self.appended_at
-            .is_some_and(|at| at.elapsed() < STAYS_CACHED)
+            .is_some_and(|at| step_clock::recent() < at + STAYS_CACHED)
     }
 
     /// All transactions below this offset are decided, and their outcome cannot be lost.

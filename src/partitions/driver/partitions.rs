@@ -15,10 +15,11 @@ mod topic_configs;
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
 
-use parking_lot::{Mutex, RwLock};
+use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard, ShardedLockWriteGuard};
+use parking_lot::Mutex;
 
 pub use self::losses::detect_old_copies;
 use self::lost_replicas::RecreatedReplicas;
@@ -84,7 +85,8 @@ struct Table {
 #[derive(Debug)]
 pub struct Partitions {
     pub(crate) me: NodeId,
-    table: RwLock<Table>,
+    /// Sharded, because every batch of every request reads it, on all cores.
+    table: ShardedLock<Table>,
     logs: Arc<LogManager>,
     /// Usually one log per partition. A crash during the swap of a move leaves two.
     found: Mutex<HashMap<TopicPartition, Vec<FoundLog>>>,
@@ -134,7 +136,7 @@ impl Partitions {
         }
         Self {
             me,
-            table: RwLock::default(),
+            table: ShardedLock::default(),
             dirs: LogDirs::new(&logs, journal_bytes),
             logs,
             found: Mutex::new(currents),
@@ -222,8 +224,16 @@ impl Partitions {
         &self.assignments
     }
 
+    fn table(&self) -> ShardedLockReadGuard<'_, Table> {
+        self.table.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn table_mut(&self) -> ShardedLockWriteGuard<'_, Table> {
+        self.table.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn by_name(&self, topic: &str, index: PartitionId) -> Result<Arc<Partition>, ErrorCode> {
-        let table = self.table.read();
+        let table = self.table();
         let id = table
             .ids
             .get(topic)
@@ -232,14 +242,12 @@ impl Partitions {
     }
 
     pub fn by_id(&self, topic: TopicId, index: PartitionId) -> Result<Arc<Partition>, ErrorCode> {
-        self.table
-            .read()
-            .held(topic, index, ErrorCode::UnknownTopicId)
+        self.table().held(topic, index, ErrorCode::UnknownTopicId)
     }
 
     /// All local partitions, with topics in no particular order.
     pub fn all(&self) -> Vec<Arc<Partition>> {
-        let table = self.table.read();
+        let table = self.table();
         table
             .by_id
             .values()
@@ -258,7 +266,7 @@ impl Partitions {
             Slot::Held(partition) => !partition.is_online(),
             Slot::Offline => true,
         };
-        let table = self.table.read();
+        let table = self.table();
         let counts = table.by_id.values().map(|topic| {
             let slots = (0..).zip(&topic.partitions);
             slots
@@ -290,7 +298,7 @@ impl Partitions {
 
     /// The traffic counters of each topic.
     pub fn counters(&self) -> Vec<(Arc<str>, Arc<TopicCounters>)> {
-        let table = self.table.read();
+        let table = self.table();
         table
             .by_id
             .values()
@@ -479,7 +487,7 @@ impl Partitions {
     }
 
     fn slot(&self, topic: TopicId, index: PartitionId) -> Slot {
-        let table = self.table.read();
+        let table = self.table();
         let at = usize::try_from(index.0).unwrap_or(usize::MAX);
         let held = table.by_id.get(&topic);
         let slot = held.and_then(|held| held.partitions.get(at));
@@ -487,7 +495,7 @@ impl Partitions {
     }
 
     fn put(&self, topic: &TopicImage, index: PartitionId, slot: Slot) {
-        let mut table = self.table.write();
+        let mut table = self.table_mut();
         let held = table.topic(topic);
         let at = usize::try_from(index.0).unwrap_or(0);
         if held.partitions.len() <= at {
@@ -532,7 +540,7 @@ impl Partitions {
         let place = place
             .ok_or_else(|| io::Error::other("the log is outside all configured log directories"))?;
         let losses = Arc::clone(self.logs.store_of(log.directory())?.losses());
-        let counters = Arc::clone(&self.table.write().topic(topic).counters);
+        let counters = Arc::clone(&self.table_mut().topic(topic).counters);
         let partition = Arc::new(Partition::new(log, config, counters, place, high_watermark));
         partition.with_log(|log| log.track(&self.upkeep.schedule));
         partition.set_confidence(confidence, Some(losses));
@@ -546,7 +554,7 @@ impl Partitions {
 
     fn remove_topic(&self, topic: &TopicImage, now: TimestampMs) {
         let held = {
-            let mut table = self.table.write();
+            let mut table = self.table_mut();
             if table.ids.get(&topic.name) == Some(&topic.id) {
                 table.ids.remove(&topic.name);
             }
@@ -595,7 +603,7 @@ impl Partitions {
         is_due: impl Fn(&TopicConfig, &TopicConfig) -> bool,
     ) {
         let partitions: Vec<Arc<Partition>> = {
-            let table = self.table.read();
+            let table = self.table();
             match table.by_id.get(&topic.id) {
                 Some(held) => held.held().cloned().collect(),
                 None => return,

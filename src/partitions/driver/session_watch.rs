@@ -9,8 +9,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::change_inbox::OwnedInbox;
 use super::fetch::{self, FetchParams, FetchResult, FetchTarget, found_bytes, must_not_wait};
 use super::fetch_acks::{MissedAcks, misses_acks};
@@ -19,7 +17,7 @@ use super::partition::{Isolation, ReadOutcome};
 use super::partitions::Partitions;
 use crate::storage::cold_reads::ColdReads;
 use dohle_base::types::{NodeId, PartitionId};
-use dohle_host::monotonic_clock;
+use dohle_host::{monotonic_clock, step_clock};
 use dohle_partition_logic::active_partitions::ActivePartitions;
 use dohle_partition_logic::fetch_session::{FetchKey, FetchPartition, FetchSession, FetchTopic};
 use dohle_partition_logic::partition_changes::Interest;
@@ -101,7 +99,7 @@ impl SessionWatch {
         self.begin(fetch);
         yield_to_producers(fetch).await;
         let (params, unflushed) = (fetch.params, fetch::by_partition(fetch.unflushed));
-        let (started, mut interrupted) = (Instant::now(), pin!(interrupted));
+        let (started, mut interrupted) = (step_clock::recent_for_timer(), pin!(interrupted));
         let (mut has_waited, mut is_last) = (false, false);
         loop {
             let mut targets = self.subscribe_active(fetch, &locate);
@@ -121,7 +119,7 @@ impl SessionWatch {
                 .map_or(params.max_wait, |(_, wait)| params.max_wait.max(*wait));
             let min_bytes = params.min_bytes.max(usize::from(download.is_some()));
             let missing = min_bytes.saturating_sub(found_bytes(&results));
-            is_last |= started.elapsed() >= max_wait
+            is_last |= step_clock::recent_for_timer() >= started + max_wait
                 || has_waited && results.iter().flatten().any(|outcome| outcome.is_unsure);
             if is_last || missing == 0 || is_urgent(fetch, &targets, &results) {
                 if is_last {

@@ -5,6 +5,7 @@ pub(crate) mod claim;
 pub(crate) mod clean_shutdown;
 pub(crate) mod identity;
 pub mod journal;
+mod journal_entries;
 mod journal_groups;
 pub(crate) mod journal_preparation;
 pub(crate) mod journal_replay;

@@ -32,6 +32,8 @@ pub use directory::replica_store::{
 };
 pub use integrity::offline::verify_stopped;
 pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem};
+pub use partition::append_as_follower::LeaderBatches;
+pub use partition::appender::{Appender, LockedLog};
 pub use partition::deletion::Deletion;
 pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
 pub use partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};

@@ -3,6 +3,7 @@
 pub mod append;
 pub(crate) mod append_as_follower;
 pub(crate) mod append_as_leader;
+pub(crate) mod appender;
 mod close;
 pub(crate) mod deletion;
 pub(crate) mod epoch_file;

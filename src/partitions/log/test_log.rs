@@ -229,3 +229,21 @@ pub(crate) fn run_plan<'a>(
     }
     result
 }
+
+/// Appends to the log's tail, as for `acks=all`.
+pub fn append_buffered(log: &mut PartitionLog, batch: &[u8], epoch: LeaderEpoch) {
+    let (origin, now) = (AppendOrigin::Client, TimestampMs(1));
+    let batch = crate::validate(
+        batch,
+        log.topic_partition(),
+        log.config(),
+        origin.into(),
+        now,
+    )
+    .unwrap();
+    let mut appender = crate::Appender::new(log).buffered(true);
+    appender
+        .append_validated(&batch, epoch, origin, now)
+        .unwrap();
+    appender.write_full_indexes();
+}

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use indexmap::IndexMap;
 
+use dohle_base::collections::SmallVec;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::{Holder, Slots};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId};
@@ -160,7 +161,7 @@ impl FetchSession {
         &self,
         keys: impl Iterator<Item = &'a FetchKey>,
     ) -> Vec<(FetchKey, FetchPartition)> {
-        let mut found: Vec<_> = keys
+        let mut found: SmallVec<[_; 16]> = keys
             .filter_map(|key| self.partitions.get_key_value(key))
             .collect();
         found.sort_unstable_by_key(|(_, cached)| cached.turn);

@@ -32,7 +32,8 @@ use dohle_base::memory::budget;
 use dohle_base::metrics::Stages;
 use dohle_coordinator_driver::share_partitions::ShareConnection;
 use dohle_data_plane::{BrokerHosts, RefusedBatches, RequestContext, Unsettled};
-use dohle_host::monotonic_clock;
+use dohle_host::task::wait_for_rare;
+use dohle_host::{monotonic_clock, step_clock};
 use dohle_net::closed::Closed;
 use dohle_net::login::{FrameOutcome, Login};
 use dohle_net::login_audit;
@@ -185,7 +186,10 @@ impl Connection {
     /// Serves the connection until it closes. Once `shutdown` becomes true, in-flight requests get their responses and no new ones start.
     pub(crate) async fn serve(mut self, mut shutdown: watch::Receiver<bool>) -> Closed {
         let application = self.transport.application();
-        let (Ok(closed) | Err(closed)) = application.scope(self.run(&mut shutdown)).await;
+        let (Ok(closed) | Err(closed)) = {
+            let run = pin!(application.scope(self.run(&mut shutdown)));
+            step_clock::shared(run).await
+        };
         let closed = self.finish_requests(closed).await;
         self.audit_certificate();
         // A client that resets its connection must not hide a failed login.
@@ -241,8 +245,11 @@ impl Connection {
         let idle = tokio::time::sleep(first_look.min(self.limits.idle));
         tokio::pin!(idle);
         // Registered once, because all connections share the channel's locks.
-        let mut signal = shutdown.clone();
-        let mut stopped = pin!(async move { _ = signal.wait_for(|stopping| *stopping).await });
+        let (mut signal, seen) = (shutdown.clone(), shutdown.clone());
+        let stopped = async move { _ = signal.wait_for(|stopping| *stopping).await };
+        let mut stopped = pin!(wait_for_rare(stopped, move || seen
+            .has_changed()
+            .unwrap_or(true)));
         let mut stopping = *shutdown.borrow_and_update();
         loop {
             stopping |= shutdown.has_changed().unwrap_or(true) && *shutdown.borrow();
@@ -261,7 +268,7 @@ impl Connection {
                 if !self.try_flush()? {
                     self.flush(shutdown).await?;
                 }
-                last_active = Instant::now();
+                last_active = step_clock::recent();
                 continue;
             }
             if continues
@@ -295,7 +302,7 @@ impl Connection {
                         return self.flush(shutdown).await.map(|()| Closed::ByClient);
                     }
                     self.node.metrics.network_bytes_in(read);
-                    last_active = Instant::now();
+                    last_active = step_clock::fresh();
                 }
                 () = &mut stopped, if !stopping => stopping = true,
                 () = rest(self.muted_until), if self.muted_until.is_some() => self.muted_until = None,
@@ -352,9 +359,9 @@ impl Connection {
                 timer.on_turn();
             }
             self.share_thread().await;
-            let started = Instant::now();
+            let started = step_clock::recent();
             match self.start_next().await {
-                Ok(true) => self.thread_time.add(started.elapsed()),
+                Ok(true) => self.thread_time.add(step_clock::recent() - started),
                 Ok(false) => break,
                 Err(refused) => self.refused = Some(refused),
             }
@@ -502,7 +509,7 @@ impl Connection {
             }
             if !response.parts.is_empty() {
                 if done.api.key == produce::KEY {
-                    self.last_produce_response = Some(Instant::now());
+                    self.last_produce_response = Some(step_clock::recent());
                 }
                 self.acks_zero
                     .on_response(done.api.key, self.outbox.is_empty());

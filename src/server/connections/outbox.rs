@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use dohle_base::collections::SmallVec;
 use dohle_base::disk::storage::{is_cached, read_exact_at, read_exact_cached_at};
 use dohle_base::memory::{Budget, Purpose};
 use dohle_client::tls_io::{BATCH_BYTES, RECORD_BYTES};
@@ -22,13 +23,16 @@ const COPIED_RANGE_BYTES: usize = 16 * 1024;
 
 /// The maximum number of bytes of a file that are sent per call, so that a client that reads gigabytes does not starve other tasks. Cold data is also
 /// read into the page cache in pieces of this size.
-const PIECE_BYTES: usize = 1024 * 1024;
+pub(crate) const PIECE_BYTES: usize = 1024 * 1024;
 
 /// The number of pieces to read ahead for a reader of old records. It is enough to keep the disk busy while the reader processes the previous data.
 const AHEAD_PIECES: u64 = 4;
 
 /// The maximum number of buffers in one `sendmsg`.
 const SLICES: usize = 512;
+
+/// This many buffers need no allocation.
+pub(crate) const FEW_SLICES: usize = 16;
 
 /// An empty outbox keeps space for this many parts.
 const IDLE_CAPACITY: usize = 16;
@@ -319,15 +323,18 @@ impl Outbox {
     }
 
     /// The data at the front that is in memory, and whether more follows. The caller must drop it before it waits, so that a client that stops reading
-    /// keeps no log's tail alive.
-    pub(crate) fn buffers(&self) -> (Vec<Bytes>, bool) {
-        let (mut buffers, mut total) = (Vec::new(), 0);
+    /// keeps no log's tail alive. The last buffer may extend beyond `max_bytes`.
+    pub(crate) fn buffers(&self, max_bytes: usize) -> (SmallVec<[Bytes; FEW_SLICES]>, bool) {
+        let (mut buffers, mut total) = (SmallVec::new(), 0);
         for part in &self.parts {
-            if buffers.len() >= SLICES || total >= PIECE_BYTES {
+            if buffers.len() >= SLICES || total >= max_bytes {
                 return (buffers, true);
             }
             match part {
-                Part::Bytes(bytes) => buffers.push(bytes.clone()),
+                Part::Bytes(bytes) => {
+                    total += bytes.len();
+                    buffers.push(bytes.clone());
+                }
                 Part::File(Sending { range, .. }) => {
                     let end = total + range.len;
                     range
@@ -335,7 +342,7 @@ impl Outbox {
                         .visit_buffered(range.position, range.len, &mut |bytes| {
                             total += bytes.len();
                             buffers.push(bytes);
-                            buffers.len() < SLICES && total < PIECE_BYTES
+                            buffers.len() < SLICES && total < max_bytes
                         });
                     if total < end {
                         return (buffers, true);

@@ -15,6 +15,7 @@ use dohle_api::{Api, Overlap};
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_base::metrics::Stages;
 use dohle_data_plane::{RequestError, Response, ServedRequest};
+use dohle_host::step_clock;
 
 /// The limit on the total size of overlapping requests of one API. A single request may exceed it.
 const ALIKE_BYTES: usize = 1024 * 1024;
@@ -163,7 +164,7 @@ impl Pipeline {
             api,
             version,
             len,
-            started: Instant::now(),
+            started: step_clock::recent(),
             first_polled: Duration::ZERO,
             finished: Duration::ZERO,
             busy: self.measures.then_some(Duration::ZERO),
@@ -176,7 +177,7 @@ impl Pipeline {
         .await;
         in_flight.first_polled = match in_flight.state {
             State::Finished(_) => in_flight.finished,
-            State::Waiting(_) => in_flight.started.elapsed(),
+            State::Waiting(_) => step_clock::fresh() - in_flight.started,
         };
         self.in_flight.push_back(in_flight);
         if self.len() == self.leased_depth() {
@@ -236,7 +237,7 @@ impl Pipeline {
         let State::Finished(outcome) = done.state else {
             return None;
         };
-        let elapsed = done.started.elapsed();
+        let elapsed = step_clock::recent() - done.started;
         Some(outcome.map(|response| CompletedRequest {
             api: done.api,
             version: done.version,
@@ -264,7 +265,7 @@ impl InFlight {
             }
             match polled {
                 Poll::Ready(outcome) => {
-                    self.finished = self.started.elapsed();
+                    self.finished = step_clock::fresh() - self.started;
                     self.state = State::Finished(outcome);
                 }
                 Poll::Pending => return false,

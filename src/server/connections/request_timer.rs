@@ -8,6 +8,7 @@ use dohle_api::Api;
 use dohle_base::metrics::events::{Event, EventSink, TimedRequest};
 use dohle_base::metrics::{Metrics, Stages};
 use dohle_data_plane::Response;
+use dohle_host::step_clock;
 
 /// The client chooses its software name.
 const MAX_SOFTWARE_CHARS: usize = 96;
@@ -59,7 +60,7 @@ impl RequestTimer {
 
     /// Kafka reads a request only when the previous one is complete, so the wait before this call is part of no stage.
     pub(crate) fn on_turn(&mut self) {
-        self.turn = Instant::now();
+        self.turn = step_clock::recent();
         self.set_queued(true);
     }
 
@@ -71,7 +72,7 @@ impl RequestTimer {
     }
 
     pub(crate) fn on_started(&mut self) {
-        self.queued.push_back(self.turn.elapsed());
+        self.queued.push_back(step_clock::recent() - self.turn);
     }
 
     pub(crate) fn on_finished(
@@ -102,12 +103,13 @@ impl RequestTimer {
             return self.sink.record(Event::Request(request, &self.software));
         }
         self.sink.record(Event::UnsentResponses(1));
-        self.unsent.push((request, Instant::now()));
+        self.unsent.push((request, step_clock::recent()));
     }
 
     pub(crate) fn on_sent(&mut self) {
+        let now = step_clock::fresh();
         for (mut request, finished) in self.unsent.drain(..) {
-            request.sending = finished.elapsed();
+            request.sending = now - finished;
             self.sink.record(Event::UnsentResponses(-1));
             self.sink.record(Event::Request(request, &self.software));
         }

@@ -1,7 +1,7 @@
 //! A client's socket: reads into a buffer and sends the contents of the outbox.
 //!
 //! Records are sent from their log's tail, or else with `sendfile`. When rustls has to encrypt the data, and on in-process connections, the outbox is
-//! copied in batches instead. A batch spans partitions and responses, so it fills its TLS records and takes one system call.
+//! passed on in batches instead. A batch spans partitions and responses, so it fills its TLS records and takes one system call.
 
 use std::io::{self, IoSlice, Write};
 use std::net::SocketAddr;
@@ -15,9 +15,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::outbox::{Outbox, Part, Sending};
+use crate::outbox::{FEW_SLICES, Outbox, PIECE_BYTES, Part, Sending};
 use crate::socket_buffers::SocketBuffers;
 use crate::tls_records::RecordReader;
+use dohle_base::collections::SmallVec;
 use dohle_client::tls_io;
 use dohle_host::sharing::{Application, Slot};
 use dohle_net::closed::Closed;
@@ -287,6 +288,19 @@ fn copy_batch(
     batch_bytes: usize,
     output: &mut impl Write,
 ) -> Result<usize, Closed> {
+    let (buffers, has_more) = outbox.buffers(batch_bytes);
+    if !has_more || buffers.iter().map(|bytes| bytes.len()).sum::<usize>() >= batch_bytes {
+        // The whole batch is in memory, so it needs no copy of its own.
+        let mut remaining = batch_bytes;
+        let slices = buffers.iter().map(|bytes| {
+            let len = bytes.len().min(remaining);
+            remaining -= len;
+            IoSlice::new(bytes.split_at(len).0)
+        });
+        let sent = output.write_vectored(&slices.collect::<SmallVec<[_; FEW_SLICES]>>())?;
+        outbox.advance(sent);
+        return Ok(sent);
+    }
     tls_io::with_batch_buffer(|batch| {
         let batch = batch.split_at_mut(batch_bytes.min(batch.len())).0;
         let len = outbox.copy_into(batch, cold).map_err(Closed::Disk)?;
@@ -303,7 +317,7 @@ async fn send_when_writable(socket: &TcpStream, outbox: &mut Outbox) -> io::Resu
 
 /// Makes one system call: sends the data that is in memory, or a piece of a file.
 fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
-    let (buffers, has_more) = outbox.buffers();
+    let (buffers, has_more) = outbox.buffers(PIECE_BYTES);
     if buffers.is_empty()
         && let Some(Part::File(sending)) = outbox.parts.front_mut()
     {
@@ -313,7 +327,8 @@ fn send_some(stream: &TcpStream, outbox: &mut Outbox) -> io::Result<usize> {
         }
         return Ok(sent);
     }
-    let slices: Vec<_> = buffers.iter().map(|bytes| IoSlice::new(bytes)).collect();
+    let slices: SmallVec<[_; FEW_SLICES]> =
+        buffers.iter().map(|bytes| IoSlice::new(bytes)).collect();
     // More data follows immediately, so let the kernel fill the packet.
     let mut flags = SendFlags::NOSIGNAL;
     if has_more {

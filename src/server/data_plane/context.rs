@@ -12,8 +12,8 @@ use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Client;
 use dohle_controller::command::ApiError;
 use dohle_coordinator_driver::share_partitions::ShareConnection;
-use dohle_host::monotonic_clock;
 use dohle_host::sharing::Application;
+use dohle_host::step_clock;
 use dohle_node::clients::client_activity::Activity;
 use dohle_node::clients::client_quotas::Used;
 use dohle_node::{Node, peer_requests};
@@ -151,7 +151,9 @@ impl RequestContext {
             amount,
         };
         let image = self.node.peek_metadata();
-        self.node.quotas.record(&image, monotonic_clock(), used)
+        self.node
+            .quotas
+            .record(&image, step_clock::recent_tick(), used)
     }
 
     /// `fetch.max.bytes`, or less under a quota, so that one response cannot throttle the client for minutes.

@@ -23,7 +23,7 @@ use crate::failed_login::FailedLogin;
 use crate::kerberos::Kerberos;
 use crate::oauth_keys::Authority;
 use crate::sasl_exchange::SaslMechanism;
-use crate::tls::{HandshakeThread, ListenerUsers, Tls};
+use crate::tls::{HandshakeThreads, ListenerUsers, Tls};
 use dohle_base::config::{
     BrokerConfig, BrokerOptions, ClientAuth, PAGES, Password, SecurityProtocol,
 };
@@ -74,7 +74,7 @@ pub struct Sasl {
 
 pub struct ListenerSecurity {
     pub protocol: SecurityProtocol,
-    pub tls: Option<(Tls, HandshakeThread)>,
+    pub tls: Option<(Tls, HandshakeThreads)>,
     pub sasl: Option<Sasl>,
     mapping: PrincipalMapping,
     pub(crate) login_within: Duration,
@@ -172,7 +172,7 @@ impl ListenerSecurity {
         let login_within = millis(options.login_timeout_ms);
         let tls = match protocol.has_tls() {
             true => {
-                let thread = HandshakeThread::start().map_err(ListenerSecurityError::Thread)?;
+                let thread = HandshakeThreads::start().map_err(ListenerSecurityError::Thread)?;
                 let tls = Tls::new(options, visitors(config, name));
                 Some((tls.map_err(|error| scope.tls_fault(error))?, thread))
             }

@@ -1,6 +1,6 @@
 //! A listener's TLS configuration, built from its `ssl.*` options and rebuilt when the options or their files change.
 //!
-//! Handshakes run on one dedicated thread, so a flood of them takes at most that thread away from connected clients.
+//! Handshakes run on dedicated threads, so a flood of them takes at most a quarter of the cores away from connected clients.
 
 use std::cell::Cell;
 use std::io;
@@ -21,6 +21,7 @@ use tokio_rustls::server::TlsStream;
 use super::failed_login;
 use crate::kernel_tls::Offer;
 use dohle_base::config::{BrokerOptions, ClientAuth};
+use dohle_host::long_work::processors;
 use dohle_security::certification_path::CertificateRejection;
 use dohle_security::{certificate, subject};
 use dohle_tls::client_certificates::ClientCertificates;
@@ -350,17 +351,19 @@ pub(crate) fn faults(options: &BrokerOptions, visitors: ListenerUsers) -> Vec<Tl
     faults
 }
 
-/// The thread that handshakes run on.
-pub struct HandshakeThread(Option<Runtime>);
+/// The threads that handshakes run on: one for every four cores.
+pub struct HandshakeThreads(Option<Runtime>);
 
-impl HandshakeThread {
+impl HandshakeThreads {
     pub(crate) fn start() -> io::Result<Self> {
         let mut builder = Builder::new_multi_thread();
-        builder.worker_threads(1).thread_name("tls-handshakes");
+        builder
+            .worker_threads(processors().div_ceil(4))
+            .thread_name("tls-handshakes");
         Ok(Self(Some(builder.enable_all().build()?)))
     }
 
-    /// Runs the handshake on that thread, and waits for it. Dropping the future aborts the handshake, which closes its socket.
+    /// Runs the handshake on one of the threads, and waits for it. Dropping the future aborts the handshake, which closes its socket.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         handshake: impl Future<Output = io::Result<T>> + Send + 'static,
@@ -375,7 +378,7 @@ impl HandshakeThread {
     }
 }
 
-impl Drop for HandshakeThread {
+impl Drop for HandshakeThreads {
     fn drop(&mut self) {
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();

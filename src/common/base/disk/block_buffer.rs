@@ -14,7 +14,7 @@ const HUGE_PAGE_BYTES: usize = 2 << 20;
 const MIN_HUGE_BYTES: usize = 128 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct BlockBuffer {
+pub struct BlockBuffer {
     pub uses_huge_pages: bool,
     /// Replaces `heap` if present.
     mapping: Option<MmapMut>,
@@ -55,6 +55,18 @@ impl BlockBuffer {
         self.len
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Empties the buffer, and makes room for this many bytes.
+    pub fn clear_for(&mut self, bytes: usize) {
+        self.len = 0;
+        if bytes > self.capacity() {
+            *self = Self::with_capacity(bytes, true);
+        }
+    }
+
     pub fn capacity(&self) -> usize {
         self.usable.len()
     }
@@ -85,7 +97,7 @@ impl BlockBuffer {
     }
 
     /// Keeps only `range`, which is shorter than a block, and frees a buffer that is larger than `max_bytes`.
-    pub fn keep(&mut self, range: Range<usize>, max_bytes: usize) {
+    pub(super) fn keep(&mut self, range: Range<usize>, max_bytes: usize) {
         self.get_mut(0).copy_within(range.clone(), 0);
         self.len = range.len();
         if self.capacity() > max_bytes {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::block_buffer::BlockBuffer;
 use super::storage::File;
+use crate::collections::SmallVec;
 
 /// A block size that every file system and disk accepts.
 pub const BLOCK_BYTES: usize = 4096;
@@ -81,6 +82,11 @@ impl BlockWriter {
         self.buffer.get_mut(self.written)
     }
 
+    /// The buffer that `push` extends. It starts at a block boundary.
+    pub fn buffer(&mut self) -> &mut BlockBuffer {
+        &mut self.buffer
+    }
+
     /// Discards the bytes that were pushed since the last write.
     pub fn discard(&mut self) {
         self.buffer.resize(self.written);
@@ -89,20 +95,36 @@ impl BlockWriter {
     /// Writes the pushed bytes, followed by at least `zeroes` zeros, and returns where the zeros end. On failure, the pushed bytes are
     /// discarded. The data is durable once the file is synced.
     pub fn write(&mut self, zeroes: usize) -> io::Result<u64> {
-        let end = self.buffer.len();
+        self.write_with(&mut [], zeroes)
+    }
+
+    /// Like `write`, for data that continues in `more`. All buffers but the last must have whole blocks.
+    pub fn write_with(&mut self, more: &mut [BlockBuffer], zeroes: usize) -> io::Result<u64> {
+        let end = self.buffer.len() + more.iter().map(BlockBuffer::len).sum::<usize>();
         let whole = (end + zeroes).next_multiple_of(BLOCK_BYTES);
-        self.buffer.resize(whole);
-        let slice = IoSlice::new(self.buffer.get_mut(0));
-        let done = self.file.write_at(&mut [slice], self.base);
+        let last = more.last_mut().unwrap_or(&mut self.buffer);
+        let partial = last.len() - end % BLOCK_BYTES..last.len();
+        last.resize(last.len() + whole - end);
+        let buffers = std::iter::once(&mut self.buffer).chain(&mut *more);
+        let mut slices: SmallVec<[_; 1]> = buffers
+            .map(|buffer| IoSlice::new(buffer.get_mut(0)))
+            .collect();
+        let done = self.file.write_at(&mut slices, self.base);
+        drop(slices);
         if let Err(error) = done {
             self.discard();
             return Err(error);
         }
         let written_to = self.base + whole as u64;
-        let block = end - end % BLOCK_BYTES;
-        self.buffer.keep(block..end, KEPT_BYTES);
-        self.base += block as u64;
-        self.written = end - block;
+        (self.base, self.written) = (self.base + (end - partial.len()) as u64, partial.len());
+        match more.last_mut() {
+            Some(last) => {
+                last.resize(partial.end);
+                self.buffer.resize(0);
+                self.buffer.extend(last.get_mut(partial.start));
+            }
+            None => self.buffer.keep(partial, KEPT_BYTES),
+        }
         Ok(written_to)
     }
 }

@@ -75,6 +75,17 @@ struct Faults {
     written: u64,
     space: Option<Space>,
     calls: Vec<(Op, PathBuf)>,
+    observer: Option<Observed>,
+}
+
+pub type Observer = Arc<dyn Fn(Op, &Path) + Send + Sync>;
+
+struct Observed(Observer);
+
+impl std::fmt::Debug for Observed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Observer")
+    }
 }
 
 /// Wraps a working storage, and injects faults that are set at runtime.
@@ -130,7 +141,17 @@ impl FaultStorage {
         std::mem::take(&mut self.faults.lock().calls)
     }
 
+    /// Calls `observer` before each operation, which waits for it.
+    pub fn observe(&self, observer: Option<Observer>) {
+        let _previous = std::mem::replace(&mut self.faults.lock().observer, observer.map(Observed));
+    }
+
     fn check(&self, op: Op, path: &Path) -> io::Result<()> {
+        let observer =
+            (self.faults.lock().observer.as_ref()).map(|observed| Arc::clone(&observed.0));
+        if let Some(observer) = observer {
+            observer(op, path);
+        }
         let mut faults = self.faults.lock();
         faults.calls.push((op, path.to_owned()));
         let mut rules = faults.rules.iter_mut();

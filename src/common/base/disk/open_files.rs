@@ -65,6 +65,12 @@ impl OpenFile {
         Ok((file, true))
     }
 
+    /// Replaces the file, if it is open, with a view of it.
+    pub fn wrap(&self, view: impl FnOnce(Arc<dyn File>) -> Arc<dyn File>) {
+        let mut place = self.file.lock();
+        *place = place.take().map(view);
+    }
+
     pub fn close(&self) {
         // Drop the file outside the lock, because closing the last handle of a deleted file frees its blocks.
         let file = self.file.lock().take();

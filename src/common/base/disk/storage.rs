@@ -131,6 +131,10 @@ pub trait File: Debug + Send + Sync {
         _visit: &mut dyn FnMut(bytes::Bytes) -> bool,
     ) {
     }
+    /// Moves the bytes of the write buffer, if there is one, to the file. After an error, they stay in the buffer.
+    fn write_buffered(&self) -> io::Result<()> {
+        Ok(())
+    }
     /// Loads a range into the page cache. Blocks on disk I/O.
     fn read_in(&self, _position: u64, _len: u64) -> io::Result<()> {
         Ok(())

@@ -34,6 +34,14 @@ const MOVED: &[(&str, &str)] = &[
         "dohle::runtime::settling",
     ),
     (
+        "dohle_partition_driver::storage::flusher::rounds",
+        "dohle::runtime::flusher",
+    ),
+    (
+        "dohle_partition_driver::replica_fetcher::task::response",
+        "dohle::runtime::replica_fetcher::task",
+    ),
+    (
         "dohle_partition_driver::storage::log_shutdown",
         "dohle::runtime::closing",
     ),

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Application;
-use crate::monotonic_clock;
+use crate::task::wait_for_rare;
+use crate::{monotonic_clock, step_clock};
 
 /// An eviction compares at most this many slots.
 const SAMPLE: usize = 256;
@@ -163,12 +164,12 @@ impl Slots {
 impl Slot {
     /// Restarts the idle time.
     pub fn touch(&self) {
-        self.set_status(monotonic_clock().0, false);
+        self.set_status(step_clock::recent_tick().0, false);
     }
 
     /// Like `touch`, for a holder that now waits for the broker.
     pub fn set_waiting(&self) {
-        self.set_status(monotonic_clock().0, true);
+        self.set_status(step_clock::recent_tick().0, true);
     }
 
     /// Keeps the idle time at zero until the next `touch`.
@@ -199,8 +200,9 @@ impl Slot {
         let status = Arc::clone(&self.status);
         async move {
             let eviction = status.eviction.notified();
-            if !status.is_evicted.load(Ordering::Acquire) {
-                eviction.await;
+            let is_evicted = || status.is_evicted.load(Ordering::Acquire);
+            if !is_evicted() {
+                wait_for_rare(eviction, is_evicted).await;
             }
         }
     }

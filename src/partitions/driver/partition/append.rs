@@ -1,17 +1,17 @@
 //! Appends a batch as the leader.
 //!
-//! Decompression, validation and recompression run without the partition's lock, because the directory's flusher and every reader need that lock.
+//! Decompression, validation, recompression and file writes run without the partition's lock, because the directory's flusher and every reader need that lock.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 use tokio::sync::oneshot;
 
+use super::subscribers::StateGuard;
 use super::{CommitOutcome, Partition, ProduceError, State, TopicCounters};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
-use dohle_log::{AppendError, AppendInfo, AppendSource, Validated, validate};
+use dohle_log::{AppendError, AppendInfo, AppendSource, Appender, Validated, validate};
 
 /// The result of a successful append.
 #[derive(Debug)]
@@ -113,7 +113,7 @@ impl Partition {
             }
             state.check_writable(append)
         };
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         // Repeats only if the topic's config changes meanwhile.
         let batch = loop {
             check(&mut state)?;
@@ -127,12 +127,14 @@ impl Partition {
         };
         let epoch = check(&mut state)?;
         self.check_producer_memory(&mut state, append.source, append.records, append.now)?;
-        self.append_admitted(&mut state, &batch?, epoch, append)
+        let appended = self.append_admitted(&mut state, &batch?, epoch, append)?;
+        Appender::new(&mut state).write_full_indexes();
+        Ok(appended)
     }
 
     fn append_admitted(
         self: &Arc<Self>,
-        state: &mut State,
+        state: &mut StateGuard<'_>,
         batch: &Validated<'_>,
         epoch: LeaderEpoch,
         Append {
@@ -141,12 +143,8 @@ impl Partition {
     ) -> Result<Appended, ProduceError> {
         // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
         let is_buffered = wait && state.may_buffer(batch.bytes.len());
-        if !is_buffered {
-            dohle_host::wakeups::run_delayed();
-        }
-        let appended = state.log.buffering(is_buffered, |log| {
-            log.append_validated(batch, epoch, source.origin, now)
-        });
+        let mut appender = Appender::new(state).buffered(is_buffered);
+        let appended = appender.append_validated(batch, epoch, source.origin, now);
         let mut info = match appended {
             Ok(info) => info,
             Err(error) => {
@@ -161,6 +159,8 @@ impl Partition {
                 return Err(error.into());
             }
         };
+        // A flush may have failed during the write, and nothing would complete a new waiter.
+        state.usable().map_err(ProduceError::Unavailable)?;
         info.log_start_offset = state.log_start();
         self.appended(state, &info);
         if !wait {
@@ -178,7 +178,7 @@ impl Partition {
     /// Updates the counters after a leader append, and wakes waiters.
     pub(super) fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
         state.bytes.on_append(info.bytes as u64);
-        state.appended_at = Some(Instant::now());
+        state.appended_at = Some(dohle_host::step_clock::recent());
         let TopicCounters {
             messages_in,
             bytes_in,

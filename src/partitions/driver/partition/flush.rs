@@ -8,24 +8,39 @@ use std::time::{Duration, Instant};
 
 use super::{Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
-use crate::storage::flusher::{Flusher, JOURNAL_PART_BYTES};
+use crate::storage::flusher::JOURNAL_PART_BYTES;
 use crate::storage::write_window::{WritePermit, WriteWindow};
 use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
 use dohle_log::{
-    CheckpointDraft, FlushPoint, FlushWork, JournalPart, PartitionLog, ResumePointUpdate, TailWrite,
+    CheckpointDraft, FlushPoint, FlushWork, Journal, JournalPart, PartitionLog, ResumePointUpdate,
+    TailWrite,
 };
 
 /// The retry delay for a flush that could not start for lack of resources.
 const FLUSH_RETRY: Duration = Duration::from_secs(1);
+
+/// The longest time for which a round waits for a partition's lock.
+const ROUND_LOCK_WAIT: Duration = Duration::from_micros(500);
 
 /// How a round makes a partition durable.
 #[derive(Debug)]
 pub(crate) enum FlushStep {
     Journal(JournalPart),
     /// The caller must call `begin_file_flush` and `end_file_flush`. Rounds skip the partition until then.
-    Files,
+    Files(FileFlush),
+    /// Another thread holds the lock. The caller must call `rejoin_rounds`.
+    Locked,
+}
+
+/// A log's first flush after startup or a roll also writes several small files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FileFlush {
+    Regular,
+    UrgentFirst,
+    /// See `Partition::may_delay_flush`.
+    First,
 }
 
 impl State {
@@ -46,6 +61,23 @@ impl State {
             self.bytes.on_flush_begun(self.log.log_end_offset());
         }
         may_flush
+    }
+
+    /// Returns `None` if a flush of the files is already in progress.
+    fn begin_files(&mut self) -> Option<FileFlush> {
+        self.flush
+            .begin_files()
+            .then(|| match self.log.needs_first_flush() {
+                false => FileFlush::Regular,
+                true if self.may_delay_flush() => FileFlush::First,
+                true => FileFlush::UrgentFirst,
+            })
+    }
+
+    fn may_delay_flush(&self) -> bool {
+        self.log.durable_offset() == Offset::ZERO
+            && self.waiters.write_permits.is_empty()
+            && dohle_base::internal_topics::find(&self.log.topic_partition().topic).is_none()
     }
 
     /// A commit by a quorum counts as a flush, so that producers do not queue for a leader's slow disk.
@@ -99,43 +131,54 @@ impl State {
 impl Partition {
     /// Returns `None` if acknowledgments do not wait for the disk.
     pub fn write_window(&self) -> Option<Arc<WriteWindow>> {
-        let state = self.state.lock();
+        let state = self.state.lock_during_write();
         let window = &state.place.flusher.write_window;
         state.config.durable_acks.then(|| Arc::clone(window))
     }
 
     /// Keeps the permit until the log's current records are durable.
     pub fn hold_until_flushed(&self, permit: WritePermit) {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         let end = state.log.log_end_offset();
         if state.usable().is_ok() && state.log.durable_offset().max(state.high_watermark) < end {
             state.waiters.write_permits.push((end, permit));
         }
     }
 
-    /// Chooses how the flusher `by` makes the new records durable, or returns `None` if there is nothing to do.
+    /// Chooses how a round makes the new records durable, or returns `None` if there is nothing to do.
     ///
-    /// The journal is used if they have at most `journal_bytes` and `by` serves the log's directory. It may serve another directory if the log has moved
-    /// while it was queued.
+    /// `journal` is used if they have at most `journal_bytes`, unless the log has moved to another directory while it was queued.
     pub(crate) fn begin_round(
         self: &Arc<Self>,
-        by: &Flusher,
+        journal: Option<&Arc<Journal>>,
         journal_bytes: u32,
     ) -> Option<FlushStep> {
-        self.begin(|state| {
+        let Some(mut state) = self.state.try_lock_during_write(ROUND_LOCK_WAIT) else {
+            return Some(FlushStep::Locked);
+        };
+        self.begin_with(&mut state, |state| {
             if !state.dequeue()
                 || state.flush.is_flushing_files()
                 || state.log.durable_offset() >= state.log.log_end_offset()
             {
                 return Ok(None);
             }
-            if std::ptr::eq(by, &*state.place.flusher)
+            if journal.map(Arc::as_ptr) == state.place.flusher.journal().map(Arc::as_ptr)
                 && let Some(part) = state.log.begin_journal(journal_bytes)?
             {
                 return Ok(Some(FlushStep::Journal(part)));
             }
-            Ok(state.flush.begin_files().then_some(FlushStep::Files))
+            Ok(state.begin_files().map(FlushStep::Files))
         })
+    }
+
+    /// Waits for the lock that a round could not get, and queues the partition again. `has_part` means that `finish_journal` has failed.
+    pub(crate) fn rejoin_rounds(self: &Arc<Self>, has_part: bool) {
+        let mut state = self.state.lock_during_write();
+        if has_part {
+            state.log.abandon_flush();
+        }
+        state.place.flusher.enqueue(Arc::clone(self));
     }
 
     /// Writes the tail without the lock, and collects the files to sync. Later appends wait for the next flush.
@@ -154,7 +197,7 @@ impl Partition {
     }
 
     pub(crate) fn end_file_flush(self: &Arc<Self>) {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         state.flush.end_files();
         if state.usable().is_ok() {
             let durable = state.config.durable_acks;
@@ -166,7 +209,7 @@ impl Partition {
     pub fn write_tail(&self) -> io::Result<()> {
         let tail = self
             .state
-            .lock()
+            .lock_during_write()
             .unless_removed(self, |log| log.begin_tail_write())?;
         let written = tail.map_or(Ok(()), TailWrite::run);
         written.inspect_err(|error| _ = self.state.lock().on_flush_not_started(self, error))
@@ -175,7 +218,7 @@ impl Partition {
     /// Prepares the flush after which the log no longer needs its current journal entries. After an error, the journal must keep them.
     pub(crate) fn begin_release(&self) -> io::Result<Option<FlushWork>> {
         self.write_tail()?;
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         // Until a move's swap is durable, a crash restores the old log, which needs its entries even though the new log is flushed.
         if state.flush.is_held() && state.is_kept() {
             return Err(io::ErrorKind::ResourceBusy.into());
@@ -187,11 +230,18 @@ impl Partition {
         self: &Arc<Self>,
         gather: impl FnOnce(&mut State) -> io::Result<Option<T>>,
     ) -> Option<T> {
-        let mut state = self.state.lock();
+        self.begin_with(&mut self.state.lock_during_write(), gather)
+    }
+
+    fn begin_with<T>(
+        self: &Arc<Self>,
+        state: &mut State,
+        gather: impl FnOnce(&mut State) -> io::Result<Option<T>>,
+    ) -> Option<T> {
         if state.role.closed().is_some() || !state.place.dir.is_online() {
             return None;
         }
-        gather(&mut state).unwrap_or_else(|error| {
+        gather(state).unwrap_or_else(|error| {
             if state.on_flush_not_started(self, &error)
                 && let Some(due) = Instant::now().checked_add(FLUSH_RETRY)
             {
@@ -204,7 +254,7 @@ impl Partition {
 
     /// Called when a flush of the segment files has finished.
     pub(crate) fn finish_flush(self: &Arc<Self>, point: FlushPoint, result: io::Result<()>) {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         match result {
             Ok(()) => {
                 state.log.finish_flush(point);
@@ -216,20 +266,20 @@ impl Partition {
         }
     }
 
-    /// Returns the size of the log's tail.
-    pub(crate) fn finish_journal(self: &Arc<Self>, point: FlushPoint) -> usize {
-        let mut state = self.state.lock();
+    /// Returns the size of the log's tail, or `None` if another thread holds the lock. The caller must then call `rejoin_rounds`.
+    pub(crate) fn finish_journal(self: &Arc<Self>, point: FlushPoint) -> Option<usize> {
+        let mut state = self.state.try_lock_during_write(ROUND_LOCK_WAIT)?;
         state.log.finish_journal(point);
         state.release_write_permits();
         self.advance_high_watermark(&mut state);
-        state.log.tail_bytes()
+        Some(state.log.tail_bytes())
     }
 
-    /// Called when the journal did not accept the data. Returns whether the caller must continue as for `FlushStep::Files`.
-    pub(crate) fn abandon_journal(&self) -> bool {
-        let mut state = self.state.lock();
+    /// Called when the journal did not accept the data. With a result, the caller must continue as for `FlushStep::Files`.
+    pub(crate) fn abandon_journal(&self) -> Option<FileFlush> {
+        let mut state = self.state.lock_during_write();
         state.log.abandon_flush();
-        state.flush.begin_files()
+        state.begin_files()
     }
 
     /// Adds the partition's entry to its directory's checkpoint.
@@ -240,7 +290,7 @@ impl Partition {
 
     /// Whether the records below `end` need nothing more from this node, and wait only for other replicas.
     pub fn waits_for_replicas(&self, end: Offset) -> bool {
-        let state = self.state.lock();
+        let state = self.state.lock_during_write();
         let here = !state.config.durable_acks || state.log.durable_offset() >= end;
         here && state.high_watermark < end
     }
@@ -264,27 +314,25 @@ impl Partition {
 
     /// The usual duration of a small flush in the log's directory.
     pub(crate) fn flush_time(&self) -> Duration {
-        self.state.lock().place.flusher.monitor().flush_time()
+        self.state
+            .lock_during_write()
+            .place
+            .flusher
+            .monitor()
+            .flush_time()
     }
 
     pub(crate) fn pending_bytes(&self) -> u64 {
-        self.state.lock().log.pending_bytes().into()
+        self.state.lock_during_write().log.pending_bytes().into()
     }
 
     /// Whether the log is new, and no other partition's clients wait for it: they would for its write permits, and for an internal topic.
     pub fn may_delay_flush(&self) -> bool {
-        let state = self.state.lock();
-        state.log.durable_offset() == Offset::ZERO
-            && state.waiters.write_permits.is_empty()
-            && dohle_base::internal_topics::find(&self.topic).is_none()
-    }
-
-    pub(crate) fn needs_first_flush(&self) -> bool {
-        self.state.lock().log.needs_first_flush()
+        self.state.lock_during_write().may_delay_flush()
     }
 
     pub(crate) fn begin_last_flush(self: &Arc<Self>) -> Option<FlushWork> {
-        self.begin(|state| state.log.begin_last_flush())
+        self.begin_with(&mut self.state.lock(), |state| state.log.begin_last_flush())
     }
 
     /// Flushes everything, and records a clean shutdown in the directory.

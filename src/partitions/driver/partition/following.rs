@@ -13,7 +13,7 @@ use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_host::monotonic_clock;
-use dohle_log::{AppendError, CutLog, Loss};
+use dohle_log::{AppendError, Appender, CutLog, LeaderBatches, Loss};
 use dohle_partition_logic::diverging::{self, LeadersEpoch};
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::flush_pipeline::FlushProgress;
@@ -244,6 +244,7 @@ impl Partition {
         fetch_offset: Option<Offset>,
         now: TimestampMs,
     ) -> Result<(Position, Option<OnDisk>), FollowError> {
+        let batches = LeaderBatches::verify(sent.records, sent.leader_epoch);
         let mut state = self.state.lock();
         state.follows(sent.leader_epoch)?;
         if fetch_offset.is_some_and(|offset| offset != state.log.log_end_offset()) {
@@ -258,12 +259,8 @@ impl Partition {
         }
         if !sent.records.is_empty() {
             let is_buffered = state.may_buffer(sent.records.len());
-            if !is_buffered {
-                dohle_host::wakeups::run_delayed();
-            }
-            let appended = state.log.buffering(is_buffered, |log| {
-                log.append_as_follower(sent.records, sent.leader_epoch, now)
-            });
+            let mut appender = Appender::new(&mut state).buffered(is_buffered);
+            let appended = appender.append_replicated(batches.map_err(AppendError::from)?, now);
             if let Err(error) = appended {
                 return Err(match error {
                     AppendError::UnexpectedOffset { found, .. }
@@ -278,6 +275,9 @@ impl Partition {
                     error => error.into(),
                 });
             }
+            Appender::new(&mut state).write_full_indexes();
+            // A flush may have failed during the write.
+            state.follows(sent.leader_epoch)?;
         }
         state.take_marks(sent.high_watermark, sent.log_start)?;
         state.health.forget_refusal();

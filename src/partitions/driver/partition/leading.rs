@@ -317,7 +317,7 @@ impl Partition {
         fetch: FollowerFetch,
         durable: Option<Durable>,
     ) -> (Throttled, bool) {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         self.take_progress(&mut state, fetch, durable);
         let listed = &state.config.leader_replication_throttled_replicas;
         let by_topic = listed.has(self.index, state.assignment.me);
@@ -356,7 +356,7 @@ impl Partition {
 
     /// Applies one entry of a follower's flush report.
     pub fn on_flush_report(self: &Arc<Self>, node: NodeId, durable: Durable) {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         if state.replicating_epoch().is_ok()
             && let Some(leading) = state.role.followers_mut()
         {
@@ -467,7 +467,7 @@ impl Partition {
     }
 
     pub(crate) fn has_reading_followers(&self) -> bool {
-        let state = self.state.lock();
+        let state = self.state.lock_during_write();
         let leading = state.role.followers();
         leading.is_some_and(|leading| leading.has_reading_followers())
     }
@@ -504,7 +504,7 @@ impl Partition {
         offset: Offset,
         is_near: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        let state = self.state.lock();
+        let state = self.state.lock_during_write();
         let replicas = &state.role.followers()?.replicas;
         let now = monotonic_clock();
         replicas.nearest(offset, |node| {

@@ -15,7 +15,7 @@ use dohle_partition_logic::quota::Throttled;
 impl Partition {
     /// Reads with or without blocking on the disk; see `Reads`. Only `Reads::Blocking` always returns a result.
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         state.check_epoch(request.current_leader_epoch)?;
         if !request.is_repair() && (!request.any_replica || state.assignment.leader == NodeId::NONE)
         {
@@ -112,7 +112,7 @@ impl Partition {
 
     /// Registers a waiting fetch, or wakes it immediately if the partition has changed since the read that returned `seen`.
     pub fn watch(&self, waiter: &Arc<FetchWaiter>, seen: &ReadOutcome) {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         if waiter.isolation() == Isolation::LogEnd {
             let news = seen.log_end_offset != state.log.log_end_offset();
             let has_advanced = seen.high_watermark != state.high_watermark;
@@ -138,7 +138,7 @@ impl Partition {
     }
 
     pub fn unwatch(&self, waiter: &Arc<FetchWaiter>) {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_during_write();
         if let Some(at) = state
             .waiters
             .readers

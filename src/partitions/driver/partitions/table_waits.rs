@@ -44,8 +44,7 @@ impl Partitions {
             .filter_map(|id| image.topic_by_id(id));
         for topic in configured.chain(published) {
             let partitions: Vec<_> = self
-                .table
-                .read()
+                .table()
                 .by_id
                 .get(&topic.id)
                 .into_iter()

@@ -1,6 +1,7 @@
 //! The state of a log directory's disk, which its flusher and the threads of `disk_monitor` share.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -33,7 +34,7 @@ impl Progress {
     }
 
     /// The number of the oldest running operation.
-    pub(super) fn in_progress(&self) -> Option<u64> {
+    pub(crate) fn in_progress(&self) -> Option<u64> {
         self.running.lock().first().copied()
     }
 }
@@ -59,7 +60,8 @@ impl DiskStatus {
 /// The state that the users of one log directory share with the watchdog.
 #[derive(Debug, Default)]
 pub struct DiskMonitor {
-    pub(crate) flushes: Progress,
+    /// Flushes, the writes of appends, and the waits of partitions that a flush round has found locked.
+    pub(crate) flushes: Arc<Progress>,
     pub(super) probes: Progress,
     /// The duration of a probe that the watchdog has not seen yet.
     pub(super) finished_probe_ms: Mutex<Option<u64>>,

@@ -1,6 +1,6 @@
 //! Group commit for the logs of one directory.
 //!
-//! Partitions with unflushed records queue here, and records that are appended during a round join the next one. A round copies the new batches from memory
+//! Partitions with unflushed records queue here, and records that are appended during a round join the next one. A round (`rounds`) copies the new batches from memory
 //! into one journal write, and syncs once. Other threads do all work on segments: `segment_writer` for journaled records, and `file_flushes` for logs that skip
 //! the journal. A failed sync is never retried: the directory goes offline.
 
@@ -10,6 +10,7 @@ mod journal_size;
 #[cfg(any(test, feature = "test-hooks"))]
 pub mod manual;
 mod priority;
+mod rounds;
 mod segment_writer;
 mod utilization;
 mod write_back;
@@ -24,22 +25,20 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 
 use self::file_flushes::{Disk, FileFlushes};
-use self::journal_files::JournalFiles;
-use self::journal_size::JournalSize;
+use self::rounds::Rounds;
 use self::segment_writer::SegmentWriter;
 use super::disk_status::DiskMonitor;
 use super::write_window::WriteWindow;
-use crate::partition::{FlushStep, Partition};
+use crate::partition::Partition;
+use dohle_base::disk::LogDir;
 use dohle_base::disk::open_files::max_held_files;
 use dohle_base::metrics::Metrics;
-use dohle_host::monotonic_clock;
+use dohle_host::long_work::processors;
 use dohle_host::wakeups::{self, Wakeup};
-use dohle_log::{Journal, JournalError, JournalPart};
+use dohle_log::{Journal, JournalPart};
 
 /// A larger write is always flushed in its own segment. `write_once` lowers the limit on a busy disk.
 pub(crate) const JOURNAL_PART_BYTES: u32 = 128 << 10;
-/// The size limit of a journal group, which leaves room for the headers in a buffer of 4 MiB.
-const JOURNAL_GROUP_BYTES: usize = 3840 << 10;
 /// The minimum time between the starts of rounds with several partitions. Disks limit the syncs per second, often by stalling for the rest of a 100
 /// ms period once that period's allowance is used up. A little batching is better than hitting that limit.
 const GATHER: Duration = Duration::from_micros(500);
@@ -70,8 +69,9 @@ pub struct Flusher {
     queue: Mutex<Queue>,
     filled: Condvar,
     journal: Option<Arc<Journal>>,
+    dir: Option<Arc<LogDir>>,
     files: FileFlushes,
-    segments: SegmentWriter,
+    segments: Arc<SegmentWriter>,
     monitor: DiskMonitor,
     pub(crate) write_window: Arc<WriteWindow>,
 }
@@ -83,6 +83,18 @@ impl Flusher {
             journal,
             ..Self::default()
         }
+    }
+
+    /// Background work on the directory's disk then yields to the journal.
+    pub(crate) fn in_dir(self, dir: &Arc<LogDir>) -> Self {
+        Self {
+            dir: Some(Arc::clone(dir)),
+            ..self
+        }
+    }
+
+    pub(crate) fn journal(&self) -> Option<&Arc<Journal>> {
+        self.journal.as_ref()
     }
 
     pub fn monitor(&self) -> &DiskMonitor {
@@ -121,7 +133,10 @@ impl Flusher {
 
     /// The main loop of the flusher thread.
     pub fn run(&self, metrics: &Arc<Metrics>) {
-        let (disk, progress) = (&Disk::new(metrics), &self.monitor.flushes);
+        let (disk, progress) = (
+            &Disk::new(metrics, busy_threads(processors())),
+            &self.monitor.flushes,
+        );
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let mut rounds = Rounds::default();
         thread::scope(|scope| {
@@ -149,9 +164,11 @@ impl Flusher {
             }
         });
         // Flush the partitions that the other threads have queued again.
+        disk.sync_pool.wait();
         while let Some(dirty) = self.next_round(Instant::now()) {
             rounds.run(self, dirty, disk);
             self.files.start_threads(|| false, disk, progress);
+            disk.sync_pool.wait();
         }
     }
 
@@ -187,6 +204,11 @@ impl Flusher {
     }
 }
 
+/// The number of threads that share a large round, or the writes of many tails. Those take about a fifth of a broker's processor time each.
+fn busy_threads(processors: usize) -> usize {
+    (1 + processors / 4).clamp(2, 8).min(processors)
+}
+
 impl Wake for Flusher {
     fn wake(self: Arc<Self>) {
         self.filled.notify_one();
@@ -204,132 +226,6 @@ impl Drop for StopThreads<'_> {
 }
 
 type Part = (Arc<Partition>, JournalPart);
-
-/// The state that the flusher thread keeps between rounds.
-#[derive(Debug, Default)]
-struct Rounds {
-    files: JournalFiles,
-    /// `None` until the first group.
-    size: Option<JournalSize>,
-}
-
-impl Rounds {
-    fn run(&mut self, flusher: &Flusher, dirty: Vec<Arc<Partition>>, disk: &Disk) {
-        let max_bytes = match flusher.journal {
-            Some(_) => disk.write_once.lock().journal_bytes(monotonic_clock()),
-            None => 0,
-        };
-        let (mut parts, mut by_file) = (Vec::with_capacity(dirty.len()), Vec::new());
-        for partition in dirty {
-            match partition.begin_round(flusher, max_bytes) {
-                Some(FlushStep::Journal(part)) => parts.push((partition, part)),
-                Some(FlushStep::Files) => by_file.push(partition),
-                None => {}
-            }
-        }
-        flusher.files.add(by_file);
-        while let Some(journal) = &flusher.journal
-            && !parts.is_empty()
-        {
-            let (mut count, mut bytes) = (0, 0);
-            while let Some((_, part)) = parts.get(count)
-                && bytes + part.bytes() <= JOURNAL_GROUP_BYTES
-            {
-                (count, bytes) = (count + 1, bytes + part.bytes());
-            }
-            let group: Vec<Part> = parts.drain(..count).collect();
-            let level = self.make_room(flusher, count, bytes, disk);
-            let is_written =
-                level.is_some_and(|level| write_group(flusher, journal, &group, level, disk));
-            let lacks_space = |(log, _): &Part| log.dir().space().is_near_floor();
-            if let Some(size) = &mut self.size
-                && (!is_written || group.first().is_some_and(lacks_space))
-            {
-                size.stop_growing();
-            }
-            if !is_written {
-                let mut refused: Vec<_> =
-                    group.into_iter().map(|(partition, _)| partition).collect();
-                refused.retain(|partition| partition.abandon_journal());
-                flusher.files.add(refused);
-            }
-        }
-    }
-
-    /// Switches files if that is due. Returns how full the active file will be with the group, or `None` if the journal cannot take it.
-    fn make_room(
-        &mut self,
-        flusher: &Flusher,
-        parts: usize,
-        bytes: usize,
-        disk: &Disk,
-    ) -> Option<u64> {
-        let journal = flusher.journal.as_deref()?;
-        if !journal.can_hold(parts, bytes) || !self.files.has_active(journal, parts) {
-            return None;
-        }
-        let size = self.size.get_or_insert_with(|| {
-            JournalSize::new(
-                journal.capacity(),
-                journal.max_file_bytes(),
-                monotonic_clock(),
-            )
-        });
-        let end = journal.position_after(parts, bytes);
-        let must_switch = size.exceeds_limit(end);
-        if size.exceeds_target(end)
-            && self.files.has_other(journal, must_switch)
-            && (must_switch || flusher.segments.is_released())
-        {
-            let logs = flusher.segments.release(disk)?;
-            journal.switch();
-            size.on_switched(logs, journal.max_file_bytes(), monotonic_clock());
-        } else if must_switch {
-            return None;
-        }
-        Some(size.on_group(parts, journal.position_after(parts, bytes)))
-    }
-}
-
-/// Returns false if the logs must flush their own files instead.
-fn write_group(
-    flusher: &Flusher,
-    journal: &Journal,
-    group: &[Part],
-    level: u64,
-    disk: &Disk,
-) -> bool {
-    let started = Instant::now();
-    let parts: Vec<&JournalPart> = group.iter().map(|(_, part)| part).collect();
-    match priority::foreground(group.first().map(|(log, _)| log), || journal.write(&parts)) {
-        Ok(()) => {
-            let bytes: usize = parts.iter().map(|part| part.bytes()).sum();
-            let elapsed = started.elapsed();
-            flusher.monitor.on_flush(elapsed);
-            let wakeups = wakeups::delay();
-            let finish = |(partition, part): &Part| partition.finish_journal(part.up_to);
-            let tails: Vec<_> = group.iter().map(|part| (part, finish(part))).collect();
-            drop(wakeups);
-            flusher.segments.on_journaled(&tails, level);
-            disk.write_once
-                .lock()
-                .on_group(bytes as u64, elapsed, monotonic_clock());
-            disk.metrics.journal_flushed(started.elapsed(), bytes);
-        }
-        Err(JournalError::Write(error)) => {
-            dohle_base::warn!(%error, "failed to write the journal; flushing each log separately");
-            return false;
-        }
-        Err(JournalError::Sync(error)) => {
-            let error = Arc::new(error);
-            for (partition, part) in group {
-                let error = std::io::Error::new(error.kind(), Arc::clone(&error));
-                partition.finish_flush(part.up_to, Err(error));
-            }
-        }
-    }
-    true
-}
 
 #[cfg(test)]
 mod tests;

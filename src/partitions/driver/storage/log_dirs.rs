@@ -57,7 +57,7 @@ impl LogDirs {
             let journal = (journal_bytes > 0).then(|| store.begin_journal(journal_bytes));
             Place {
                 dir: Arc::clone(store.dir()),
-                flusher: Arc::new(Flusher::new(journal)),
+                flusher: Arc::new(Flusher::new(journal).in_dir(store.dir())),
             }
         };
         let places = logs.stores().iter().map(place).collect();

@@ -17,13 +17,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::journal_entries::Entries;
 use super::journal_preparation::{Urgency, fill};
 use crate::partition::flush::JournalPart;
+use dohle_base::disk::block_buffer::BlockBuffer;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
 use dohle_base::disk::log_dir_storage::is_disk_full;
-use dohle_base::disk::storage::{FileSystem, OpenMode, Storage, read_exact_at};
+use dohle_base::disk::storage::{FileSystem, OpenMode, Storage};
 use dohle_base::memory::{Lease, Purpose, budget};
-use dohle_base::types::{Offset, PartitionId, TopicId};
+use dohle_base::parallel::Pool;
+use dohle_base::types::{PartitionId, TopicId};
 
 pub(crate) const MAGIC: u32 = 0x444a_4731;
 /// The range of the first generation. `journal_groups` needs a number that producers cannot guess.
@@ -115,7 +118,9 @@ struct Writing {
     groups: u32,
     /// A sync failed, so recovery might never find the groups after the failed one.
     failed: bool,
-    /// The writer keeps the buffer of its largest group.
+    /// The buffers of the threads that copy a large group.
+    shares: Vec<BlockBuffer>,
+    /// All buffers keep the size that the largest group needed.
     buffer: Lease,
 }
 
@@ -137,6 +142,7 @@ impl Journal {
                 is_used: false,
                 groups: 0,
                 failed: false,
+                shares: Vec::new(),
                 buffer: budget().charge(Purpose::Storage, 0),
             }),
             generation: AtomicU64::new(generation),
@@ -205,27 +211,23 @@ impl Journal {
     /// Makes the parts durable atomically, skipping those whose logs have since been truncated. Blocks on disk I/O.
     pub fn write(&self, parts: &[&JournalPart]) -> Result<(), JournalError> {
         let mut writing = self.writing.lock();
-        let group = self.begin_group(&mut writing)?;
-        let mut entries = 0;
-        for part in parts.iter().filter(|part| !part.is_stale()) {
-            let id = (part.topic_id, part.partition);
-            put_entry(group, id, EntryKind::Batches, part.from, part.len);
-            let (position, mut copied) = (u64::from(part.position), 0);
-            part.file
-                .visit_buffered(position, part.bytes(), &mut |bytes| {
-                    group.push(&bytes);
-                    copied += bytes.len();
-                    true
-                });
-            // Batches that were not buffered, or whose tail has just been written, are in the page cache.
-            let room = group.push_zeroes(part.bytes() - copied);
-            read_exact_at(&*part.file, room, position + copied as u64)
-                .map_err(JournalError::Write)?;
-            entries += 1;
-        }
-        let end = group.position() + group.pushed().len() as u64;
-        let grows = end > self.capacity && end + SPARE_BYTES as u64 > writing.written_bytes.0;
-        writing.finish_group(entries, if grows { 2 * SPARE_BYTES } else { 0 })
+        self.write_group(&mut writing, Entries::of_parts(parts), None, true)
+    }
+
+    /// Like `write`, but up to `threads` threads copy and checksum a large group.
+    pub fn write_on(
+        &self,
+        parts: &[&JournalPart],
+        pool: &Pool,
+        threads: usize,
+    ) -> Result<(), JournalError> {
+        let mut writing = self.writing.lock();
+        self.write_group(
+            &mut writing,
+            Entries::of_parts(parts),
+            Some((pool, threads)),
+            true,
+        )
     }
 
     /// Invalidates all earlier entries of these logs, whose own files must contain their remaining data. Needs one sync, or none if the journal
@@ -235,11 +237,7 @@ impl Journal {
         if logs.is_empty() || !writing.is_used {
             return Ok(());
         }
-        let group = self.begin_group(&mut writing)?;
-        for id in logs {
-            put_entry(group, *id, EntryKind::Void, Offset::ZERO, 0);
-        }
-        writing.finish_group(logs.len(), 0)
+        self.write_group(&mut writing, Entries::of_voids(logs), None, false)
     }
 
     /// Records that a log, which may still have entries, has left the directory. Its pending parts are stale.
@@ -271,31 +269,47 @@ impl Journal {
         Ok(())
     }
 
-    /// Discards any unfinished group.
-    fn begin_group<'a>(
+    /// With `keeps_spare`, a group that extends the file also allocates `SPARE_BYTES` after its end.
+    fn write_group(
         &self,
-        writing: &'a mut Writing,
-    ) -> Result<&'a mut BlockWriter, JournalError> {
+        writing: &mut Writing,
+        entries: Entries,
+        helpers: Option<(&Pool, usize)>,
+        keeps_spare: bool,
+    ) -> Result<(), JournalError> {
         if writing.failed {
             let before = io::Error::other("an earlier flush failed");
             return Err(JournalError::Sync(before));
         }
-        let writer = match writing.writer.take() {
-            Some(writer) => writer,
-            None => {
-                let path = path(&self.dir, writing.active);
-                let file = self.storage.open(&path, OpenMode::Unbuffered);
-                let file = file.map_err(JournalError::Write)?;
-                let new = || BlockWriter::behind(Arc::clone(&file), &[]);
-                let mut writer = writing.previous.take().unwrap_or_else(new);
-                writer.restart(file);
-                writer.use_huge_pages();
-                writer
-            }
+        let end = writing.position() + group_bytes(0, entries.bytes());
+        let grows = end > self.capacity && end + SPARE_BYTES as u64 > writing.written_bytes.0;
+        let zeros = if grows && keeps_spare {
+            2 * SPARE_BYTES
+        } else {
+            0
         };
+        let mut writer = self.take_writer(writing).map_err(JournalError::Write)?;
+        let written = writing.write_group(&mut writer, entries, helpers, zeros);
         let writer = writing.writer.insert(writer);
-        writer.discard();
-        writer.push_zeroes(GROUP_HEADER_BYTES);
+        written.map_err(JournalError::Write)?;
+        if let Err(error) = writer.file().sync_data() {
+            writing.failed = true;
+            return Err(JournalError::Sync(error));
+        }
+        writing.groups += 1;
+        Ok(())
+    }
+
+    fn take_writer(&self, writing: &mut Writing) -> io::Result<BlockWriter> {
+        if let Some(writer) = writing.writer.take() {
+            return Ok(writer);
+        }
+        let path = path(&self.dir, writing.active);
+        let file = self.storage.open(&path, OpenMode::Unbuffered)?;
+        let new = || BlockWriter::behind(Arc::clone(&file), &[]);
+        let mut writer = writing.previous.take().unwrap_or_else(new);
+        writer.restart(file);
+        writer.use_huge_pages();
         Ok(writer)
     }
 
@@ -364,42 +378,45 @@ impl Journal {
 }
 
 impl Writing {
-    fn finish_group(&mut self, entries: usize, zeros: usize) -> Result<(), JournalError> {
-        let too_long = || {
-            JournalError::Write(io::Error::other(
-                "the group of journal entries is too large",
-            ))
+    /// Writes a group and the zeros after it, without a sync.
+    fn write_group(
+        &mut self,
+        writer: &mut BlockWriter,
+        entries: Entries,
+        helpers: Option<(&Pool, usize)>,
+        zeros: usize,
+    ) -> io::Result<()> {
+        let length = u32::try_from(GROUP_HEADER_BYTES - LENGTH_FROM + entries.bytes())
+            .map_err(|_| io::Error::other("the group of journal entries is too large"))?;
+        writer.discard();
+        writer.push(&MAGIC.to_be_bytes());
+        writer.push_zeroes(4);
+        writer.push(&length.to_be_bytes());
+        writer.push(&self.generation.to_be_bytes());
+        writer.push(&self.groups.to_be_bytes());
+        writer.push(&(entries.count() as u32).to_be_bytes());
+        let crc = crc32c::crc32c(writer.pushed().split_at(CRC_FROM).1);
+        let helpers = helpers.map(|(pool, threads)| (pool, threads.min(entries.useful_threads())));
+        let (crc, used) = match helpers {
+            Some((pool, threads @ 2..)) => {
+                let count = threads.max(self.shares.len());
+                self.shares.resize_with(count, BlockBuffer::default);
+                let shares = self.shares.split_at_mut(threads).0;
+                (
+                    entries.copy_in_parallel(writer.buffer(), crc, shares, pool),
+                    threads,
+                )
+            }
+            _ => (entries.copy(writer.buffer(), crc), 0),
         };
-        let begun = self.writer.as_mut();
-        let writer = begun.ok_or_else(|| JournalError::Write(io::ErrorKind::NotFound.into()))?;
-        if self.buffer.bytes() != writer.memory_bytes() {
-            self.buffer.resize(writer.memory_bytes());
-        }
-        let group = writer.pushed();
-        let length = u32::try_from(group.len() - LENGTH_FROM).map_err(|_| too_long())?;
-        let entries = u32::try_from(entries).map_err(|_| too_long())?;
-        let mut header = Vec::with_capacity(GROUP_HEADER_BYTES);
-        header.extend_from_slice(&MAGIC.to_be_bytes());
-        header.extend_from_slice(&[0; 4]);
-        header.extend_from_slice(&length.to_be_bytes());
-        header.extend_from_slice(&self.generation.to_be_bytes());
-        header.extend_from_slice(&self.groups.to_be_bytes());
-        header.extend_from_slice(&entries.to_be_bytes());
-        if let Some(place) = group.get_mut(..GROUP_HEADER_BYTES) {
-            place.copy_from_slice(&header);
-        }
-        let crc = crc32c::crc32c(group.get(CRC_FROM..).unwrap_or_default());
-        if let Some(place) = group.get_mut(4..CRC_FROM) {
-            place.copy_from_slice(&crc.to_be_bytes());
+        let shared_bytes: usize = self.shares.iter().map(BlockBuffer::capacity).sum();
+        self.buffer.resize(writer.memory_bytes() + shared_bytes);
+        if let Some(place) = writer.pushed().get_mut(4..CRC_FROM) {
+            place.copy_from_slice(&crc?.to_be_bytes());
         }
         self.is_used = true;
-        let end = writer.write(zeros).map_err(JournalError::Write)?;
+        let end = writer.write_with(self.shares.split_at_mut(used).0, zeros)?;
         self.written_bytes.0 = self.written_bytes.0.max(end);
-        if let Err(error) = writer.file().sync_data() {
-            self.failed = true;
-            return Err(JournalError::Sync(error));
-        }
-        self.groups += 1;
         Ok(())
     }
 
@@ -411,20 +428,6 @@ impl Writing {
 
 fn group_bytes(parts: usize, bytes: usize) -> u64 {
     (GROUP_HEADER_BYTES + parts * ENTRY_HEADER_BYTES + bytes) as u64
-}
-
-fn put_entry(
-    group: &mut BlockWriter,
-    (topic_id, partition): JournalKey,
-    kind: EntryKind,
-    from: Offset,
-    len: u32,
-) {
-    group.push(topic_id.0.as_bytes());
-    group.push(&partition.0.to_be_bytes());
-    group.push(&[kind as u8]);
-    group.push(&from.0.to_be_bytes());
-    group.push(&len.to_be_bytes());
 }
 
 #[cfg(test)]

@@ -75,6 +75,8 @@ pub struct SegmentState {
     pub is_dense: bool,
     /// The manifest lacks something that verification has learned.
     pub is_changed: bool,
+    /// An append is writing to the files, so their modification times prove nothing.
+    pub(crate) is_being_written: bool,
     /// The last blocks may extend into it.
     pub(crate) tail: Option<Arc<Tail>>,
     /// Incremented when the files are truncated or renamed, which invalidates verifications in progress.
@@ -97,6 +99,7 @@ impl SegmentState {
             damaged_index: None,
             is_dense: false,
             is_changed: false,
+            is_being_written: false,
             tail: None,
             generation: 0,
             findings: Vec::new(),
@@ -133,8 +136,8 @@ impl SegmentState {
         self.indexes_verified = None;
     }
 
-    pub(crate) fn was_just_written(&self) -> bool {
-        is_within(JUST_WRITTEN_MS, self.modified, now()) && self.written.iter().any(Option::is_some)
+    pub(crate) fn was_just_written(&self, now: TimestampMs) -> bool {
+        is_within(JUST_WRITTEN_MS, self.modified, now) && self.written.iter().any(Option::is_some)
     }
 
     /// Call after truncating or renaming the files.
@@ -167,6 +170,7 @@ impl SegmentState {
     pub(crate) fn on_modified(&mut self, at: TimestampMs) {
         // Ignore a time in the future, because the clock of a file server may be ahead.
         if at > self.modified
+            && !self.is_being_written
             && at <= now()
             && !self.tail.as_ref().is_some_and(|tail| tail.explains(at))
         {
@@ -204,8 +208,7 @@ impl SegmentState {
     }
 
     /// How much of a read can be served without verification. The read starts at `offset` and extends to position `limit`.
-    pub fn readable(&self, offset: Offset, limit: u32) -> Readable {
-        let now = now();
+    pub fn readable(&self, offset: Offset, limit: u32, now: TimestampMs) -> Readable {
         let written = self.written_from(now);
         let mut readable = Readable::Nothing;
         for (start, block) in self.blocks.iter_from(self.blocks.index_of(offset)) {
@@ -507,7 +510,7 @@ impl SegmentVerifier {
     pub(crate) fn verify_read(&self, offset: Offset, limit: u32) -> io::Result<bool> {
         loop {
             let next =
-                self.update(|state| match state.readable(offset, limit) {
+                self.update(|state| match state.readable(offset, limit, now()) {
                     Readable::Unverified(start, holds_offset) => {
                         let index = state.blocks.index_at(start.position);
                         let block = state.blocks.iter_from(index).next();

@@ -4,6 +4,7 @@ use std::io::{self, IoSlice};
 
 use super::append::{AppendError, AppendInfo};
 use super::append_as_leader::marker_of;
+use super::appender::Appender;
 use super::partition_log::PartitionLog;
 use crate::producers::producer_state_manager::ProducerBatch;
 use crate::segment::log_segment::LARGEST_RELATIVE_OFFSET;
@@ -34,17 +35,56 @@ fn shows_compaction(batches: &[LeadersBatch]) -> bool {
         })
 }
 
+/// Complete batches from the leader, whose checksums have been verified. That needs no access to the log.
+#[derive(Debug)]
+pub struct LeaderBatches<'a> {
+    records: &'a [u8],
+    batches: Vec<LeadersBatch>,
+}
+
+impl<'a> LeaderBatches<'a> {
+    /// Skips a partial batch at the end, and batches from a later epoch than the replica knows.
+    pub fn verify(records: &'a [u8], epoch: LeaderEpoch) -> Result<Self, BatchError> {
+        let mut batches = Vec::new();
+        for batch in Batches::new(records) {
+            let (header, bytes) = match batch {
+                Err(BatchError::Truncated { .. }) => break,
+                batch => batch?,
+            };
+            ensure_crc(bytes)?;
+            if header.leader_epoch > epoch {
+                break;
+            }
+            batches.push((header, marker_of(&header, bytes)?));
+        }
+        Ok(Self { records, batches })
+    }
+}
+
 impl PartitionLog {
-    /// Appends complete batches unchanged. Skips a partial batch at the end, and batches from a later epoch than the replica knows. Returns
-    /// `None` if no batch remains. All batches are validated before any is written. Producer state is not validated, because the leader has
-    /// done that.
+    /// Verifies and appends the leader's batches. See `LeaderBatches::verify` and `Appender::append_replicated`.
     pub fn append_as_follower(
         &mut self,
         records: &[u8],
         epoch: LeaderEpoch,
         now: TimestampMs,
     ) -> Result<Option<AppendInfo>, AppendError> {
-        let batches = self.check_leaders_batches(records, epoch)?;
+        let mut appender = Appender::new(self);
+        let info = appender.append_replicated(LeaderBatches::verify(records, epoch)?, now)?;
+        appender.write_full_indexes();
+        Ok(info)
+    }
+}
+
+impl Appender<'_> {
+    /// Appends batches unchanged. Returns `None` if there is none. All offsets are checked before any batch is written. Producer state is not
+    /// validated, because the leader has done that.
+    pub fn append_replicated(
+        &mut self,
+        LeaderBatches { records, batches }: LeaderBatches<'_>,
+        now: TimestampMs,
+    ) -> Result<Option<AppendInfo>, AppendError> {
+        self.check_offsets(&batches)?;
         let headers = || batches.iter().map(|(header, _)| header);
         let Some((first, last)) = headers().next().zip(headers().next_back()) else {
             return Ok(None);
@@ -67,7 +107,8 @@ impl PartitionLog {
         let follows_gap = self.config.cleanup_policy.compact && first.base_offset > self.log_end;
         self.cleaning.was_compacted |= follows_gap || shows_compaction(&batches);
         // Drop an epoch that starts at the log end, because it has no records here. The appended batches carry their own epochs.
-        self.epochs_dirty |= self.epochs.truncate_from_end(self.log_end);
+        let log = &mut **self;
+        log.epochs_dirty |= log.epochs.truncate_from_end(log.log_end);
         let mut pending = Pending::default();
         for batch in batches {
             let pending_bytes = u32::try_from(pending.len).unwrap_or(u32::MAX);
@@ -83,25 +124,9 @@ impl PartitionLog {
         Ok(Some(info))
     }
 
-    fn check_leaders_batches(
-        &self,
-        records: &[u8],
-        epoch: LeaderEpoch,
-    ) -> Result<Vec<LeadersBatch>, AppendError> {
-        let mut found: Vec<LeadersBatch> = Vec::new();
-        for batch in Batches::new(records) {
-            let (header, bytes) = match batch {
-                Ok(batch) => batch,
-                Err(BatchError::Truncated { .. }) => break,
-                Err(error) => return Err(error.into()),
-            };
-            ensure_crc(bytes)?;
-            if header.leader_epoch > epoch {
-                break;
-            }
-            let next = found
-                .last()
-                .map_or(self.log_end, |(last, _)| last.next_offset());
+    fn check_offsets(&self, batches: &[LeadersBatch]) -> Result<(), AppendError> {
+        let mut next = self.log_end;
+        for (header, _) in batches {
             // The checksum does not cover the base offset.
             let overflows = header.next_offset() <= header.base_offset;
             if header.base_offset < next || header.last_offset_delta < 0 || overflows {
@@ -111,9 +136,9 @@ impl PartitionLog {
                     log_end: next,
                 });
             }
-            found.push((header, marker_of(&header, bytes)?));
+            next = header.next_offset();
         }
-        Ok(found)
+        Ok(())
     }
 
     fn write_pending(
@@ -156,11 +181,12 @@ impl PartitionLog {
         if batch.last_offset().0.saturating_sub(self.log_end.0) <= LARGEST_RELATIVE_OFFSET {
             return self.roll();
         }
-        let end = self.log_end;
-        self.log_end = batch.base_offset.max(end);
-        let rolled = self.roll();
+        // This roll keeps the lock, because no other thread may see the provisional log end.
+        let (end, log) = (self.log_end, &mut **self);
+        log.log_end = batch.base_offset.max(end);
+        let rolled = log.roll();
         if rolled.is_err() {
-            self.log_end = end;
+            log.log_end = end;
         }
         rolled
     }

@@ -6,6 +6,7 @@
 use std::io::{self, IoSlice};
 
 use super::append::{AppendError, AppendInfo, AppendSource};
+use super::appender::Appender;
 use super::log_validator::{Validated, validate};
 use super::partition_log::{PartitionLog, RECENT_BATCHES, RecentBatch};
 use crate::producers::producer_state_manager::{Checked, ProducerBatch, ProducerStateError};
@@ -26,10 +27,116 @@ impl PartitionLog {
     ) -> Result<AppendInfo, AppendError> {
         let source = source.into();
         let batch = validate(records, &self.topic_partition, &self.config, source, now)?;
-        self.append_validated(&batch, epoch, source.origin, now)
+        let mut appender = Appender::new(self);
+        let info = appender.append_validated(&batch, epoch, source.origin, now)?;
+        appender.write_full_indexes();
+        Ok(info)
     }
 
-    /// Like `append_as_leader`, for a batch that was validated with this log's current config.
+    /// Enables transaction verification, so that no client batch starts a transaction that its coordinator does not know.
+    pub fn require_verification(&mut self) {
+        self.verifications.are_required = true;
+    }
+
+    /// Call this before appending a transactional batch. `None` means that it may be appended. Otherwise, ask the coordinator, and pass its
+    /// confirmation to `transaction_verified`.
+    pub fn begin_transaction(
+        &mut self,
+        new: NewTransaction,
+        now: TimestampMs,
+    ) -> Result<Option<VerificationGuard>, ProducerStateError> {
+        self.on_changed();
+        let producers = &self.producers;
+        match producers.has_ongoing_transaction(new.producer_id, new.epoch)? {
+            true => Ok(None),
+            false => Ok(self.verifications.begin(new, now)),
+        }
+    }
+
+    /// Records the coordinator's confirmation that this partition is part of the transaction.
+    pub fn transaction_verified(&mut self, producer: ProducerId, guard: VerificationGuard) {
+        self.verifications.verified(producer, guard);
+    }
+
+    /// A client's transactional batch must belong to an open transaction, or start a verified one.
+    fn check_transaction(
+        &self,
+        batch: &BatchHeader,
+        origin: AppendOrigin,
+    ) -> Result<(), ProducerStateError> {
+        let has_sequence = origin == AppendOrigin::Client;
+        let is_clients = has_sequence || origin == AppendOrigin::TransactionalOffsets;
+        let producer = batch.producer_id;
+        if !is_clients || !batch.is_transactional() || !batch.has_producer_id() {
+            return Ok(());
+        }
+        let producers = &self.producers;
+        if producers.has_ongoing_transaction(producer, batch.producer_epoch)? {
+            return Ok(());
+        }
+        let is_known = producers.remembers(producer);
+        self.verifications.check(batch, has_sequence, is_known)
+    }
+
+    /// Truncates bytes after the last batch. This may fail as the write did, but the next append overwrites them, or recovery truncates them.
+    fn truncate_unrecorded(&self) {
+        if let Ok(active) = self.active() {
+            let end = u64::from(active.size());
+            let file = active.file(&*self.storage);
+            let _ = file.and_then(|file| file.truncate(end));
+        }
+    }
+
+    /// Adds a written batch to the log. Fails if an abort cannot be added to the transaction index, because readers would treat the transaction
+    /// as committed.
+    pub fn record(
+        &mut self,
+        batch: &ProducerBatch<'_>,
+        leader_epoch: LeaderEpoch,
+        now: TimestampMs,
+    ) -> io::Result<()> {
+        let interval = self.config.index_interval_bytes;
+        let size = u32::try_from(batch.header.size_in_bytes()).unwrap_or(u32::MAX);
+        let aborted = self.producers.aborted_by(batch);
+        let (active, storage) = self.active_with_storage()?;
+        if let Some(aborted) = aborted
+            && let Err(error) = active.record_aborted(storage, aborted)
+        {
+            self.truncate_unrecorded();
+            return Err(error);
+        }
+        let position = active.size();
+        let stored = BatchHeader {
+            base_offset: batch.base_offset,
+            leader_epoch,
+            ..*batch.header
+        };
+        active.record(&stored, interval);
+        if self.recent.len() == RECENT_BATCHES {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(RecentBatch {
+            base_offset: batch.base_offset,
+            last_offset: batch.last_offset,
+            position,
+            size,
+        });
+        self.producers.update_without_eviction(batch, now);
+        assert!(
+            batch.base_offset >= self.log_end,
+            "{}: the batch at offset {} overlaps the log",
+            self.topic_partition,
+            batch.base_offset
+        );
+        self.log_end = batch.last_offset.plus(1);
+        self.assert_offsets();
+        self.on_changed();
+        Ok(())
+    }
+}
+
+impl Appender<'_> {
+    /// Appends a batch as the leader. It must have been validated with this log's current config.
     pub fn append_validated(
         &mut self,
         batch: &Validated<'_>,
@@ -78,51 +185,6 @@ impl PartitionLog {
         })
     }
 
-    /// Enables transaction verification, so that no client batch starts a transaction that its coordinator does not know.
-    pub fn require_verification(&mut self) {
-        self.verifications.are_required = true;
-    }
-
-    /// Call this before appending a transactional batch. `None` means that it may be appended. Otherwise, ask the coordinator, and pass its
-    /// confirmation to `transaction_verified`.
-    pub fn begin_transaction(
-        &mut self,
-        new: NewTransaction,
-        now: TimestampMs,
-    ) -> Result<Option<VerificationGuard>, ProducerStateError> {
-        self.on_changed();
-        let producers = &self.producers;
-        match producers.has_ongoing_transaction(new.producer_id, new.epoch)? {
-            true => Ok(None),
-            false => Ok(self.verifications.begin(new, now)),
-        }
-    }
-
-    /// Records the coordinator's confirmation that this partition is part of the transaction.
-    pub fn transaction_verified(&mut self, producer: ProducerId, guard: VerificationGuard) {
-        self.verifications.verified(producer, guard);
-    }
-
-    /// A client's transactional batch must belong to an open transaction, or start a verified one.
-    fn check_transaction(
-        &self,
-        batch: &BatchHeader,
-        origin: AppendOrigin,
-    ) -> Result<(), ProducerStateError> {
-        let has_sequence = origin == AppendOrigin::Client;
-        let is_clients = has_sequence || origin == AppendOrigin::TransactionalOffsets;
-        let producer = batch.producer_id;
-        if !is_clients || !batch.is_transactional() || !batch.has_producer_id() {
-            return Ok(());
-        }
-        let producers = &self.producers;
-        if producers.has_ongoing_transaction(producer, batch.producer_epoch)? {
-            return Ok(());
-        }
-        let is_known = producers.remembers(producer);
-        self.verifications.check(batch, has_sequence, is_known)
-    }
-
     fn write_batch(
         &mut self,
         batch: &Validated<'_>,
@@ -151,79 +213,25 @@ impl PartitionLog {
     }
 
     /// Writes after the last batch. The data is not part of the log until `record` is called.
-    pub(crate) fn write_at_end(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+    pub(super) fn write_at_end(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.ensure_made()?;
-        let buffered_from = self.is_buffering.then_some(self.log_end);
+        let buffered_from = self.is_buffered.then_some(self.log_end);
         let reserve = self.config.preallocate.then_some(self.config.segment_bytes);
         let (active, storage) = self.active_with_storage()?;
-        if let Some(bytes) = reserve.filter(|_| active.size() == 0) {
-            active.reserve(storage, bytes)?;
+        let position = u64::from(active.size());
+        if let Some(bytes) = reserve.filter(|_| position == 0) {
+            let reserve = active.begin_reserve(storage, bytes)?;
+            self.unlocked(reserve)?;
         }
-        let written = match buffered_from {
-            Some(offset) => active.write_buffered(storage, offset, slices),
-            None => active.write(storage, slices),
-        };
-        if written.is_err() {
-            self.truncate_unrecorded();
-        }
-        written
-    }
-
-    /// Truncates bytes after the last batch. This may fail as the write did, but the next append overwrites them, or recovery truncates them.
-    fn truncate_unrecorded(&self) {
-        if let Ok(active) = self.active() {
-            let end = u64::from(active.size());
-            let file = active.file(&*self.storage);
-            let _ = file.and_then(|file| file.truncate(end));
-        }
-    }
-
-    /// Adds a written batch to the log. Fails if an abort cannot be added to the transaction index, because readers would treat the transaction
-    /// as committed.
-    pub fn record(
-        &mut self,
-        batch: &ProducerBatch<'_>,
-        leader_epoch: LeaderEpoch,
-        now: TimestampMs,
-    ) -> io::Result<()> {
-        let interval = self.config.index_interval_bytes;
-        let size = u32::try_from(batch.header.size_in_bytes()).unwrap_or(u32::MAX);
-        let aborted = self.producers.aborted_by(batch);
         let (active, storage) = self.active_with_storage()?;
-        if let Some(aborted) = aborted
-            && let Err(error) = active.record_aborted(storage, aborted)
+        if let Some(offset) = buffered_from
+            && active.try_buffer(storage, offset, slices)?
         {
-            self.truncate_unrecorded();
-            return Err(error);
+            return Ok(());
         }
-        let position = active.size();
-        let stored = BatchHeader {
-            base_offset: batch.base_offset,
-            leader_epoch,
-            ..*batch.header
-        };
-        active.record(&stored, interval);
-        active.spill_indexes(storage);
-        if self.recent.len() == RECENT_BATCHES {
-            self.recent.pop_front();
-        }
-        self.recent.push_back(RecentBatch {
-            base_offset: batch.base_offset,
-            last_offset: batch.last_offset,
-            position,
-            size,
-        });
-        self.producers.update_without_eviction(batch, now);
-        assert!(
-            batch.base_offset >= self.log_end,
-            "{}: the batch at offset {} overlaps the log",
-            self.topic_partition,
-            batch.base_offset
-        );
-        self.log_end = batch.last_offset.plus(1);
-        self.assert_offsets();
-        self.on_changed();
-        Ok(())
+        let file = active.file(storage)?;
+        let written = self.unlocked(|| file.write_at(slices, position));
+        written.inspect_err(|_| self.truncate_unrecorded())
     }
 }
 

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use super::appender::Appender;
 use super::partition_log::PartitionLog;
 use dohle_base::types::Offset;
 
@@ -57,7 +58,7 @@ impl PartitionLog {
             active.release_reserve(&*storage)?;
             // Existing index files are always updated, because a reader without the manifest would trust stale ones.
             if creates_files || active.has_index_files(&*storage) {
-                let indexes = active.write_indexes(&*storage)?;
+                let indexes = active.write_indexes(&*storage, "")?;
                 self.unsynced.extend(indexes);
             } else {
                 active.state().index_checksums = None;
@@ -65,7 +66,7 @@ impl PartitionLog {
             let aborted = self.active()?.aborted_file(&*storage)?;
             self.unsynced.extend(aborted);
             if creates_files {
-                self.write_producer_snapshot()?;
+                Appender::new(self).write_producer_snapshot()?;
             }
             self.write_closing_manifest()?;
             self.write_closing_resume_point();

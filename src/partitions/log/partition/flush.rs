@@ -149,14 +149,6 @@ impl FlushesInFlight {
 }
 
 impl PartitionLog {
-    /// Runs appends. With `is_buffered`, their batches stay in memory, and a crash of the process loses them until they are flushed.
-    pub fn buffering<T>(&mut self, is_buffered: bool, append: impl FnOnce(&mut Self) -> T) -> T {
-        self.is_buffering = is_buffered;
-        let appended = append(self);
-        self.is_buffering = false;
-        appended
-    }
-
     /// The size of the batches that are not in the active segment's file yet.
     pub fn tail_bytes(&self) -> usize {
         self.segments

@@ -5,6 +5,7 @@
 use std::io;
 
 use super::append::AppendError;
+use super::appender::Appender;
 use super::partition_log::PartitionLog;
 use crate::directory::replica_store::FUTURE_SUFFIX;
 use crate::segment::log_segment::LogSegment;
@@ -104,7 +105,7 @@ impl PartitionLog {
         self.track_like(log);
         self.set_cleaner_checkpoint(log.storable_cleaner_checkpoint());
         self.snapshot_offset = None;
-        self.write_producer_snapshot()
+        Appender::new(self).write_producer_snapshot()
     }
 }
 

@@ -21,9 +21,6 @@ use crate::cleaner::Cleaning;
 use crate::directory::checkpoint::{self, PartitionMetadata};
 use crate::directory::replica_store::LogIncarnation;
 use crate::integrity::manifest_file::ManifestFile;
-use crate::producers::producer_recovery::{
-    StagedSnapshot, producer_snapshot_paths, write_snapshot,
-};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::producers::verification::Verifications;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment};
@@ -144,8 +141,6 @@ pub struct PartitionLog {
     /// Auxiliary files that have been written but not synced. The next flush syncs them.
     pub(crate) unsynced: Vec<Arc<dyn File>>,
     pub(crate) flushes: FlushesInFlight,
-    /// See `buffering`.
-    pub(crate) is_buffering: bool,
     /// The journal may have entries for this log.
     pub(crate) is_journaled: bool,
     /// Determines which checkpoints apply to this log.
@@ -195,7 +190,6 @@ impl PartitionLog {
             unsynced: Vec::new(),
             flushes: FlushesInFlight::default(),
             is_journaled: false,
-            is_buffering: false,
             incarnation: LogIncarnation::default(),
             cleaning: Cleaning::default(),
             verifications: Verifications::default(),
@@ -473,35 +467,15 @@ impl PartitionLog {
         (seed.wrapping_mul(0x9E37_79B9_7F4A_7C15_u64 as i64) >> 1).rem_euclid(limit)
     }
 
-    /// Closes the active segment, and starts a new one at the log end. A failure, such as a full disk, has no visible effect, and the roll can
-    /// be retried.
-    pub fn roll(&mut self) -> io::Result<()> {
-        self.ensure_made()?;
-        self.write_tail()?;
-        let storage = Arc::clone(&self.storage);
-        let base_offset = self.log_end;
-        let active = self.active_mut()?;
-        if active.base_offset() == base_offset {
-            return Ok(());
-        }
-        active.release_reserve(&*storage)?;
-        active.write_indexes(&*storage)?;
-        self.write_producer_snapshot()?;
-        self.ensure_manifest_file()?;
-        self.start_segment(base_offset)?;
-        self.manifest.has_rolled = true;
-        self.on_changed();
-        let at = self.segments.len().saturating_sub(2);
-        if let Some(retired) = self.segments.get_mut(at) {
-            // The indexes are already written, so this cannot fail for lack of space.
-            self.unsynced.extend(retired.retire(&*storage)?);
-            self.retired_bytes += u64::from(retired.size());
-        }
+    /// Makes a new, empty segment the active one.
+    pub(crate) fn start_segment(&mut self, base_offset: Offset) -> io::Result<()> {
+        let segment = LogSegment::create(&*self.storage, Arc::clone(&self.dir), base_offset)?;
+        self.push_segment(segment);
         Ok(())
     }
 
-    /// Makes a new, empty segment the active one.
-    pub(crate) fn start_segment(&mut self, base_offset: Offset) -> io::Result<()> {
+    pub(super) fn push_segment(&mut self, segment: LogSegment) {
+        let base_offset = segment.base_offset();
         debug_assert!(
             self.segments
                 .last()
@@ -509,36 +483,9 @@ impl PartitionLog {
             "{}: the segment at offset {base_offset} overlaps the log",
             self.topic_partition
         );
-        let mut segment = LogSegment::new(Arc::clone(&self.dir), base_offset, 0);
-        // Create the file now, or the log end would be lost when older segments are deleted. Discard anything that a failed attempt left in it.
-        segment.file(&*self.storage)?.truncate(0)?;
-        segment.start_empty();
         self.segments.push(segment);
         self.recent.clear();
         self.names_dirty = true;
-        Ok(())
-    }
-
-    /// Writes a producer snapshot at the log end, unless one exists. The next flush syncs it.
-    pub(crate) fn write_producer_snapshot(&mut self) -> io::Result<()> {
-        if self.snapshot_offset == Some(self.log_end) || self.producers_unknown_from.is_some() {
-            return Ok(());
-        }
-        let (storage, dir) = (&*self.storage, &*self.dir);
-        if self.is_tiered && self.log_end == self.first_base_offset() {
-            // Replace the file atomically, because the existing snapshot is the only local record of these producers.
-            StagedSnapshot::write(storage, dir, &self.producers)?.install(
-                storage,
-                dir,
-                self.log_end,
-            )?;
-        } else {
-            let paths = producer_snapshot_paths(dir, self.log_end);
-            self.unsynced
-                .extend(write_snapshot(storage, &paths, &self.producers)?);
-        }
-        self.snapshot_offset = Some(self.log_end);
-        Ok(())
     }
 
     /// Updates the leader epoch file, for a flush or a clean close.

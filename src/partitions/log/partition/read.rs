@@ -146,6 +146,7 @@ impl PartitionLog {
             },
             storage: &self.storage,
             epochs: &self.epochs,
+            now: crate::integrity::verify::now().into(),
         }
     }
 

@@ -129,6 +129,15 @@ pub(crate) fn write_snapshot(
     paths: &[PathBuf; 2],
     producers: &ProducerStateManager,
 ) -> io::Result<Vec<Arc<dyn File>>> {
+    write_snapshot_parts(storage, paths, producer_snapshot::encode_parts(producers))
+}
+
+/// Like `write_snapshot`, for the result of `producer_snapshot::encode_parts`.
+pub(crate) fn write_snapshot_parts(
+    storage: &dyn Storage,
+    paths: &[PathBuf; 2],
+    parts: [Vec<u8>; 2],
+) -> io::Result<Vec<Arc<dyn File>>> {
     let write = |(path, bytes): (&PathBuf, Vec<u8>)| {
         let file = storage.open(path, OpenMode::Create)?;
         file.truncate(0)?;
@@ -139,7 +148,7 @@ pub(crate) fn write_snapshot(
         }
         Ok(file)
     };
-    let parts = paths.iter().zip(producer_snapshot::encode_parts(producers));
+    let parts = paths.iter().zip(parts);
     parts
         .filter(|(_, bytes)| !bytes.is_empty())
         .map(write)

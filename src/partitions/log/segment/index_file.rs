@@ -51,6 +51,27 @@ struct Page<E> {
     crc: u32,
 }
 
+/// The end of an index file.
+#[derive(Debug)]
+pub(crate) struct NewEntries {
+    position: u64,
+    bytes: Vec<u8>,
+}
+
+impl NewEntries {
+    /// Also truncates the file after the last entry.
+    pub(crate) fn write(&self, file: &dyn File) -> io::Result<()> {
+        if !self.bytes.is_empty() {
+            file.write_at(&mut [IoSlice::new(&self.bytes)], self.position)?;
+        }
+        let len = self.position + self.bytes.len() as u64;
+        if file.len()? != len {
+            file.truncate(len)?;
+        }
+        Ok(())
+    }
+}
+
 /// An index of the active segment.
 #[derive(Debug)]
 pub(crate) struct IndexFile<E> {
@@ -271,23 +292,33 @@ impl<E: IndexEntry> IndexFile<E> {
         }
     }
 
-    /// Moves the entries in memory to the file, and truncates it after the last entry.
-    pub(crate) fn write(&mut self, file: &dyn File) -> io::Result<()> {
+    /// The entries that are only in memory.
+    pub(crate) fn new_entries(&self) -> NewEntries {
         let mut bytes = Vec::with_capacity(self.tail.len() * E::BYTES as usize);
         self.tail
             .iter()
             .for_each(|entry| entry.put_bytes(&mut bytes));
-        if !bytes.is_empty() {
-            file.write_at(&mut [IoSlice::new(&bytes)], self.checksum().len)?;
-        }
-        self.add_stored(&bytes);
+        let position = self.checksum().len;
+        NewEntries { position, bytes }
+    }
+
+    /// Records that the file has the result of `new_entries`.
+    pub(crate) fn on_written(&mut self, entries: &NewEntries) {
+        assert_eq!(
+            (entries.position, entries.bytes.len()),
+            (self.checksum().len, self.tail.len() * E::BYTES as usize),
+            "the {} changed while it was being written",
+            E::NAME
+        );
+        self.add_stored(&entries.bytes);
         self.tail.clear();
         self.tail.shrink_to(TAIL_ENTRIES);
-        let len = self.checksum().len;
-        if file.len()? != len {
-            file.truncate(len)?;
-        }
-        Ok(())
+    }
+
+    #[cfg(any(test, fuzzing, feature = "test-hooks"))]
+    pub(crate) fn write(&mut self, file: &dyn File) -> io::Result<()> {
+        let entries = self.new_entries();
+        entries.write(file).map(|()| self.on_written(&entries))
     }
 
     /// Encodes the state in memory, for the shutdown summary.

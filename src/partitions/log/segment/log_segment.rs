@@ -5,6 +5,7 @@
 
 mod buffered;
 mod checked;
+mod indexes;
 mod resume;
 mod summary;
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 pub(crate) use self::checked::WalkStep;
+pub(crate) use self::indexes::IndexWrite;
 use super::batch_scan::{BatchScan, ScannedBatch};
 use super::offset_index::{OffsetEntry, OffsetIndex};
 use super::segment_reader::{Reads, SegmentReader};
@@ -131,6 +133,19 @@ impl LogSegment {
         }
     }
 
+    /// An empty active segment. Its file is created now, or the log end would be lost when older segments are deleted.
+    pub(crate) fn create(
+        storage: &dyn Storage,
+        dir: Arc<Path>,
+        base_offset: Offset,
+    ) -> io::Result<Self> {
+        let mut segment = Self::new(dir, base_offset, 0);
+        // A failed attempt may have left bytes in the file.
+        segment.file(storage)?.truncate(0)?;
+        segment.start_empty();
+        Ok(segment)
+    }
+
     /// Sets the transaction index to match its file.
     pub(crate) fn set_transaction_index(&mut self, index: TransactionIndex) {
         self.aborted = index;
@@ -207,16 +222,13 @@ impl LogSegment {
 
     /// The log file, including the tail. Opens or creates it if necessary.
     pub fn file(&self, storage: &dyn Storage) -> io::Result<Arc<dyn File>> {
-        let file = self.plain_file(storage)?;
-        Ok(match &self.tail {
-            Some(tail) => tail.over(file),
-            None => file,
-        })
-    }
-
-    fn plain_file(&self, storage: &dyn Storage) -> io::Result<Arc<dyn File>> {
-        let path = || self.path(".log");
-        let (file, opened) = self.file.get(|| storage.open(&path(), OpenMode::Create))?;
+        let (file, opened) = self.file.get(|| {
+            let file = storage.open(&self.path(".log"), OpenMode::Create)?;
+            Ok(match &self.tail {
+                Some(tail) => tail.over(file),
+                None => file,
+            })
+        })?;
         if opened && let Some(files) = storage.open_files() {
             files.add(&self.file);
         }
@@ -401,10 +413,15 @@ impl LogSegment {
         self.file(storage)?.modified()
     }
 
-    /// Preallocates `bytes` of disk space for the segment.
-    pub fn reserve(&mut self, storage: &dyn Storage, bytes: u32) -> io::Result<()> {
+    /// Returns the disk I/O that preallocates `bytes` for the segment.
+    pub(crate) fn begin_reserve(
+        &mut self,
+        storage: &dyn Storage,
+        bytes: u32,
+    ) -> io::Result<impl FnOnce() -> io::Result<()> + use<>> {
         self.reserve = Reserve::Held;
-        self.file(storage)?.reserve(u64::from(bytes))
+        let file = self.file(storage)?;
+        Ok(move || file.reserve(u64::from(bytes)))
     }
 
     pub(crate) fn suspect_reserve(&mut self) {
@@ -417,17 +434,31 @@ impl LogSegment {
 
     /// Releases the preallocated space after the end, and preserves the file's modification time.
     pub(crate) fn release_reserve(&mut self, storage: &dyn Storage) -> io::Result<()> {
-        if self.reserve == Reserve::None {
-            return Ok(());
+        if let Some(release) = self.begin_reserve_release(storage)? {
+            release()?;
+            self.finish_reserve_release();
         }
-        let file = self.file(storage)?;
-        let modified = file.modified()?;
-        file.truncate(u64::from(self.size))?;
-        if let Some(modified) = modified {
-            file.set_modified(modified)?;
-        }
-        self.reserve = Reserve::None;
         Ok(())
+    }
+
+    /// The disk I/O of `release_reserve`, if any is needed.
+    pub(crate) fn begin_reserve_release(
+        &self,
+        storage: &dyn Storage,
+    ) -> io::Result<Option<impl FnOnce() -> io::Result<()> + use<>>> {
+        if self.reserve == Reserve::None {
+            return Ok(None);
+        }
+        let (file, size) = (self.file(storage)?, self.size);
+        Ok(Some(move || {
+            let modified = file.modified()?;
+            file.truncate(u64::from(size))?;
+            modified.map_or(Ok(()), |modified| file.set_modified(modified))
+        }))
+    }
+
+    pub(crate) fn finish_reserve_release(&mut self) {
+        self.reserve = Reserve::None;
     }
 
     /// Writes batches at the end of the file. `record` adds them to the indexes.
@@ -477,99 +508,6 @@ impl LogSegment {
             indexes.bytes_since_resume_point =
                 indexes.bytes_since_resume_point.saturating_add(bytes);
         }
-    }
-
-    /// Moves the active segment's index entries to their files, once enough have accumulated. After an error, the entries stay in memory, and the next
-    /// call retries.
-    pub(crate) fn spill_indexes(&mut self, storage: &dyn Storage) {
-        let Some(indexes) = self
-            .indexes
-            .as_mut()
-            .filter(|indexes| indexes.offsets.is_tail_full())
-        else {
-            return;
-        };
-        indexes.has_old_entries = true;
-        let open = |suffix| {
-            storage.open(
-                &self.dir.join(file_name(self.base_offset, suffix)),
-                OpenMode::Create,
-            )
-        };
-        let spilled = open(".timeindex")
-            .and_then(|file| indexes.times.write(&*file))
-            .and_then(|()| indexes.offsets.write(&*open(".index")?));
-        if let Err(error) = spilled {
-            dohle_base::debug!(dir = %self.dir.display(), %error, "cannot write index entries; retrying");
-        }
-    }
-
-    /// Updates the index files, for external readers and for a clean startup.
-    pub(crate) fn write_indexes(
-        &mut self,
-        storage: &dyn Storage,
-    ) -> io::Result<Vec<Arc<dyn File>>> {
-        self.write_indexes_as(storage, "")
-    }
-
-    fn write_indexes_as(
-        &mut self,
-        storage: &dyn Storage,
-        suffix: &str,
-    ) -> io::Result<Vec<Arc<dyn File>>> {
-        let path = |kind| self.path(&format!("{kind}{suffix}"));
-        let (index, time) = (path(".index"), path(".timeindex"));
-        let largest = self.largest;
-        let base = self.base_offset;
-        let Some(indexes) = &mut self.indexes else {
-            return Ok(Vec::new());
-        };
-        if let Some(largest) = largest.filter(|largest| largest.timestamp.0 >= 0) {
-            indexes.times.push(TimeEntry {
-                timestamp: largest.timestamp,
-                relative_offset: u32::try_from(largest.offset.0 - base.0).unwrap_or(u32::MAX),
-            });
-        }
-        let (index, time) = (
-            storage.open(&index, OpenMode::Create)?,
-            storage.open(&time, OpenMode::Create)?,
-        );
-        indexes.offsets.write(&*index)?;
-        indexes.times.write(&*time)?;
-        let checksums = [indexes.offsets.checksum(), indexes.times.checksum()];
-        self.state().on_indexes_written(checksums);
-        Ok(vec![index, time])
-    }
-
-    /// Closes the segment for appends: writes the indexes and frees their memory. Returns the index files.
-    pub fn retire(&mut self, storage: &dyn Storage) -> io::Result<Vec<Arc<dyn File>>> {
-        self.retire_as(storage, "")
-    }
-
-    /// Like `retire`, but adds a suffix to the file names, for a copy that is renamed later.
-    pub(crate) fn retire_as(
-        &mut self,
-        storage: &dyn Storage,
-        suffix: &str,
-    ) -> io::Result<Vec<Arc<dyn File>>> {
-        let mut files = self.write_indexes_as(storage, suffix)?;
-        if self
-            .indexes()
-            .is_some_and(|indexes| indexes.has_old_entries)
-        {
-            self.state().distrust_indexes();
-        }
-        files.extend(self.aborted.file(storage, &self.path(".txnindex"))?);
-        if self
-            .indexes
-            .take()
-            .is_some_and(|indexes| !indexes.has_old_entries)
-            && self.aborted.is_empty()
-        {
-            self.state().trust_indexes();
-        }
-        self.index.close();
-        Ok(files)
     }
 
     pub(crate) fn has_aborted(&self) -> bool {

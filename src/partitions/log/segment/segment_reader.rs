@@ -4,6 +4,7 @@
 //! identifies the missing data and can load it after the lock is released. The caller then repeats the lookup, and so sees any roll, deletion or
 //! compaction that happened in between. The caller also decides on which thread to wait.
 
+use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
@@ -14,12 +15,12 @@ use super::log_segment::LogSegment;
 use super::offset_index;
 use super::transaction_index::TxnIndexSearchResult;
 use crate::integrity::blocks::Point;
-use crate::integrity::verify::Readable;
+use crate::integrity::verify::{Readable, now};
 use crate::integrity::{DamagedRange, SegmentVerifier};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use dohle_base::disk::log_dir_storage::is_damage;
 use dohle_base::disk::storage::{File, OpenMode, Storage, is_cached};
-use dohle_base::types::Offset;
+use dohle_base::types::{Offset, TimestampMs};
 
 /// The number of bytes that a scan prefetches on a cache miss. It will most likely read them next.
 const SCAN_BYTES: u64 = 64 << 10;
@@ -334,6 +335,8 @@ pub(crate) struct ReadGuard<'a> {
     pub(crate) reader: SegmentReader<'a>,
     pub(crate) storage: &'a Arc<dyn Storage>,
     pub(crate) epochs: &'a LeaderEpochCache,
+    /// The wall clock, which is read again only after a verification.
+    pub(crate) now: Cell<TimestampMs>,
 }
 
 impl ReadGuard<'_> {
@@ -341,7 +344,7 @@ impl ReadGuard<'_> {
         let verifier = self.reader.segment.verifier(self.storage, self.epochs);
         let verification = Verification { verifier, read };
         match self.reader.reads {
-            Reads::Blocking => verification.run().map(drop),
+            Reads::Blocking => verification.run().map(|_| self.now.set(now())),
             _ => Err(NotCached(Missing::Unverified(Box::new(verification))).into()),
         }
     }
@@ -349,7 +352,7 @@ impl ReadGuard<'_> {
     /// Stops trusting the segment if another program has written to one of its files.
     pub(crate) fn notice_changes(&self, file: Option<&dyn File>) -> io::Result<()> {
         let segment = self.reader.segment;
-        if let Some(file) = file.filter(|_| !segment.state().was_just_written())
+        if let Some(file) = file.filter(|_| !segment.state().was_just_written(self.now.get()))
             && let Some(at) = file.modified()?
         {
             segment.state().on_modified(at);
@@ -362,7 +365,7 @@ impl ReadGuard<'_> {
     pub(crate) fn require_batches(&self, offset: Offset, limit: u32) -> io::Result<Option<Point>> {
         let segment = self.reader.segment;
         loop {
-            let readable = segment.state().readable(offset, limit);
+            let readable = segment.state().readable(offset, limit, self.now.get());
             match readable {
                 Readable::Nothing => return Ok(None),
                 Readable::Until(end) => return Ok(Some(end)),
@@ -419,7 +422,7 @@ impl ReadGuard<'_> {
     /// Stops trusting the block at `position` if that byte has to be read from the disk.
     pub(crate) fn notice_eviction(&self, position: u32) -> io::Result<()> {
         let segment = self.reader.segment;
-        if !segment.state().was_just_written()
+        if !segment.state().was_just_written(self.now.get())
             && !is_cached(&*self.reader.file()?, u64::from(position), 1)
         {
             segment.state().on_cache_miss(position);

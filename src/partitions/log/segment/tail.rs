@@ -312,12 +312,16 @@ impl File for TailedFile {
         }
     }
 
+    fn write_buffered(&self) -> io::Result<()> {
+        self.tail.write_to(&*self.file)
+    }
+
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
         self.file.read_in(position, len)
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
-        self.tail.write_to(&*self.file)?;
+        self.write_buffered()?;
         self.file.write_at(slices, position)
     }
 
@@ -355,15 +359,12 @@ impl File for TailedFile {
 /// The write of a log's tail to its segment, to be run without the partition's lock.
 #[derive(Debug)]
 #[must_use]
-pub struct TailWrite {
-    pub(super) file: Arc<dyn File>,
-    pub(super) tail: Arc<Tail>,
-}
+pub struct TailWrite(pub(super) Arc<dyn File>);
 
 impl TailWrite {
     /// Blocks on disk I/O, but does not sync. An error loses nothing.
     pub fn run(self) -> io::Result<()> {
-        self.tail.write_to(&*self.file)
+        self.0.write_buffered()
     }
 }
 

@@ -279,16 +279,14 @@ impl Life {
     }
 
     fn append_batch(&mut self, batch: ModelBatch, origin: AppendOrigin) {
-        self.log.is_buffering = batch.base % 5 != 0;
-        let info = self
-            .log
-            .append_as_leader(
-                &batch.bytes,
-                LeaderEpoch(self.model.epoch),
-                origin,
-                TimestampMs(1000),
-            )
+        let (epoch, now) = (LeaderEpoch(self.model.epoch), TimestampMs(1000));
+        let (name, config) = (self.log.topic_partition(), self.log.config());
+        let valid = crate::validate(&batch.bytes, name, config, origin.into(), now).unwrap();
+        let mut appender = crate::Appender::new(&mut self.log).buffered(batch.base % 5 != 0);
+        let info = appender
+            .append_validated(&valid, epoch, origin, now)
             .unwrap();
+        appender.write_full_indexes();
         assert!(!info.duplicate);
         assert_eq!(info.first_offset.0, self.model.end);
         self.model.end = batch.end();

@@ -208,9 +208,11 @@ fn response_from_a_tail(
     let options = test_log::open_log(test_log::config(), true, 0);
     let mut log = dohle_log::open(Arc::new(RealStorage), dir, options, &|_| {}).unwrap();
     for number in 0..batches {
-        log.buffering(number >= in_file, |log| {
-            test_log::append(log, &test_log::batch(1, 1, 10))
-        });
+        let batch = test_log::batch(1, 1, 10);
+        match number >= in_file {
+            true => test_log::append_buffered(&mut log, &batch, dohle_base::types::LeaderEpoch(0)),
+            false => _ = test_log::append(&mut log, &batch),
+        }
     }
     assert!(log.tail_bytes() > 0);
     let end = log.log_end_offset();
@@ -239,7 +241,7 @@ fn a_tail_is_sent_without_a_copy_and_resumes_after_a_partial_send() {
     let (_log, mut outbox, expected) = response_from_a_tail(dir.path(), 0, 3);
     for sent in 0..expected.len() {
         outbox.copy_short_ranges(BATCH_BYTES).unwrap();
-        let (buffers, has_more) = outbox.buffers();
+        let (buffers, has_more) = outbox.buffers(PIECE_BYTES);
         assert_eq!(buffers.concat(), expected[sent..]);
         assert_eq!((has_more, outbox.copied_bytes), (false, 0));
         outbox.advance(1);

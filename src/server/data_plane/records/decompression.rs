@@ -6,7 +6,7 @@ use super::produce::checks::authorize_topic;
 use crate::RequestContext;
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
-use dohle_host::sharing::lease_in_turn;
+use dohle_host::sharing::{Application, lease_in_turn};
 use dohle_protocol::decompression_memory::working_bytes;
 use dohle_protocol::messages::StrBytes;
 use dohle_protocol::produce::{ProducePartitionResponse, ProduceRequest};
@@ -80,6 +80,11 @@ pub(super) async fn lease(ctx: &RequestContext, bytes: usize) -> Option<Lease> {
         return None;
     }
     let _unsettled = ctx.unsettled.hold();
-    let lease = lease_in_turn(budget(), ctx.application(), Purpose::Decompression, bytes);
+    let lease = lease_in_turn(
+        budget(),
+        Application::current(),
+        Purpose::Decompression,
+        bytes,
+    );
     Some(Box::pin(lease).await)
 }

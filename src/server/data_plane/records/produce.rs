@@ -29,7 +29,7 @@ use super::{decompression, write_admission};
 use crate::{RequestContext, RequestError, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::Lease;
-use dohle_host::long_work;
+use dohle_host::{long_work, step_clock};
 use dohle_node::hooks::records::ForwardedBatch;
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::storage::write_window::WritePermit;
@@ -84,7 +84,7 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
     let mut request = ProduceRequest::parse(body, ctx.version)?;
     let options = RequestOptions::of(&request);
     let timeout = Duration::from_millis(options.timeout_ms);
-    let mut deadline = Instant::now() + timeout;
+    let mut deadline = step_clock::recent_for_timer() + timeout;
     let transactional_id = request.transactional_id.clone();
     let mut pending = Pending::default();
 

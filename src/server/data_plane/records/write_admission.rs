@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::RequestContext;
+use dohle_host::sharing::Application;
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::storage::write_window::WritePermit;
 use dohle_protocol::produce::ProduceRequest;
@@ -26,7 +27,7 @@ pub(super) async fn acquire(
     let _unsettled = ctx.unsettled.hold();
     let permit = partition
         .write_window()?
-        .acquire(ctx.application(), bytes)
+        .acquire(Application::current(), bytes)
         .await?;
     Some((partition, permit))
 }
@@ -38,7 +39,7 @@ fn weigh(ctx: &RequestContext, request: &ProduceRequest) -> Option<(Arc<Partitio
             .filter_map(move |batch| Some((topic, batch.index, batch.records.as_ref()?.len())))
     });
     let (topic, index, _) = batches.clone().max_by_key(|(.., bytes)| *bytes)?;
-    let image = ctx.node.metadata();
+    let image = ctx.node.peek_metadata();
     let by_id = image.topic_by_id(topic.topic_id);
     let name = by_id.map_or(topic.name.as_str(), |topic| &topic.name);
     let partition = ctx.node.partition_by_name(name, index).ok()?;

@@ -214,7 +214,7 @@ impl Activity {
     }
 
     fn add(&self, topic: &Arc<str>, amounts: [u64; 2]) {
-        let now = monotonic_clock();
+        let now = dohle_host::step_clock::recent_tick();
         let mut seen = self.seen.lock();
         if !seen.topics.contains_key(topic) {
             let part = now.0 / PART_MS;

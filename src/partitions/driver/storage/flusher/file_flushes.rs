@@ -11,12 +11,12 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::priority;
 use super::write_once::WriteOnce;
-use crate::partition::Partition;
+use crate::partition::{FileFlush, Partition};
 use crate::storage::disk_status::Progress;
 use dohle_base::metrics::Metrics;
-use dohle_base::parallel;
+use dohle_base::parallel::Pool;
 use dohle_host::monotonic_clock;
-use dohle_log::{FlushWork, SYNC_THREADS, flushed_together};
+use dohle_log::{FlushWork, flushed_together};
 
 /// The size of the pool.
 const THREADS: usize = 32;
@@ -32,30 +32,41 @@ pub(super) const MANY_FILES: usize = 32;
 pub(super) struct Disk {
     pub metrics: Arc<Metrics>,
     pub write_once: Mutex<WriteOnce>,
+    /// The number of threads for work that needs a processor rather than the disk.
+    pub busy_threads: usize,
+    pub round_pool: Pool,
+    /// For work that may block.
+    pub sync_pool: Pool,
 }
 
 impl Disk {
-    pub fn new(metrics: &Arc<Metrics>) -> Self {
-        Self {
+    pub fn new(metrics: &Arc<Metrics>, busy_threads: usize) -> Arc<Self> {
+        Arc::new(Self {
             metrics: Arc::clone(metrics),
             write_once: Mutex::default(),
-        }
+            busy_threads,
+            round_pool: Pool::new("flush-round"),
+            sync_pool: Pool::new("segment-sync"),
+        })
     }
 
-    /// Syncs the files of each log. `syncfs` cannot replace that: it does not report which file has failed, and it waits for other programs' writes.
-    /// Returns the logs whose flush has failed.
-    pub fn flush(&self, files: Vec<(Arc<Partition>, FlushWork)>) -> Vec<Arc<Partition>> {
-        let threads = files.len().div_ceil(4).min(SYNC_THREADS);
-        let failed = Mutex::new(Vec::new());
-        parallel::for_each(files, threads, |(partition, work)| {
-            let (started, up_to) = (Instant::now(), work.up_to);
-            let flushed = work
-                .run()
-                .inspect_err(|_| failed.lock().push(Arc::clone(&partition)));
-            partition.finish_flush(up_to, flushed);
-            self.metrics.log_flushed(started.elapsed());
-        });
-        failed.into_inner()
+    /// Syncs a log's files, and returns whether that has succeeded. `syncfs` cannot replace this: it does not report which file has failed, and it waits
+    /// for other programs' writes.
+    pub fn sync(&self, log: &Arc<Partition>, work: FlushWork) -> bool {
+        let (started, up_to) = (Instant::now(), work.up_to);
+        let flushed = work.run();
+        let is_synced = flushed.is_ok();
+        log.finish_flush(up_to, flushed);
+        self.metrics.log_flushed(started.elapsed());
+        is_synced
+    }
+
+    /// Performs a `FlushStep::Files`.
+    pub fn flush_files(&self, log: &Arc<Partition>) {
+        if let Some(work) = log.begin_file_flush() {
+            self.sync(log, work);
+        }
+        log.end_file_flush();
     }
 }
 
@@ -81,20 +92,25 @@ pub(super) struct FileFlushes {
 }
 
 impl FileFlushes {
-    pub fn add(&self, partitions: Vec<Arc<Partition>>) {
-        let (first, regular) =
-            priority::split_first(partitions, || self.queue.lock().regular.len());
-        let mut queue = self.queue.lock();
-        for _ in 0..(first.len() + regular.len()).min(THREADS) {
+    pub fn add(&self, partitions: Vec<(Arc<Partition>, FileFlush)>) {
+        let (count, mut queue) = (partitions.len(), self.queue.lock());
+        let mut queued = queue.regular.len();
+        for (partition, kind) in partitions {
+            if priority::is_regular(kind, queued) {
+                queued += usize::from(kind != FileFlush::Regular);
+                queue.pending_regular += 1;
+                queue.regular.push_back(partition);
+            } else {
+                queue.first.push_back(partition);
+            }
+        }
+        for _ in 0..count.min(THREADS) {
             self.filled.notify_one();
         }
-        queue.first.extend(first);
-        queue.pending_regular += regular.len();
-        queue.regular.extend(regular);
     }
 
     /// Calls `spawn` for each missing thread, which must call `run`. If no thread can be started, the caller does the work.
-    pub fn start_threads(&self, spawn: impl Fn() -> bool, disk: &Disk, progress: &Progress) {
+    pub fn start_threads(&self, spawn: impl Fn() -> bool, disk: &Arc<Disk>, progress: &Progress) {
         let mut queue = self.queue.lock();
         let wanted = queue.busy_threads + queue.regular.len() + queue.first.len();
         while queue.threads < wanted.min(THREADS) && spawn() {
@@ -109,7 +125,7 @@ impl FileFlushes {
         self.filled.notify_all();
     }
 
-    pub fn run(&self, disk: &Disk, progress: &Progress) {
+    pub fn run(&self, disk: &Arc<Disk>, progress: &Progress) {
         let (mut queue, mut is_idle) = (self.queue.lock(), false);
         loop {
             if Self::step(&mut queue, disk, progress) {
@@ -124,7 +140,7 @@ impl FileFlushes {
     }
 
     /// Flushes one log, or many together. Returns false if none was waiting.
-    pub fn step(queue: &mut MutexGuard<'_, Queue>, disk: &Disk, progress: &Progress) -> bool {
+    pub fn step(queue: &mut MutexGuard<'_, Queue>, disk: &Arc<Disk>, progress: &Progress) -> bool {
         let is_first = !queue.first.is_empty()
             && !queue.is_flushing_many
             && (queue.regular.is_empty() || !queue.took_first);
@@ -135,7 +151,7 @@ impl FileFlushes {
         };
         let count = match waiting.len() {
             0 => return false,
-            // Below this number, `Disk::flush` would start fewer threads than the pool has.
+            // Below this number, `priority::flush_files` would use fewer threads than this pool has.
             few if !is_first && few < 4 * THREADS => 1,
             many if many >= MANY_FILES => many.min(flushed_together()),
             _ => 1,
@@ -148,7 +164,7 @@ impl FileFlushes {
         let mut bytes = 0;
         let run = || {
             bytes = logs.iter().map(|log| log.pending_bytes()).sum::<u64>();
-            priority::flush_files(logs, is_first, |logs| flush(logs, disk));
+            priority::flush_files(logs, is_first, disk);
         };
         MutexGuard::unlocked(queue, || match is_many_first {
             // This takes long on a healthy disk too, so the watchdog must not time it.
@@ -169,12 +185,4 @@ impl FileFlushes {
         queue.is_flushing_many &= !is_many_first;
         true
     }
-}
-
-fn flush(logs: Vec<Arc<Partition>>, disk: &Disk) {
-    let begun = logs
-        .iter()
-        .filter_map(|log| Some((Arc::clone(log), log.begin_file_flush()?)));
-    disk.flush(begun.collect());
-    logs.iter().for_each(Partition::end_file_flush);
 }

@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, LazyLock};
 
 use super::file_flushes::{Disk, FileFlushes};
-use super::{Flusher, Queue, Rounds};
+use super::rounds::Rounds;
+use super::{Flusher, Queue};
 use crate::partition::Partition;
 use dohle_base::metrics::Metrics;
 use dohle_base::state_machine::Tick;
@@ -19,7 +20,7 @@ static METRICS: LazyLock<Arc<Metrics>> = LazyLock::new(|| Arc::new(Metrics::new(
 pub struct ManualFlusher {
     pub(super) flusher: Arc<Flusher>,
     pub(super) rounds: Rounds,
-    pub(super) disk: Disk,
+    pub(super) disk: Arc<Disk>,
 }
 
 impl ManualFlusher {
@@ -35,7 +36,7 @@ impl ManualFlusher {
             rounds.files.prepare_now(journal)?;
         }
         Ok(Self {
-            disk: Disk::new(&METRICS),
+            disk: Disk::new(&METRICS, 1),
             flusher,
             rounds,
         })

@@ -2,47 +2,43 @@
 
 use std::sync::Arc;
 
-use crate::partition::Partition;
+use super::file_flushes::Disk;
+use crate::partition::{FileFlush, Partition};
+use dohle_base::disk::LogDir;
 use dohle_base::disk::background::Work;
-use dohle_base::parallel;
 use dohle_log::SYNC_THREADS;
 
 /// An urgent first flush joins the regular flushes while fewer than this many are queued. Thousands of logs can roll together.
 const SHORT_QUEUE: usize = 32;
 
-type Logs = Vec<Arc<Partition>>;
-
-/// Separates first flushes from regular ones, of which `queued` are waiting. An urgent one, as after a roll, counts as regular, so that it does not wait for a new topic's logs.
-pub(super) fn split_first(logs: Logs, queued: impl Fn() -> usize) -> (Logs, Logs) {
-    let mut urgent = 0;
-    logs.into_iter().partition(|log| {
-        if !log.needs_first_flush() {
-            return false;
-        }
-        let is_urgent = !log.may_delay_flush();
-        urgent += usize::from(is_urgent);
-        !is_urgent || queued() + urgent > SHORT_QUEUE
-    })
+/// Whether a flush joins the regular ones, of which `queued` are waiting. An urgent first flush does, as after a roll, so that it does not wait for a new
+/// topic's logs.
+pub(super) fn is_regular(kind: FileFlush, queued: usize) -> bool {
+    kind == FileFlush::Regular || kind == FileFlush::UrgentFirst && queued < SHORT_QUEUE
 }
 
-/// Runs a flush to which the background work on the disk of `log` yields.
-pub(super) fn foreground<T>(log: Option<&Arc<Partition>>, flush: impl FnOnce() -> T) -> T {
-    match log {
-        Some(log) => log.dir().scheduler().foreground(flush),
+/// Runs a flush to which the background work on the disk of `dir` yields.
+pub(super) fn foreground<T>(dir: Option<&LogDir>, flush: impl FnOnce() -> T) -> T {
+    match dir {
+        Some(dir) => dir.scheduler().foreground(flush),
         None => flush(),
     }
 }
 
-pub(super) fn flush_files(logs: Logs, is_first: bool, flush: impl Fn(Logs) + Sync) {
-    if !is_first {
-        return foreground(logs.first().cloned().as_ref(), || flush(logs));
-    }
+pub(super) fn flush_files(logs: Vec<Arc<Partition>>, is_first: bool, disk: &Arc<Disk>) {
     let threads = logs.len().div_ceil(4).min(SYNC_THREADS);
-    parallel::for_each(logs, threads, |log| {
+    let (dir, shared) = (logs.first().map(|log| log.dir()), Arc::clone(disk));
+    if !is_first {
+        let flush = move |log| shared.flush_files(&log);
+        return foreground(dir.as_deref(), || {
+            _ = disk.sync_pool.map(logs, threads, flush)
+        });
+    }
+    disk.sync_pool.map(logs, threads, move |log| {
         let dir = log.dir();
         let _step = log
             .may_delay_flush()
             .then(|| dir.scheduler().step(Work::FirstFlush));
-        flush(vec![log]);
+        shared.flush_files(&log);
     });
 }

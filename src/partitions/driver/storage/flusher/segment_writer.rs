@@ -1,4 +1,4 @@
-//! The thread that moves journaled records to their segments and releases journal files. `write_back` decides when.
+//! The thread that moves journaled records to their segments and releases journal files. `write_back` decides when, and a pool shares each step.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,10 +11,12 @@ use super::write_back::{FULL, Key, Step, WriteBack};
 use crate::partition::Partition;
 use dohle_base::disk::open_files::max_held_files;
 use dohle_base::memory::{Purpose, budget};
-use dohle_base::parallel;
 use dohle_base::state_machine::Tick;
 use dohle_host::monotonic_clock;
 use dohle_log::SYNC_THREADS;
+
+/// Another thread helps for every so many tails that are due together.
+const MIN_SHARE_TAILS: usize = 8;
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -62,7 +64,7 @@ impl SegmentWriter {
     }
 
     /// Waits for the release of the other journal file. On success, returns the number of logs in the next release, and the caller must switch files.
-    pub fn release(&self, disk: &Disk) -> Option<usize> {
+    pub fn release(&self, disk: &Arc<Disk>) -> Option<usize> {
         let mut state = self.state.lock();
         state.machine.set_level(FULL);
         self.has_work.notify_one();
@@ -86,7 +88,7 @@ impl SegmentWriter {
         self.has_work.notify_one();
     }
 
-    pub fn run(&self, disk: &Disk) {
+    pub fn run(&self, disk: &Arc<Disk>) {
         let mut state = self.state.lock();
         while state.has_thread {
             let now = monotonic_clock();
@@ -107,13 +109,15 @@ impl SegmentWriter {
     pub fn step(
         &self,
         state: &mut MutexGuard<'_, State>,
-        disk: &Disk,
+        disk: &Arc<Disk>,
         now: Tick,
     ) -> Result<(), Option<Tick>> {
         match state.machine.next(now) {
             // After a failure, the next append, flush or release retries the write.
-            Step::WriteTail(log) => {
-                MutexGuard::unlocked(state, || _ = log.upgrade().map(|log| log.write_tail()))
+            Step::WriteTails(logs) => {
+                let threads = disk.busy_threads.min(logs.len().div_ceil(MIN_SHARE_TAILS));
+                let write = |log: Weak<Partition>| _ = log.upgrade().map(|log| log.write_tail());
+                MutexGuard::unlocked(state, || disk.sync_pool.map(logs, threads, write));
             }
             Step::Sync(logs) => {
                 let threads = match state.has_thread {
@@ -135,18 +139,15 @@ impl SegmentWriter {
 }
 
 /// Returns the logs that still depend on the journal.
-fn sync(logs: Vec<Weak<Partition>>, threads: usize, disk: &Disk) -> Vec<Key> {
-    let failed = Mutex::new(Vec::new());
-    parallel::for_each(logs, threads, |log| {
-        let Some(log) = log.upgrade() else { return };
-        let key = (log.topic_id, log.index);
+fn sync(logs: Vec<Weak<Partition>>, threads: usize, disk: &Arc<Disk>) -> Vec<Key> {
+    let shared = Arc::clone(disk);
+    let failed = disk.sync_pool.map(logs, threads, move |log| {
+        let log = log.upgrade()?;
         let is_synced = match log.begin_release() {
-            Ok(Some(work)) => disk.flush(vec![(log, work)]).is_empty(),
+            Ok(Some(work)) => shared.sync(&log, work),
             other => other.is_ok(),
         };
-        if !is_synced {
-            failed.lock().push(key);
-        }
+        (!is_synced).then_some((log.topic_id, log.index))
     });
-    failed.into_inner()
+    failed.into_iter().flatten().collect()
 }

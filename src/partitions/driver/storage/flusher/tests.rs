@@ -1,12 +1,14 @@
+mod concurrency;
 mod crashes;
 mod write_errors;
 
 use std::path::Path;
 
 use super::file_flushes::MANY_FILES;
-use super::journal_files::LONE_FLUSHES;
+use super::journal_files::{JournalFiles, LONE_FLUSHES};
 use super::manual::ManualFlusher;
 use super::*;
+use crate::partition::{FileFlush, FlushStep};
 use crate::storage::log_dirs::Place;
 use dohle_base::config::{BrokerConfig, ConfigOverrides, TopicConfig, topic};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
@@ -388,12 +390,14 @@ fn nothing_is_acknowledged_after_a_failed_sync() {
 fn a_rolled_log_is_flushed_ahead_of_first_flushes_unless_many_are_queued() {
     let world = World::new(1, 1 << 20, &[]);
     world.partitions[0].with_log(|log| log.roll()).unwrap();
-    let regular = |queued: usize| {
-        priority::split_first(world.partitions.clone(), || queued)
-            .1
-            .len()
+    world.append_to_all(10);
+    let Some(FlushStep::Files(kind)) = world.partitions[0].begin_round(None, 0) else {
+        panic!("no flush of the files");
     };
-    assert_eq!([0, 1000].map(regular), [1, 0]);
+    assert_eq!(
+        [0, 1000].map(|queued| priority::is_regular(kind, queued)),
+        [true, false]
+    );
 }
 
 #[test]
@@ -433,11 +437,15 @@ fn logs_that_have_moved_are_synced_on_their_new_disk() {
     for partition in &new.partitions {
         assert!(
             partition
-                .begin_round(&old.manual.flusher, u32::MAX)
+                .begin_round(old.manual.flusher.journal.as_ref(), u32::MAX)
                 .is_some()
         );
     }
-    old.manual.flusher.files.add(new.partitions.clone());
+    let moved = new.partitions.iter().cloned();
+    old.manual
+        .flusher
+        .files
+        .add(moved.map(|log| (log, FileFlush::Regular)).collect());
     while old.manual.step_file_flushes() {}
     assert_eq!(new.high_watermarks(), [2; MANY_FILES]);
     assert_eq!(new.ends_after(CrashOutcome::Nothing), [2; MANY_FILES]);

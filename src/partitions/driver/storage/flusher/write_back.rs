@@ -16,7 +16,7 @@ use dohle_base::types::{PartitionId, TopicId};
 const PIECE_BYTES: usize = 1 << 20;
 /// One step syncs 1/PIECES_SHARE of the complete pieces, because equally busy logs complete theirs together.
 const PIECES_SHARE: usize = 8;
-/// Limits the pieces of one step, and its overdue logs unless rounds are throttled.
+/// Limits the tails and the pieces of one step, and its overdue logs unless rounds are throttled.
 const MAX_STEP_LOGS: usize = 64;
 const MAX_TAIL_AGE_MS: i64 = 500;
 /// The pause between two syncs while the release is ahead of its schedule.
@@ -35,7 +35,7 @@ pub(super) type Key = (TopicId, PartitionId);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step<L> {
-    WriteTail(L),
+    WriteTails(Vec<L>),
     /// Write the tails of these logs, sync their files, and call `on_synced`.
     Sync(Vec<L>),
     /// `None` means until the next event.
@@ -180,10 +180,12 @@ impl<L: Clone> WriteBack<L> {
     pub fn next(&mut self, now: Tick) -> Step<L> {
         assert!(self.syncing.is_empty(), "a sync was not reported");
         let count = self.due_syncs(now);
-        if (count == 0 || self.level < DONE_AT)
-            && let Some(log) = self.due_tail(now)
-        {
-            return Step::WriteTail(log);
+        if count == 0 || self.level < DONE_AT {
+            let due = std::iter::from_fn(|| self.due_tail(now));
+            let logs: Vec<L> = due.take(MAX_STEP_LOGS).collect();
+            if !logs.is_empty() {
+                return Step::WriteTails(logs);
+            }
         }
         let pieces = self
             .pieces
@@ -284,10 +286,10 @@ mod tests {
         let mut machine = journaled(&[1, 0, 1]);
         let old = Tick(0).plus_ms(MAX_TAIL_AGE_MS);
         assert_eq!(machine.next(Tick(0)), Step::Wait(Some(old)));
+        assert_eq!(machine.next(old), Step::WriteTails(vec![0, 2]));
+        let mut machine = journaled(&[1]);
         machine.set_memory_short(true);
-        assert_eq!(machine.next(Tick(0)), Step::WriteTail(0));
-        machine.set_memory_short(false);
-        assert_eq!(machine.next(old), Step::WriteTail(2));
+        assert_eq!(machine.next(Tick(0)), Step::WriteTails(vec![0]));
         assert_eq!(journaled(&[0]).next(old), Step::Wait(None));
     }
 

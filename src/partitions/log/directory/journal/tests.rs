@@ -8,7 +8,8 @@ use crate::{LogConfig, OpenLog, PartitionLog, open};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::fault::FaultStorage;
 use dohle_base::disk::memory::MemStorage;
-use dohle_base::types::{LeaderEpoch, TimestampMs, TopicPartition};
+use dohle_base::disk::storage::read_exact_at;
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 
 fn dir() -> PathBuf {
     "/data".into()
@@ -87,6 +88,38 @@ fn one_sync_makes_many_logs_safe() {
         let wanted: Vec<_> = all_batches(log, 0).into_iter().take(4).collect();
         assert_eq!(all_batches(&after, 0), wanted);
         assert_eq!(contents.replay(&mut after).unwrap(), 0, "it is there now");
+    }
+}
+
+#[test]
+fn a_group_that_several_threads_have_copied_is_replayed() {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let mut logs: Vec<PartitionLog> = (0..3).map(|n| rooted(&storage, n)).collect();
+    let (journal, pool) = (prepared(&storage, 8 << 20), Pool::new("test"));
+    // The steps of 13 bytes move the ends of the shares through the entries' headers.
+    for (size, threads) in (2_600..6_900)
+        .step_by(13)
+        .zip([2, 5, 1, 3].into_iter().cycle())
+    {
+        for log in &mut logs {
+            append(log, &batch(1, 1, size));
+            append_buffered(log, &batch(1, 1, 50), LeaderEpoch(0));
+        }
+        let begin = |log: &mut PartitionLog| log.begin_journal(u32::MAX).unwrap().unwrap();
+        let parts: Vec<_> = logs.iter_mut().map(begin).collect();
+        journal
+            .write_on(&parts.iter().collect::<Vec<_>>(), &pool, threads)
+            .unwrap();
+        for (log, part) in logs.iter_mut().zip(parts) {
+            log.finish_journal(part.up_to);
+        }
+    }
+    let contents = journal_replay::read(&*storage, &dir()).unwrap();
+    for (partition, log) in (0..).zip(&logs) {
+        let empty: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let mut after = rooted(&empty, partition);
+        contents.replay(&mut after).unwrap();
+        assert_eq!(all_batches(&after, 0), all_batches(log, 0));
     }
 }
 
@@ -385,9 +418,11 @@ fn removing_a_log_does_not_wait_for_the_disk() {
 fn producers_survive_a_process_crash_after_records_in_the_tail_were_deleted() {
     let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
     let mut log = rooted(&storage, 0);
-    log.buffering(true, |log| {
-        append(log, &crate::test_txn::txn_batch(7, 0, 1))
-    });
+    append_buffered(
+        &mut log,
+        &crate::test_txn::txn_batch(7, 0, 1),
+        LeaderEpoch(0),
+    );
     log.delete_records_before(Offset(1)).unwrap();
     assert!(log.tail_bytes() > 0);
     log.delete_records_before(Offset(2)).unwrap();

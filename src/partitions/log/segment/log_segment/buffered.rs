@@ -14,34 +14,29 @@ impl LogSegment {
         self.tail.as_deref()
     }
 
-    /// Like `write`, but keeps the batches in memory if the budget allows it. They begin at `offset`.
-    pub(crate) fn write_buffered(
+    /// Adds batches that begin at `offset` to the tail. Returns false if the caller must write them to the file instead.
+    pub(crate) fn try_buffer(
         &mut self,
         storage: &dyn Storage,
         offset: Offset,
-        slices: &mut [IoSlice<'_>],
-    ) -> io::Result<()> {
+        slices: &[IoSlice<'_>],
+    ) -> io::Result<bool> {
         // Readers expect the file to exist, and would wait for another thread to open it.
-        self.plain_file(storage)?;
+        self.file(storage)?;
         let tail = self.tail.get_or_insert_with(|| {
             let tail = Arc::new(Tail::new(budget()));
             self.state.lock().tail = Some(Arc::clone(&tail));
+            self.file.wrap(|file| tail.over(file));
             tail
         });
-        match tail.try_push(offset, self.size, slices) {
-            true => Ok(()),
-            false => self.write(storage, slices),
-        }
+        Ok(tail.try_push(offset, self.size, slices))
     }
 
     /// Returns `None` if the tail is empty.
     pub(crate) fn begin_tail_write(&self, storage: &dyn Storage) -> io::Result<Option<TailWrite>> {
-        let Some(tail) = self.tail.clone().filter(|tail| tail.bytes() > 0) else {
-            return Ok(None);
-        };
-        Ok(Some(TailWrite {
-            file: self.plain_file(storage)?,
-            tail,
-        }))
+        let has_bytes = self.tail().is_some_and(|tail| tail.bytes() > 0);
+        has_bytes
+            .then(|| self.file(storage).map(TailWrite))
+            .transpose()
     }
 }

@@ -128,7 +128,7 @@ fn require_in_sync(
     ctx: &RequestContext,
     partition: Arc<Partition>,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    let (image, me) = (ctx.node.metadata(), ctx.node.id);
+    let (image, me) = (ctx.node.peek_metadata(), ctx.node.id);
     let state = image.partition(&partition.topic, partition.index);
     match state.is_some_and(|state| state.replicas.contains(&me) && !state.isr.contains(&me)) {
         true => Err(ErrorCode::NotLeaderOrFollower),
@@ -163,7 +163,7 @@ fn nearest(
     offset: Offset,
 ) -> Option<NodeId> {
     let (rack, partition) = (rack.as_ref()?, partition.as_ref().ok()?);
-    let image = ctx.node.metadata();
+    let image = ctx.node.peek_metadata();
     let aware = ctx.node.config().replica_selector_class == ReplicaSelector::RackAware
         || ctx
             .leader_hook()
@@ -217,7 +217,7 @@ fn follower_of(
     if replica.0 < 0 {
         return Ok(partition);
     }
-    let image = ctx.node.metadata();
+    let image = ctx.node.peek_metadata();
     let state = image.partition(&partition.topic, partition.index);
     let epoch = requested.current_leader_epoch;
     let is_allowed = state.is_some_and(|state| {

@@ -84,7 +84,7 @@ pub(super) fn append_all(
                 .collect();
             ProduceTopicResponse {
                 // Copy the name, because a slice would keep the whole frame in memory during the flush.
-                name: StrBytes::from_string(topic_name.to_string()),
+                name: StrBytes::from_string(topic_name.as_str().to_owned()),
                 topic_id,
                 partitions,
             }

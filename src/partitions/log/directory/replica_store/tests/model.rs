@@ -16,7 +16,7 @@ use crate::{LogConfig, LogManager, PartitionLog, RecoveryProgress};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
-use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
+use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicId, TopicPartition};
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::{BatchBuilder, Batches, verify_crc};
 
@@ -300,11 +300,7 @@ impl Node {
             builder.append(TimestampMs(1), None, Some(&value), &[]);
         }
         let batch = builder.build();
-        let (epoch, now) = (LeaderEpoch(self.epoch), TimestampMs(1));
-        log.buffering(true, |log| {
-            log.append_as_leader(&batch, epoch, AppendOrigin::Client, now)
-        })
-        .unwrap();
+        crate::test_log::append_buffered(log, &batch, LeaderEpoch(self.epoch));
         let end = replica.end + records as i64;
         replica.batches.push(Batch {
             base: replica.end,

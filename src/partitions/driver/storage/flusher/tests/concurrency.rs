@@ -1,0 +1,167 @@
+//! Flushes and reads during an append's disk I/O, and rounds beside a partition whose lock is held.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+use crate::partition::{Isolation, ReadRequest};
+
+const SMALL_SEGMENTS: (&str, &str) = ("segment.bytes", "1048576");
+
+/// Calls `observe` before each file operation of the appends in `append`, on another thread. It would never return if the append held the lock.
+fn during_io(
+    world: World,
+    append: impl FnOnce(&Arc<Partition>),
+    observe: impl Fn(&mut World, Op, &Path) + Send + Sync + 'static,
+) -> World {
+    let (faults, partition) = (world.faults.clone(), Arc::clone(&world.partitions[0]));
+    let (world, appender) = (Arc::new(Mutex::new(world)), thread::current().id());
+    let shared = Arc::clone(&world);
+    faults.observe(Some(Arc::new(move |op, path| {
+        if thread::current().id() == appender {
+            thread::scope(|scope| _ = scope.spawn(|| observe(&mut shared.lock(), op, path)));
+        }
+    })));
+    append(&partition);
+    faults.observe(None);
+    Arc::into_inner(world).unwrap().into_inner()
+}
+
+fn append(partition: &Arc<Partition>, value_bytes: usize) -> Result<(), ErrorCode> {
+    let batch = test_log::batch(1, 1, value_bytes);
+    let appended = partition.append(&batch, AppendOrigin::Client, true, TimestampMs(1));
+    appended.map(drop).map_err(|error| error.code())
+}
+
+#[test]
+fn large_writes_index_writes_and_rolls_delay_neither_reads_nor_flushes() {
+    let world = World::new(1, 1 << 20, &[SMALL_SEGMENTS, ("index.interval.bytes", "0")]);
+    // The first roll of a log also creates its manifest, under the lock.
+    world.partitions[0].with_log(|log| log.roll()).unwrap();
+    let paths = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&paths);
+    let appends = |partition: &Arc<Partition>| {
+        for number in 1..=80 {
+            append(partition, if number % 10 == 0 { 300_000 } else { 100 }).unwrap();
+        }
+        (0..70).for_each(|_| append(partition, 100).unwrap());
+    };
+    let mut world = during_io(world, appends, move |world, op, path| {
+        seen.lock().push(path.to_owned());
+        assert!(
+            world.manual.flusher.monitor.flushes.in_progress().is_some(),
+            "the watchdog must time the write"
+        );
+        world.manual.journal_round();
+        // A flush of the files would wait for the write of the tail.
+        if op != Op::Write || path.extension() != Some("log".as_ref()) {
+            while world.manual.step_file_flushes() {}
+        }
+        let end = world.partitions[0].offsets().high_watermark;
+        let last = ReadRequest::new(end.plus(-1), 1 << 20, Isolation::ReadUncommitted);
+        assert!(world.partitions[0].read(last).unwrap().slice.is_some());
+        assert!(world.ends_after(CrashOutcome::Nothing)[0] >= end.0);
+    });
+    for kind in ["log", "index", "timeindex", "snapshot"] {
+        let paths = paths.lock();
+        assert!(paths.iter().any(|path| path.extension().unwrap() == kind));
+    }
+    world.manual.round();
+    world.manual.round();
+    assert_eq!(world.high_watermarks(), [151]);
+    assert_eq!(world.ends_after(CrashOutcome::Nothing), [151]);
+}
+
+#[test]
+fn a_change_of_the_log_waits_for_the_write_in_progress() {
+    let (world, threads) = (
+        World::new(1, 1 << 20, &[]),
+        Arc::new(Mutex::new(Vec::new())),
+    );
+    let started = Arc::clone(&threads);
+    let large = |partition: &Arc<Partition>| append(partition, 300_000).unwrap();
+    during_io(world, large, move |world, _, _| {
+        let partition = Arc::clone(&world.partitions[0]);
+        let end = move || partition.with_log(|log| log.log_end_offset());
+        started.lock().push(thread::spawn(end));
+        thread::sleep(Duration::from_millis(20));
+    });
+    let ends = threads
+        .lock()
+        .drain(..)
+        .map(|end| end.join().unwrap())
+        .collect::<Vec<_>>();
+    assert_eq!(ends, [Offset(2)]);
+}
+
+#[test]
+fn an_append_fails_if_a_flush_fails_during_its_write() {
+    let world = World::new(1, 1 << 20, &[]);
+    world.append_to_all(10);
+    world.faults.fail("/data", Op::Sync, EIO);
+    let writes = AtomicUsize::new(0);
+    let large = |partition: &Arc<Partition>| {
+        assert_eq!(
+            append(partition, 300_000),
+            Err(ErrorCode::KafkaStorageError)
+        );
+    };
+    during_io(world, large, move |world, _, _| {
+        // The first write is that of the tail.
+        if writes.fetch_add(1, Ordering::SeqCst) == 1 {
+            world.manual.journal_round();
+        }
+    });
+}
+
+/// Holds a partition's lock on another thread, until the result is dropped.
+fn hold_lock(partition: &Arc<Partition>) -> std::sync::mpsc::SyncSender<()> {
+    let (partition, (sender, receiver)) = (Arc::clone(partition), std::sync::mpsc::sync_channel(0));
+    thread::spawn(move || partition.with_log(|_| receiver.iter().count()));
+    sender.send(()).unwrap();
+    sender
+}
+
+#[test]
+fn a_locked_partition_joins_a_later_round() {
+    for is_locked_during_sync in [false, true] {
+        let mut world = World::new(2, 1 << 20, &[]);
+        world.append_to_all(10);
+        let held = Arc::new(Mutex::new(None));
+        let (place, partition) = (Arc::clone(&held), Arc::clone(&world.partitions[0]));
+        match is_locked_during_sync {
+            false => *held.lock() = Some(hold_lock(&partition)),
+            true => world.faults.observe(Some(Arc::new(move |op, _| {
+                if op == Op::Sync {
+                    *place.lock() = Some(hold_lock(&partition));
+                }
+            }))),
+        }
+        world.manual.journal_round();
+        world.faults.observe(None);
+        assert_eq!(world.partitions[1].offsets().high_watermark, Offset(2));
+        while world.manual.flusher.monitor.flushes.in_progress().is_none() {
+            thread::yield_now();
+        }
+        *held.lock() = None;
+        world.manual.disk.sync_pool.wait();
+        assert_eq!(world.high_watermarks(), [1, 2]);
+        assert!(world.try_append(0, 10, true));
+        world.manual.journal_round();
+        assert_eq!(world.high_watermarks(), [3, 2]);
+        assert_eq!(world.ends_after(CrashOutcome::Nothing), [3, 2]);
+        assert!(!world.partitions[0].with_log(|log| log.is_flushing()));
+    }
+}
+
+#[test]
+fn threads_share_a_large_round() {
+    let mut world = World::new(13, 8 << 20, &[]);
+    world.manual.disk = Disk::new(&world.manual.disk.metrics, 4);
+    for (end, value_bytes) in (2..).zip([100_001, 7, 60_000]) {
+        world.append_to_all(value_bytes);
+        world.manual.journal_round();
+        assert_eq!(world.high_watermarks(), [end; 13]);
+    }
+    assert_eq!(world.recovery_points(), [1; 13]);
+    assert_eq!(world.ends_after(CrashOutcome::Nothing), [4; 13]);
+}

@@ -1,0 +1,166 @@
+//! The access of an append to its log. An append releases the log's lock while it writes files, so that readers and flushes do not wait for the disk.
+//!
+//! Invariant: bytes that are being written lie beyond the log's end, and become part of the log only when the lock is held again. The owner of the lock
+//! admits no other change of the log's records meanwhile.
+
+use std::io;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use super::partition_log::PartitionLog;
+use crate::producers::producer_recovery::{
+    StagedSnapshot, producer_snapshot_paths, write_snapshot_parts,
+};
+use crate::producers::producer_snapshot::encode_parts;
+use crate::segment::log_segment::{IndexWrite, LogSegment};
+use dohle_base::disk::storage::File;
+
+/// A log whose lock the caller holds.
+pub trait LockedLog {
+    fn log(&self) -> &PartitionLog;
+    fn log_mut(&mut self) -> &mut PartitionLog;
+    /// Calls `io` once. Other threads may read and flush the log meanwhile, but must not append to it, truncate it or replace its segments.
+    fn unlocked(&mut self, io: &mut dyn FnMut());
+}
+
+/// A log that no other thread can reach.
+impl LockedLog for PartitionLog {
+    fn log(&self) -> &PartitionLog {
+        self
+    }
+
+    fn log_mut(&mut self) -> &mut PartitionLog {
+        self
+    }
+
+    fn unlocked(&mut self, io: &mut dyn FnMut()) {
+        io();
+    }
+}
+
+/// Call `write_full_indexes` after the appends.
+pub struct Appender<'a> {
+    locked: &'a mut dyn LockedLog,
+    pub(super) is_buffered: bool,
+}
+
+impl Deref for Appender<'_> {
+    type Target = PartitionLog;
+
+    fn deref(&self) -> &PartitionLog {
+        self.locked.log()
+    }
+}
+
+impl DerefMut for Appender<'_> {
+    fn deref_mut(&mut self) -> &mut PartitionLog {
+        self.locked.log_mut()
+    }
+}
+
+impl<'a> Appender<'a> {
+    pub fn new(locked: &'a mut dyn LockedLog) -> Self {
+        Self {
+            locked,
+            is_buffered: false,
+        }
+    }
+
+    /// With `is_buffered`, batches stay in memory, and a crash of the process loses them until they are flushed.
+    pub fn buffered(self, is_buffered: bool) -> Self {
+        Self {
+            is_buffered,
+            ..self
+        }
+    }
+
+    pub(super) fn unlocked<T>(&mut self, io: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let (mut io, mut result) = (Some(io), None);
+        self.active()?.state().is_being_written = true;
+        self.locked
+            .unlocked(&mut || result = io.take().map(|io| io()));
+        self.active()?.state().is_being_written = false;
+        result.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
+    }
+
+    /// Moves the active segment's index entries to their files, once enough have accumulated. After an error, the entries stay in memory, and the next
+    /// call retries.
+    pub fn write_full_indexes(&mut self) {
+        let write = self.segments.last_mut().and_then(LogSegment::begin_spill);
+        if let Some(Err(error)) = write.map(|write| self.write_indexes(&write)) {
+            dohle_base::debug!(partition = %self.topic_partition, %error, "cannot write index entries; retrying");
+        }
+    }
+
+    fn write_indexes(&mut self, write: &IndexWrite) -> io::Result<Vec<Arc<dyn File>>> {
+        let storage = Arc::clone(&self.storage);
+        let files = self.unlocked(|| write.run(&*storage))?;
+        self.active_mut()?.finish_index_write(write);
+        self.on_changed();
+        Ok(files)
+    }
+
+    /// Closes the active segment, and starts a new one at the log end. A failure, such as a full disk, has no visible effect, and the roll can
+    /// be retried.
+    pub(super) fn roll(&mut self) -> io::Result<()> {
+        self.ensure_made()?;
+        if let Some(tail) = self.begin_tail_write()? {
+            self.unlocked(|| tail.run())?;
+        }
+        let (storage, base_offset) = (Arc::clone(&self.storage), self.log_end);
+        if self.active()?.base_offset() == base_offset {
+            return Ok(());
+        }
+        if let Some(release) = self.active()?.begin_reserve_release(&*storage)? {
+            self.unlocked(release)?;
+            self.active_mut()?.finish_reserve_release();
+        }
+        let mut files = match self.active_mut()?.begin_index_write("") {
+            Some(write) => self.write_indexes(&write)?,
+            None => Vec::new(),
+        };
+        files.extend(self.active()?.aborted_file(&*storage)?);
+        self.write_producer_snapshot()?;
+        self.ensure_manifest_file()?;
+        let dir = Arc::clone(&self.dir);
+        let segment = self.unlocked(|| LogSegment::create(&*storage, dir, base_offset))?;
+        // Nothing can fail from here on.
+        self.active_mut()?.drop_indexes();
+        self.retired_bytes += u64::from(self.active()?.size());
+        self.unsynced.extend(files);
+        self.push_segment(segment);
+        self.manifest.has_rolled = true;
+        self.on_changed();
+        Ok(())
+    }
+
+    /// Writes a producer snapshot at the log end, unless one exists. The next flush syncs it.
+    pub(crate) fn write_producer_snapshot(&mut self) -> io::Result<()> {
+        let end = self.log_end;
+        if self.snapshot_offset == Some(end) || self.producers_unknown_from.is_some() {
+            return Ok(());
+        }
+        let (storage, dir) = (Arc::clone(&self.storage), Arc::clone(&self.dir));
+        if self.is_tiered && end == self.first_base_offset() {
+            // Replace the file atomically, because the existing snapshot is the only local record of these producers.
+            StagedSnapshot::write(&*storage, &dir, &self.producers)?
+                .install(&*storage, &dir, end)?;
+        } else {
+            let (paths, parts) = (
+                producer_snapshot_paths(&dir, end),
+                encode_parts(&self.producers),
+            );
+            let files = self.unlocked(|| write_snapshot_parts(&*storage, &paths, parts))?;
+            self.unsynced.extend(files);
+        }
+        self.snapshot_offset = Some(end);
+        Ok(())
+    }
+}
+
+impl PartitionLog {
+    /// Closes the active segment, and starts a new one at the log end. A failure has no visible effect.
+    pub fn roll(&mut self) -> io::Result<()> {
+        Appender::new(self).roll()
+    }
+}
