@@ -8,6 +8,9 @@ RUN set -eu; if [ "$TARGETARCH" != "$(dpkg --print-architecture)" ]; then \
         apt-get install --yes --no-install-recommends "gcc-$(echo $machine | tr _ -)-linux-gnu" "libc6-dev-$TARGETARCH-cross"; \
         rustup target add "$machine-unknown-linux-gnu"; \
     fi
+# Profile-guided optimization doubles the build time. To skip it, add --build-arg DOHLE_PGO=0.
+ARG DOHLE_PGO=1
+RUN if [ "$DOHLE_PGO" != 0 ]; then rustup component add llvm-tools; fi
 WORKDIR /build
 COPY . .
 # The context has no .git. For `dohle --version` to name the commit, add --build-arg DOHLE_COMMIT="$(git rev-parse HEAD)".

@@ -35,10 +35,45 @@ cargo_for_target() {
     fi
 }
 
-# Builds the statically linked binary that the packages and the image contain, and sets $binary.
-build_static_binary() {
-    cargo_for_target rustc --profile dist --features jemalloc --package dohle --bin dohle -- -C target-feature=+crt-static
+# Prints the llvm-profdata that matches the compiler: $LLVM_PROFDATA, or that of the component llvm-tools.
+find_profdata() {
+    local tool=${LLVM_PROFDATA:-$(rustc --print target-libdir)/../bin/llvm-profdata}
+    [ -x "$tool" ] && echo "$tool"
+}
+
+# build_dist CODEGEN_OPTION [ARGUMENT...]: the option applies to all crates, and the arguments to the last one. Sets $binary.
+build_dist() {
+    cargo_for_target rustc --config "target.$target.rustflags=[${1:+"'-C$1'"}]" --profile dist --features jemalloc --package dohle --bin dohle \
+        -- -C target-feature=+crt-static "${@:2}"
     binary=$(realpath "${CARGO_TARGET_DIR:-target}/$target/dist/dohle")
+}
+
+# Builds an instrumented binary, runs the training with it, and sets $profile if that succeeds.
+record_profile() {
+    local profdata profiles
+    if ! profdata=$(find_profdata); then
+        echo "llvm-profdata is missing: run \`rustup component add llvm-tools\`" >&2
+        return 0
+    fi
+    profiles=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/$target/profiles")
+    rm -rf "$profiles"
+    build_dist profile-generate -C lto=thin -C debuginfo=0
+    # Without --sparse, the compiler would optimize for size whatever the training has not run.
+    if packages/train.sh "$binary" "$profiles" </dev/null >&2 &&
+        "$profdata" merge --sparse --output "$profiles/dohle.profdata" "$profiles"/*.profraw; then
+        profile=$profiles/dohle.profdata
+    fi
+}
+
+# Builds the statically linked binary that the packages and the image contain, and sets $binary. Profile-guided optimization needs a second build, and
+# a machine that can run it. DOHLE_PGO=0 turns it off.
+build_static_binary() {
+    local profile=
+    if [ "${DOHLE_PGO:-1}" != 0 ] && [ "$machine" = "$(uname -m)" ]; then
+        record_profile
+        [ -n "$profile" ] || echo "warning: building without profile-guided optimization" >&2
+    fi
+    build_dist "${profile:+profile-use=$profile}"
 }
 
 workspace_version() {

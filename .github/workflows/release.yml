@@ -11,7 +11,7 @@ permissions:
 jobs:
   artifacts:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 240
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
@@ -25,7 +25,7 @@ jobs:
           [ "$GITHUB_REF_NAME" = "$expected" ] || { echo "the tag is $GITHUB_REF_NAME, but Cargo.toml has $expected" >&2 && exit 1; }
       - name: Install the toolchains
         run: |
-          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default --target aarch64-unknown-linux-gnu
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile default --component llvm-tools --target aarch64-unknown-linux-gnu
           sudo apt-get update
           sudo apt-get install --yes gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - uses: docker/setup-qemu-action@v3
