@@ -21,7 +21,7 @@ pub(super) struct Directory {
     pub(super) place: Place,
     path: PathBuf,
     copy: Option<PathBuf>,
-    /// After the loss, the log ends at or below this offset.
+    /// After the loss, the log's files end at or below this offset.
     remaining_end: i64,
 }
 
@@ -30,24 +30,33 @@ impl Directory {
         self.path.with_file_name(CHECKPOINT)
     }
 
+    /// The journal can continue a copy up to the next roll, because a segment's first flush does not use the journal.
+    fn end_after_recovery(&self) -> i64 {
+        let files = self.copy.iter().flat_map(|_| files(&self.path));
+        let bases = files.filter_map(|file| base_offset_of(&file));
+        let later = bases.filter(|base| *base >= self.remaining_end);
+        later.min().unwrap_or(self.remaining_end)
+    }
+
     /// Whether the log would end below its checkpointed high watermark.
     pub(super) fn is_loss_detectable(&self) -> bool {
         let text = fs::read_to_string(self.checkpoint()).unwrap_or_default();
         let prefix = format!("{} {} ", self.place.0, self.place.1);
         let mut offsets = text.lines().filter_map(|line| line.strip_prefix(&prefix));
-        offsets.any(|offset| offset.parse().is_ok_and(|at: i64| at > self.remaining_end))
+        let end = self.end_after_recovery();
+        offsets.any(|offset| offset.parse().is_ok_and(|at: i64| at > end))
     }
+}
+
+fn base_offset_of(segment: &Path) -> Option<i64> {
+    let name = segment.file_name()?.to_str()?;
+    name.strip_suffix(".log")?.parse().ok()
 }
 
 /// The end offset of the segment files in a partition directory.
 fn end_of(directory: &Path) -> i64 {
     let end_of_segment = |file: &PathBuf| {
-        let base: i64 = file
-            .file_name()?
-            .to_str()?
-            .strip_suffix(".log")?
-            .parse()
-            .ok()?;
+        let base = base_offset_of(file)?;
         let bytes = fs::read(file).ok()?;
         let last = Batches::new(&bytes).map_while(Result::ok).last();
         Some(last.map_or(base, |(header, _)| header.next_offset().0))
