@@ -291,35 +291,19 @@ impl Connection {
         decode::<R>(self.exchange(request).await?, version)
     }
 
-    /// The first half of `call`. `receive` must follow.
-    pub async fn send_request<R: Request>(
+    /// Like `call`, but also sends the frames from `notices` while it waits. The broker must not respond to them.
+    pub async fn call_with_notices<R: Request>(
         &mut self,
         request: &R,
         version: i16,
-    ) -> Result<SentRequest, ConnectionError> {
-        let request = self.encode(request, version)?;
-        self.send(request.frame).await?;
-        Ok(SentRequest(request.api, version))
-    }
-
-    /// Waits for the response, and meanwhile sends the frames from `notices`. The broker must not respond to them.
-    pub async fn receive<R: Request>(
-        &mut self,
-        SentRequest(api, version): SentRequest,
         notices: UnboundedReceiver<Bytes>,
     ) -> Result<R::Response, ConnectionError> {
-        let mut notices = Notices {
+        let request = self.encode(request, version)?;
+        let notices = Notices {
             queued: Some(notices),
             ..Notices::default()
         };
-        let response = self.read_frame(&mut notices).await?;
-        if notices.is_unflushed {
-            self.send(notices.unsent).await?;
-        }
-        decode::<R>(
-            response_body(response, api, version, self.correlation_id)?,
-            version,
-        )
+        decode::<R>(self.exchange_with(request, notices).await?, version)
     }
 
     /// Sends the requests, each in its version, without waiting between them. After a failure, `responses` has those that had arrived.
@@ -406,6 +390,14 @@ impl Connection {
         &mut self,
         request: EncodedRequest,
     ) -> BoxFuture<'_, Result<Bytes, ConnectionError>> {
+        self.exchange_with(request, Notices::default())
+    }
+
+    fn exchange_with(
+        &mut self,
+        request: EncodedRequest,
+        mut notices: Notices,
+    ) -> BoxFuture<'_, Result<Bytes, ConnectionError>> {
         let EncodedRequest {
             api,
             version,
@@ -413,7 +405,10 @@ impl Connection {
         } = request;
         Box::pin(async move {
             self.send(frame).await?;
-            let response = self.read_frame(&mut Notices::default()).await?;
+            let response = self.read_frame(&mut notices).await?;
+            if notices.is_unflushed {
+                self.send(notices.unsent).await?;
+            }
             response_body(response, api, version, self.correlation_id)
         })
     }
@@ -483,9 +478,6 @@ fn response_body(
     Ok(response)
 }
 
-/// The API and the version of a request whose response is pending.
-pub struct SentRequest(&'static schema::Api, i16);
-
 /// A request frame. Only encoding and decoding are generic over the request type; the I/O between them is compiled once.
 pub struct EncodedRequest {
     api: &'static schema::Api,
@@ -539,9 +531,7 @@ mod tests {
         let (sender, notices) = tokio::sync::mpsc::unbounded_channel();
         sender.send(Bytes::from(vec![1; 1000])).unwrap();
         let request = dohle_protocol::messages::ApiVersionsRequest::default();
-        let sent = connection.send_request(&request, 0).await.unwrap();
-        let response =
-            connection.receive::<dohle_protocol::messages::ApiVersionsRequest>(sent, notices);
+        let response = connection.call_with_notices(&request, 0, notices);
         let served = async {
             let mut received = [0; 14 + 1000];
             broker.read_exact(&mut received[..15]).await.unwrap();

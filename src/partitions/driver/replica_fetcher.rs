@@ -317,7 +317,7 @@ impl Table {
 fn tasks_per_leader(config: &BrokerConfig, workers: usize) -> usize {
     match config.is_set("num.replica.fetchers") {
         true => usize::try_from(config.num_replica_fetchers).unwrap_or(1),
-        false => (workers / 4).clamp(1, 8),
+        false => (workers / 8).clamp(1, 4),
     }
 }
 

@@ -9,7 +9,6 @@ use crate::fetch_session::{FINAL_EPOCH, INITIAL_EPOCH};
 use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::{Tick, Timers};
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
-use dohle_protocol::record_batch::Batches;
 
 /// A partition, identified by topic id as in Fetch version 13 and later.
 pub type FollowedPartition = (TopicId, PartitionId);
@@ -24,23 +23,6 @@ pub struct Position {
     pub last_fetched_epoch: LeaderEpoch,
     /// The current leader epoch, as far as this follower knows.
     pub leader_epoch: LeaderEpoch,
-}
-
-impl Position {
-    /// The position that appending a fetch response's `records` will reach, according to the batches' headers. `None` if they add nothing, or overlap
-    /// the log.
-    pub fn after(self, records: &[u8]) -> Option<Self> {
-        let mut reached = self;
-        let headers = Batches::new(records).map_while(|batch| Some(batch.ok()?.0));
-        for header in headers.take_while(|header| header.leader_epoch <= self.leader_epoch) {
-            if header.base_offset < reached.offset || header.next_offset() <= header.base_offset {
-                return None;
-            }
-            (reached.offset, reached.last_fetched_epoch) =
-                (header.next_offset(), header.leader_epoch);
-        }
-        (reached != self).then_some(reached)
-    }
 }
 
 const BACKOFF: Backoff = Backoff::new(10, 1_000);
@@ -125,32 +107,6 @@ impl Fetcher {
         if self.followed.contains_key(&partition) {
             self.follow(partition, position);
         }
-    }
-
-    /// Whether the partition's last response was an error, or could not be appended.
-    pub fn is_retrying(&self, partition: FollowedPartition) -> bool {
-        let followed = self.followed.get(&partition);
-        followed.is_some_and(|followed| followed.refusals > 0)
-    }
-
-    /// Moves a position from `start` to the log end of `end`, before the records between them are appended. Returns false if the position is no longer
-    /// `start`. After the append, call `moved`, even if the append has failed. Both calls reset the backoff, so do not use this while `is_retrying`.
-    pub fn move_ahead(
-        &mut self,
-        partition: FollowedPartition,
-        start: Offset,
-        end: Position,
-    ) -> bool {
-        let current = self
-            .followed
-            .get(&partition)
-            .and_then(|followed| followed.position);
-        let Some(mut position) = current.filter(|position| position.offset == start) else {
-            return false;
-        };
-        (position.offset, position.last_fetched_epoch) = (end.offset, end.last_fetched_epoch);
-        self.follow(partition, position);
-        true
     }
 
     /// If the partition's log does not end at this fetcher's position, resets the position to `log` and returns true. The response to a fetch from
@@ -397,26 +353,6 @@ mod tests {
                 assert_eq!(fetcher.requested_position(partition(1)), Some(log));
             }
         }
-    }
-
-    #[test]
-    fn a_position_that_moved_ahead_of_a_failed_append_is_not_sent_again() {
-        let mut fetcher = Fetcher::default();
-        fetcher.follow(partition(1), at(5));
-        assert!(!fetcher.move_ahead(partition(1), Offset(4), at(9)));
-        assert!(!fetcher.move_ahead(partition(2), Offset(5), at(9)));
-        assert!(fetcher.move_ahead(partition(1), Offset(5), at(9)));
-        fetcher.next_fetch(Tick(0));
-        assert_eq!(fetcher.requested_position(partition(1)), Some(at(9)));
-        fetcher.moved(partition(1), at(5));
-        fetcher.refused(partition(1), Tick(0));
-        fetcher.answered(7);
-        assert_eq!(fetcher.requested_position(partition(1)), None);
-        fetcher.next_fetch(Tick(100));
-        assert_eq!(fetcher.requested_position(partition(1)), Some(at(5)));
-        assert!(fetcher.is_retrying(partition(1)));
-        fetcher.moved(partition(1), at(9));
-        assert!(!fetcher.is_retrying(partition(1)));
     }
 
     #[test]

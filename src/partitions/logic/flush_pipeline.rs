@@ -18,8 +18,6 @@ pub const MAX_UNFLUSHED_BYTES: usize = 16 << 20;
 /// On a fast disk, a fetcher with fewer unflushed bytes than this waits for the flush before it fetches again. That saves messages, because the next
 /// fetch also serves as the flush report.
 pub const MIN_UNFLUSHED_BYTES: usize = 128 << 10;
-/// After a response of this size, the next fetch precedes the append. With smaller ones, fetching sooner would mostly make the responses smaller still.
-const FETCH_AHEAD_BYTES: usize = 512 << 10;
 /// From this flush time on, a fetcher never waits. Records that it fetched only after a flush would miss the next flush, which another fetcher starts at once.
 const SLOW_FLUSH: Duration = Duration::from_micros(800);
 /// A fetcher waits at most this long for such a flush, so that one slow log does not delay the others.
@@ -88,31 +86,7 @@ impl FlushPipeline {
         // After a truncation, the removed records need no flush.
         entry.appends.retain(|(end, _)| *end <= position.offset);
         if bytes > 0 {
-            // `track_ahead` may have counted this append.
-            entry
-                .appends
-                .pop_back_if(|(end, _)| *end == position.offset);
             entry.appends.push_back((position.offset, bytes));
-        }
-    }
-
-    /// Whether the next fetch should be sent before the records of a response with this many bytes are appended.
-    pub fn may_fetch_ahead(&self, bytes: usize) -> bool {
-        self.is_confirmed && bytes >= FETCH_AHEAD_BYTES
-    }
-
-    /// Like `track`, for records from `start` on that are not appended yet. Call this after `refresh`, and do not refresh again before the append.
-    pub fn track_ahead(
-        &mut self,
-        partition: FollowedPartition,
-        start: Offset,
-        end: Position,
-        bytes: usize,
-    ) {
-        let was_durable = !self.unflushed.contains_key(&partition);
-        self.track(partition, end, bytes);
-        if let Some(entry) = self.unflushed.get_mut(&partition).filter(|_| was_durable) {
-            entry.durable = Some(start);
         }
     }
 
@@ -244,26 +218,6 @@ mod tests {
         assert_eq!(listed(&pipeline), Some(vec![4]));
         append(&mut pipeline, 20, MAX_UNFLUSHED_BYTES);
         assert_eq!(listed(&pipeline), None);
-    }
-
-    #[test]
-    fn records_that_are_not_appended_yet_are_listed_as_unflushed() {
-        let end = |offset| Position {
-            offset: Offset(offset),
-            log_start: Offset::ZERO,
-            last_fetched_epoch: LeaderEpoch(1),
-            leader_epoch: LeaderEpoch(1),
-        };
-        let mut pipeline = FlushPipeline::default();
-        assert!(!pipeline.may_fetch_ahead(FETCH_AHEAD_BYTES));
-        pipeline.on_response(true);
-        assert!(pipeline.may_fetch_ahead(FETCH_AHEAD_BYTES) && !pipeline.may_fetch_ahead(1));
-        pipeline.track_ahead(PARTITION, Offset(4), end(10), MAX_UNFLUSHED_BYTES / 2);
-        assert_eq!(listed(&pipeline), Some(vec![4]));
-        append(&mut pipeline, 10, MAX_UNFLUSHED_BYTES / 2);
-        refresh(&mut pipeline, 4, 10);
-        pipeline.track_ahead(PARTITION, Offset(10), end(20), FETCH_AHEAD_BYTES);
-        assert_eq!(listed(&pipeline), Some(vec![4]));
     }
 
     #[test]

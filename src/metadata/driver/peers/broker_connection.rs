@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use dohle_base::config::{BrokerConfig, SecurityProtocol as Protocol};
 use dohle_base::memory::Purpose;
 use dohle_base::types::NodeId;
-use dohle_client::connection::{Connection, EncodedRequest, SentRequest, Target, decode};
+use dohle_client::connection::{Connection, EncodedRequest, Target, decode};
 use dohle_client::in_process::{Incoming, LocalBroker};
 use dohle_client::{Client, ClientOptions, Enter, Entering, Login, LoginError};
 use dohle_controller::image::{BrokerRegistration, MetadataImage};
@@ -306,20 +306,12 @@ impl BrokerConnection {
         self.0.release_buffer_if(is_due);
     }
 
-    /// See [`Connection::send_request`].
-    pub async fn send<R: InterBrokerRequest>(
+    /// Sends the frames from `notices` while it waits for the response.
+    pub async fn call_with_notices<R: InterBrokerRequest>(
         &mut self,
         request: &R,
-    ) -> Result<SentRequest, ConnectionError> {
-        self.0.send_request(request, R::VERSION).await
-    }
-
-    /// See [`Connection::receive`].
-    pub async fn receive<R: InterBrokerRequest>(
-        &mut self,
-        sent: SentRequest,
         notices: mpsc::UnboundedReceiver<bytes::Bytes>,
     ) -> Result<R::Response, ConnectionError> {
-        self.0.receive::<R>(sent, notices).await
+        self.0.call_with_notices(request, R::VERSION, notices).await
     }
 }

@@ -4,7 +4,6 @@
 //! (`dohle_partition_logic::flush_pipeline`). `dohle_partition_logic::fetcher` builds the requests, and the partitions append the records. Adding a partition
 //! interrupts a waiting fetch (`dohle_partition_logic::fetch_interrupt`), because that partition's producers are waiting for this replica.
 
-mod response;
 mod truncation;
 
 use std::collections::HashMap;
@@ -15,18 +14,21 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, mpsc};
 
-use self::response::Received;
 use super::log_starts::UnstoredStarts;
 use super::{Change, FetcherParts, TaskId};
 use crate::change_feed::ChangeFeed;
 use crate::partition::Partition;
+use crate::partition::following::{FollowError, FromLeader};
+use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::events::Event;
 use dohle_base::state_machine::Tick;
+use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_host::task::spawn_blocking;
 use dohle_host::timer::Timer;
-use dohle_host::{long_work, monotonic_clock};
+use dohle_host::{long_work, monotonic_clock, wall_clock};
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
+use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetch_interrupt::InterruptSupport;
 use dohle_partition_logic::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
 use dohle_partition_logic::flush_pipeline::FlushPipeline;
@@ -36,6 +38,7 @@ use dohle_protocol::durable_offsets::{self, DurableOffset, DurableOffsets, Fetch
 use dohle_protocol::messages::fetch_request::{
     FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
 };
+use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
@@ -64,8 +67,22 @@ pub(super) struct Task {
     /// Partitions whose logs must be truncated at the damaged range before the next fetch.
     to_recopy: Vec<Arc<Partition>>,
     unstored_starts: Arc<UnstoredStarts>,
-    /// Records that are appended once the next fetch has been sent, or before anything else happens to their partitions.
-    received: Vec<Received>,
+}
+
+/// The follow-up work from one response.
+#[derive(Default)]
+struct Work {
+    diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
+    out_of_range: Vec<Arc<Partition>>,
+    begins_within: Vec<BeginsWithin>,
+}
+
+/// A log that restarts at `offset`, and its first data. Either the leader's log starts inside a batch, or an observer's copy is stale.
+struct BeginsWithin {
+    partition: Arc<Partition>,
+    offset: Offset,
+    leader_epoch: LeaderEpoch,
+    data: PartitionData,
 }
 
 impl Task {
@@ -89,7 +106,6 @@ impl Task {
             unreachable: false,
             to_recopy: Vec::new(),
             unstored_starts: Arc::default(),
-            received: Vec::new(),
         }
     }
 
@@ -123,16 +139,15 @@ impl Task {
                 self.forget_leader_support();
             }
             self.refresh_pipeline();
-            self.announce_received();
             let Some(unflushed) = self.pipeline.for_fetch(monotonic_clock()) else {
-                if !self.append_received() && !self.wait_for_flush().await {
+                if !self.wait_for_flush().await {
                     return;
                 }
                 continue;
             };
             self.hold_back();
             let Some(next) = self.fetcher.next_fetch(monotonic_clock()) else {
-                if !self.append_received() && !self.wait_for_change().await {
+                if !self.wait_for_change().await {
                     return;
                 }
                 continue;
@@ -145,13 +160,10 @@ impl Task {
                         .emit(|| Event::FetcherResponse(self.id));
                     let is_idle = answer.responses.is_empty();
                     self.take_answer(answer).await;
-                    if self.received.is_empty() {
-                        self.trim_buffer(is_idle);
-                    }
+                    self.trim_buffer(is_idle);
                 }
                 Ok(None) => {}
                 Err(error) => {
-                    self.append_received();
                     self.lose_connection(&error);
                     tokio::time::sleep(RECONNECT_AFTER).await;
                 }
@@ -160,7 +172,6 @@ impl Task {
     }
 
     fn take(&mut self, change: Change) {
-        self.append_received();
         match change {
             Change::Follow(partition) | Change::NewEpoch(partition) => {
                 let key = (partition.topic_id, partition.index);
@@ -230,14 +241,15 @@ impl Task {
 
     /// Keeps the receive buffer only while records are arriving and no other fetcher is likely to need the memory.
     fn trim_buffer(&mut self, is_idle: bool) {
+        let is_short =
+            || budget().available_bytes(Purpose::Replication) < budget().limit_bytes() / 4;
         if let Some(connection) = &mut self.connection {
-            connection.release_buffer_if(|| is_idle || is_memory_short());
+            connection.release_buffer_if(|| is_idle || is_short());
         }
     }
 
     /// Must not run while a fetch is in progress, because that fetch's records would be appended after a gap.
     async fn recopy(&mut self) {
-        self.append_received();
         let (logs, partitions) = (
             std::mem::take(&mut self.to_recopy),
             Arc::clone(&self.parts.partitions),
@@ -373,17 +385,10 @@ impl Task {
             Some(connection) => connection,
             None => self.connect(0).await?,
         };
-        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, connection.send(&request)).await;
-        let sent = sent.map_err(timed_out)??;
-        if self.append_received() {
-            // Start to watch the flushes of these records.
-            self.flushed.notify_one();
-            connection.release_buffer_if(is_memory_short);
-        }
         // The unbounded channel cannot grow without limit, because each report needs a flush of records that were fetched before this request.
         let (reports, queued) = mpsc::unbounded_channel();
         let answered = {
-            let answer = connection.receive::<FetchRequest>(sent, queued);
+            let answer = connection.call_with_notices(&request, queued);
             let mut answer = pin!(tokio::time::timeout(RESPONSE_TIMEOUT, answer));
             let (mut is_interrupted, mut replacement) = (false, None);
             loop {
@@ -419,7 +424,7 @@ impl Task {
                 }
             }
         };
-        let answer = answered.map_err(timed_out)??;
+        let answer = answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
         self.connection = Some(connection);
         let field = answer.unknown_tagged_fields.get(&PIPELINE_TAG);
         self.pipeline.on_response(field.is_some());
@@ -490,6 +495,119 @@ impl Task {
             .with_topics(topics)
             .with_forgotten_topics_data(forgotten.collect())
     }
+
+    async fn take_answer(&mut self, answer: FetchResponse) {
+        if answer.error_code != 0 {
+            // The leader no longer has the fetch session.
+            self.fetcher.begin_again();
+            return;
+        }
+        self.fetcher.answered(answer.session_id);
+        // A task serves one log directory.
+        if let Some(partition) = self.partitions.values().next() {
+            self.pipeline.set_flush_time(partition.flush_time());
+        }
+        let mut work = Work::default();
+        let topics = answer.responses;
+        let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+        long_work::for_partitions(partitions, || {
+            for topic in topics {
+                let id = TopicId(topic.topic_id);
+                for data in topic.partitions {
+                    let key = (id, PartitionId(data.partition_index));
+                    if let Some(partition) = self.partitions.get(&key).cloned() {
+                        self.take_partition(key, partition, data, &mut work);
+                    }
+                }
+            }
+        });
+        if !work.begins_within.is_empty() {
+            self.begin_within(work.begins_within).await;
+        }
+        if !work.diverging.is_empty() {
+            self.truncate(work.diverging).await;
+        }
+        if !work.out_of_range.is_empty() {
+            self.start_again(work.out_of_range).await;
+        }
+    }
+
+    fn take_partition(
+        &mut self,
+        key: FollowedPartition,
+        partition: Arc<Partition>,
+        mut data: PartitionData,
+        work: &mut Work,
+    ) {
+        let Some(requested) = self.fetcher.requested_position(key) else {
+            return;
+        };
+        if self.realign(key, &partition) {
+            return;
+        }
+        match ErrorCode::from_code(data.error_code) {
+            Some(ErrorCode::None) => {}
+            Some(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage) => {
+                work.out_of_range.push(partition);
+                return;
+            }
+            code => {
+                dohle_base::debug!(%partition, leader = self.id.0.0, ?code, "leader returned a fetch error");
+                self.fetcher.refused(key, monotonic_clock());
+                return;
+            }
+        }
+        if data.diverging_epoch.end_offset >= 0 {
+            let leaders = LeadersEpoch {
+                epoch: LeaderEpoch(data.diverging_epoch.epoch),
+                end: Offset(data.diverging_epoch.end_offset),
+            };
+            work.diverging
+                .push((partition, requested.leader_epoch, leaders));
+            return;
+        }
+        if let Some(resolver) = self.parts.partitions.stub_resolver().get() {
+            data.records = data
+                .records
+                .map(|records| resolver.restore_batches(records));
+        }
+        let sent = from_leader(&data, requested.leader_epoch);
+        if !sent.records.is_empty() {
+            let (throttled, bytes) = (partition.throttled(), sent.records.len());
+            self.parts.quotas.record(Side::Follower, throttled, bytes);
+        }
+        if self.parts.partitions.is_observer() && partition.is_stale_copy(sent) {
+            dohle_base::info!(%partition, "the leader compacted records while this observer broker was not fetching; copying the partition again");
+            work.begins_within.push(BeginsWithin {
+                partition,
+                offset: sent.log_start,
+                leader_epoch: requested.leader_epoch,
+                data: data.with_records(None),
+            });
+            return;
+        }
+        match partition.append_fetched(sent, Some(requested.offset), wall_clock()) {
+            Ok((position, _)) => {
+                self.fetcher.heard(key, sent.high_watermark);
+                self.advance(key, position, sent.records.len());
+            }
+            Err(FollowError::BeginsWithin(offset)) => work.begins_within.push(BeginsWithin {
+                partition,
+                offset,
+                leader_epoch: requested.leader_epoch,
+                data,
+            }),
+            // The disk is too full for the records, or this task will receive the partition's new state shortly.
+            Err(FollowError::Stale) => {
+                self.unstored_starts.check(&partition);
+                self.fetcher.refused(key, monotonic_clock());
+            }
+            Err(error) => {
+                dohle_base::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");
+                self.fetcher.refused(key, monotonic_clock());
+            }
+        }
+    }
 }
 
 /// Completes a connection attempt. Returns `None` if there is none, or if it fails. Cancel safe.
@@ -499,12 +617,13 @@ async fn connected(attempt: &mut Option<Connecting>) -> Option<BrokerConnection>
     result.ok()
 }
 
-fn is_memory_short() -> bool {
-    budget().available_bytes(Purpose::Replication) < budget().limit_bytes() / 4
-}
-
-fn timed_out(_: tokio::time::error::Elapsed) -> std::io::Error {
-    std::io::ErrorKind::TimedOut.into()
+fn from_leader(data: &PartitionData, leader_epoch: LeaderEpoch) -> FromLeader<'_> {
+    FromLeader {
+        leader_epoch,
+        records: data.records.as_deref().unwrap_or_default(),
+        high_watermark: Offset(data.high_watermark),
+        log_start: Offset(data.log_start_offset),
+    }
 }
 
 fn until(due: Tick) -> Duration {

@@ -42,8 +42,6 @@ pub(crate) struct Cluster {
     pub(super) fetches: u64,
     /// Nodes may restart as a release without pipelined replication.
     pub(super) mixes_releases: bool,
-    /// Followers often send their next fetch before they append a response.
-    pub(super) fetches_ahead: bool,
     /// Whether disks are replaced by empty ones. A disk that may have the only copy of a record is never replaced.
     pub(super) loses_disks: bool,
     /// A node has damaged files, so no other disk may be lost.
@@ -116,7 +114,6 @@ impl Cluster {
             durable,
             fetches: 0,
             mixes_releases: false,
-            fetches_ahead: false,
             loses_disks,
             has_damage: false,
             checks_disks: true,

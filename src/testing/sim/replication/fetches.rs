@@ -27,7 +27,6 @@ use dohle_zones_logic::pointer::has_stubs;
 /// A fetch response.
 #[derive(Debug)]
 pub(crate) struct SimFetchResponse {
-    requested: Position,
     topic: TopicId,
     leader_epoch: LeaderEpoch,
     records: Vec<u8>,
@@ -78,9 +77,6 @@ impl Cluster {
             Fetch::Sent(leader, broker_epoch, request) => {
                 self.deliver_fetch(at, leader, broker_epoch, request);
             }
-            // `Fetcher::realign` discards the response to a fetch that preceded a failed append.
-            Fetch::Answered(answer)
-                if self.fetches_ahead && !self.nodes[at].ends_at(answer.requested) => {}
             Fetch::Answered(mut answer) => {
                 if self.zone_of(self.nodes[at].id).is_some() && has_stubs(&answer.records) {
                     count("fetches with stubs", 1);
@@ -89,51 +85,10 @@ impl Cluster {
                         .restore_batches(&bytes::Bytes::from(answer.records));
                     answer.records = pieces.concat();
                 }
-                let (now, next) = (self.time(), self.fetch_ahead(at, &answer));
-                // After such a fetch, the append may still fail.
-                if next.is_none() || self.is_calm || self.chance.permille(800) {
-                    self.nodes[at].take(answer, now, self.mutation);
-                }
-                self.nodes[at].fetch = next.unwrap_or(Fetch::Idle);
+                let now = self.time();
+                self.nodes[at].take(answer, now, self.mutation);
             }
         }
-    }
-
-    /// The fetch that a follower sends before it appends `answer`, if it does.
-    fn fetch_ahead(&mut self, at: usize, answer: &SimFetchResponse) -> Option<Fetch> {
-        if !self.fetches_ahead || answer.cut.is_some() || self.chance.permille(300) {
-            return None;
-        }
-        let broker = self.image.broker(NodeId(self.nodes[at].id));
-        let broker_epoch = broker.map_or(-1, |broker| broker.epoch.0 as i64);
-        let node = &mut self.nodes[at];
-        let (partition, (leader, _)) = (node.partition_of(answer.topic).ok()?, node.connection?);
-        let key = (partition.topic_id, partition.index);
-        let start = partition
-            .position()
-            .filter(|start| start.leader_epoch == answer.leader_epoch)?;
-        let position = start.after(&answer.records)?;
-        node.pipeline
-            .on_response(answer.is_confirmed && !node.is_old_release);
-        node.pipeline.track(key, start, 0);
-        if !node.pipeline.may_fetch_ahead(usize::MAX) || !node.refresh_pipeline().lost.is_empty() {
-            return None;
-        }
-        if self.mutation != Mutation::AcknowledgeBeforeAppend {
-            node.pipeline
-                .track_ahead(key, start.offset, position, MIN_UNFLUSHED_BYTES);
-        }
-        let unflushed = node.pipeline.for_fetch(monotonic_clock())?.pop();
-        self.fetches += 1;
-        let fetch = FetchId(self.fetches);
-        count("fetches before an append", 1);
-        let request = SimFetchRequest {
-            topic: answer.topic,
-            position,
-            durable: unflushed.map(|(_, offset)| Durable { fetch, offset }),
-            is_compared: true,
-        };
-        Some(Fetch::Sent(leader, broker_epoch, request))
     }
 
     /// Performs a whole fetch from a leader that the follower knows to be replaced.
@@ -224,15 +179,6 @@ impl Cluster {
 }
 
 impl SimNode {
-    fn ends_at(&self, requested: Position) -> bool {
-        let end = |position: Position| (position.offset, position.last_fetched_epoch);
-        let own = self
-            .partition
-            .as_ref()
-            .and_then(|partition| partition.position());
-        own.map(end) == Some(end(requested))
-    }
-
     fn disconnect(&mut self, mutation: Mutation) {
         self.connection = None;
         if mutation != Mutation::KeepConfirmationAfterReconnect {
@@ -318,7 +264,6 @@ impl SimNode {
                 }
                 let start = partition.with_log(|log| log.log_start_offset());
                 return Some(SimFetchResponse {
-                    requested: position,
                     topic: request.topic,
                     leader_epoch: position.leader_epoch,
                     records: Vec::new(),
@@ -352,7 +297,6 @@ impl SimNode {
             }
         }
         Some(SimFetchResponse {
-            requested: position,
             topic: request.topic,
             leader_epoch: position.leader_epoch,
             records: read.slice.as_ref().map(bytes_of).unwrap_or_default(),

@@ -20,8 +20,6 @@ pub(crate) enum Mutation {
     AnswerBeforeFlush,
     /// A follower sends the correct durable offset in its fetch, but sends the flush report before the flush has completed.
     ReportBeforeFlush,
-    /// A follower that fetches before its append does not list the records in between as unflushed.
-    AcknowledgeBeforeAppend,
     /// A follower fetches while it flushes, although its leader may be a release that ignores durable offsets.
     PipelineWithoutConfirmation,
     /// After reconnecting, a follower still assumes that its leader supports durable offsets, although the leader may have been downgraded.

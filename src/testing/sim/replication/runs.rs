@@ -24,19 +24,6 @@ fn nothing_acknowledged_is_lost_and_replicas_agree() {
 }
 
 #[test]
-fn followers_may_fetch_before_they_append() {
-    static AHEAD: Simulation<Mutation> = Simulation::new(&|seed, mutation| {
-        let mut world = World::new(seed, mutation);
-        world.cluster.fetches_ahead = true;
-        world.run(STEPS)
-    });
-    AHEAD
-        .check(1..=15)
-        .require(&[("fetches before an append", 301)]);
-    AHEAD.detect(&[(Mutation::AcknowledgeBeforeAppend, 16, ANY_FAILURE)]);
-}
-
-#[test]
 fn a_seed_is_the_same_run_every_time() {
     SIMULATION.check_determinism(3);
     SIMULATION.check_determinism(6);

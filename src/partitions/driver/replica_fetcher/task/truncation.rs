@@ -7,8 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::response::{BeginsWithin, from_leader};
-use super::{RESPONSE_TIMEOUT, Task};
+use super::{BeginsWithin, RESPONSE_TIMEOUT, Task, from_leader};
 use crate::partition::Partition;
 use crate::partition::following::FollowError;
 use crate::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
