@@ -8,14 +8,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::paths;
 
-/// The timeout of one operation.
+/// The default timeout of one operation.
 const LONGEST: Duration = Duration::from_secs(120);
 
 /// A child process that reads requests and writes responses, one per line. Its other output goes to a log file.
@@ -24,6 +24,7 @@ pub struct LineProcess {
     stdin: Option<ChildStdin>,
     answers: Receiver<String>,
     log: PathBuf,
+    timeout: Duration,
     broken: bool,
 }
 
@@ -52,6 +53,7 @@ impl LineProcess {
             stdin,
             answers,
             log,
+            timeout: LONGEST,
             broken: false,
         })
     }
@@ -65,12 +67,14 @@ impl LineProcess {
     }
 
     fn exchange(&mut self, request: &Value) -> Result<String> {
+        // A late response would be taken for the response to this request.
+        ensure!(!self.broken, "an earlier request got no response");
         let stdin = self.stdin.as_mut().context("the driver is closed")?;
         stdin.write_all(format!("{request}\n").as_bytes())?;
         stdin.flush()?;
-        match self.answers.recv_timeout(LONGEST) {
+        match self.answers.recv_timeout(self.timeout) {
             Ok(response) => Ok(response),
-            Err(RecvTimeoutError::Timeout) => bail!("no answer within {LONGEST:?}"),
+            Err(RecvTimeoutError::Timeout) => bail!("no answer within {:?}", self.timeout),
             Err(RecvTimeoutError::Disconnected) => bail!("it ended: {:?}", self.child.try_wait()?),
         }
     }
@@ -124,6 +128,12 @@ impl Driver {
 
     pub fn is_broken(&self) -> bool {
         self.process.is_broken()
+    }
+
+    /// For a driver whose operations have many steps, each with its own timeout.
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.process.timeout = timeout;
+        self
     }
 
     /// Kills the process immediately.

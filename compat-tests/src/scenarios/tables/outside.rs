@@ -3,8 +3,10 @@
 //! The checks form one test, so that the JVM and the interpreter start only once. A failed check does not prevent the others.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use dohle_testkit::process::log_tail;
 use serde_json::{Value, json};
 
 use crate::broker::Broker;
@@ -12,6 +14,8 @@ use crate::driver::Driver;
 use crate::object_stores::Store;
 use crate::{paths, prepare};
 
+/// A check runs dozens of queries in three readers, on processors that other tests share.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 const BUILT_IN_CHECKS: [&str; 8] = [
     "avro",
     "protobuf",
@@ -43,12 +47,11 @@ pub fn run() -> Result<()> {
         let http = broker.http_address()?;
         for check in checks {
             let request: Value = json!({"name": check, "seed": seed, "bootstrap": broker.address, "http": http, "options": options});
-            failures.extend(
-                driver
-                    .call("check", request)
-                    .err()
-                    .map(|error| format!("{check}: {error:#}")),
-            );
+            if let Err(error) = driver.call("check", request) {
+                let failure = format!("{check}: {error:#}\n{}", log_tail(&broker.log()));
+                ensure!(!driver.is_broken(), failure);
+                failures.push(failure);
+            }
         }
         Ok(())
     };
@@ -76,5 +79,5 @@ fn start_driver() -> Result<Driver> {
         .arg(java.get_program())
         .args(java.get_args())
         .arg("dohle.compat.Iceberg");
-    Driver::start("python-tables", command)
+    Ok(Driver::start("python-tables", command)?.with_timeout(CHECK_TIMEOUT))
 }
