@@ -397,6 +397,12 @@ impl File for LogDirFile {
         self.inner.visit_buffered(position, len, visit);
     }
 
+    fn write_buffered(&self) -> io::Result<()> {
+        self.watch("cannot write a file", is_broken_disk, |f| {
+            f.write_buffered()
+        })
+    }
+
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
         self.watch("cannot read a file", is_failed_read, |f| {
             self.dir.scheduler().read_in(f, position, len)

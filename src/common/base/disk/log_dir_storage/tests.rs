@@ -167,8 +167,8 @@ fn every_method_of_the_storage_traits_is_passed_on() {
         let declared = methods(traits, declared);
         assert!(declared.len() >= own, "{declared:?}");
         for method in declared {
-            // `is_empty` calls another method. Only a log's tail has a write buffer, and it wraps this layer.
-            let derived = ["is_empty", "write_buffered"].contains(&method);
+            // The default implementation calls another method.
+            let derived = method == "is_empty";
             assert!(derived || passed_on.contains(&method), "{method}");
         }
     }
