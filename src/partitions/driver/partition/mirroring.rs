@@ -1,13 +1,13 @@
 //! The leader of a mirror topic's partition (`metadata/controller/links.rs`): appends the source cluster's batches unchanged, like a follower, then
 //! commits them like any other append on a leader.
 //!
-//! Owned by the partition and protected by its lock. Every operation carries the local leader epoch under which the fetch was sent.
+//! Owned by the partition and protected by its lock, which an append releases while it writes files. Every operation carries the local leader epoch under which the fetch was sent.
 
 use std::sync::Arc;
 
 use super::{Partition, State};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId, TimestampMs};
-use dohle_log::{AppendError, Checked, ProducerEntry};
+use dohle_log::{AppendError, Appender, Checked, LeaderBatches, ProducerEntry};
 use dohle_partition_logic::copied_producers::{LogCheck, StoredProducer};
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::mirror_rules::{self, DiskUsage};
@@ -151,6 +151,8 @@ impl Partition {
         sent: FromSource<'_>,
         now: TimestampMs,
     ) -> Result<Position, MirrorError> {
+        let epoch = self.state.lock_during_write().assignment.leader_epoch;
+        let batches = LeaderBatches::verify(sent.records, epoch);
         let mut state = self.state.lock();
         // A response to a fetch from before a truncation would leave a gap.
         if !state.mirrors_under(sent.leader_epoch) || sent.offset > state.log.log_end_offset() {
@@ -160,9 +162,13 @@ impl Partition {
             if !state.place.dir.space().admits(AppendOrigin::Client) {
                 return Err(MirrorError::DiskFull);
             }
-            let epoch = state.assignment.leader_epoch;
-            match state.log.append_as_follower(sent.records, epoch, now) {
-                Ok(Some(info)) => self.appended(&mut state, &info),
+            let batches = batches.map_err(AppendError::from)?;
+            match Appender::new(&mut state).append_replicated(batches, now) {
+                Ok(Some(info)) => {
+                    // A flush may have failed during the write.
+                    state.usable().map_err(|_| MirrorError::Stale)?;
+                    self.appended(&mut state, &info);
+                }
                 Ok(None) => {
                     let next = epoch_of(sent.records).filter(|next| *next > epoch);
                     return match next {
@@ -186,6 +192,7 @@ impl Partition {
         }
         state.source_start = sent.log_start;
         state.begin_with_source().map_err(AppendError::Disk)?;
+        Appender::new(&mut state).write_full_indexes();
         Ok(state.position())
     }
 
