@@ -41,5 +41,6 @@ mod tables;
 mod tiered;
 mod trace_format;
 mod transactions;
+mod utilization;
 mod world;
 mod zones;

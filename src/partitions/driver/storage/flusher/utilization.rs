@@ -1,4 +1,4 @@
-//! Decides when the disk lacks the bandwidth to write records twice. Pure: `write_once` drives it.
+//! Decides when the disk lacks the bandwidth to write records twice. Pure: `write_once` drives it, and `testing/sim/utilization.rs` simulates it.
 //!
 //! The journal's own groups show the disk's speed: a larger group takes longer by the time of its additional bytes. When the journal and the segments
 //! together would need nearly all of that speed, logs flush their own files instead, before a queue forms. That costs an operation per log, so it continues
@@ -66,7 +66,7 @@ struct WritingOnce {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Utilization {
+pub struct Utilization {
     period: Period,
     /// Newest first, or 0.
     speeds: [u64; SPEED_PERIODS],
