@@ -20,6 +20,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("log.durable.journal.bytes", "1048576"),
     ("log.segment.delete.delay.ms", "0"),
     ("group.initial.rebalance.delay.ms", "0"),
+    ("group.share.assignment.interval.ms", "0"),
     ("offsets.topic.num.partitions", "1"),
     ("transaction.state.log.num.partitions", "1"),
     ("share.coordinator.state.topic.num.partitions", "1"),
@@ -49,6 +50,7 @@ pub struct Fixture {
     pub client: Client,
     pub runtime: Runtime,
     pub cluster: Embedded,
+    pub name_bytes: usize,
     _turn: MutexGuard<'static, ()>,
 }
 
@@ -67,8 +69,13 @@ impl Fixture {
             client: connect(&cluster, "test"),
             runtime: Builder::new_current_thread().enable_all().build().unwrap(),
             cluster,
+            name_bytes: 4000,
             _turn: turn,
         }
+    }
+
+    pub fn name(&self, number: usize) -> String {
+        format!("{number:0width$}", width = self.name_bytes)
     }
 
     pub fn restart(&mut self) {

@@ -7,22 +7,22 @@ use crate::workloads::{new_acls, new_group_config, new_token, new_topic_config, 
 const SMALL_BUDGET: &[(&str, &str)] = &[("memory.budget.bytes", "16777216")];
 
 #[test]
-fn each_kind_of_metadata_entry_has_its_own_limit() {
+fn no_kind_of_metadata_entry_locks_out_the_others() {
     let mut fixture = Fixture::start(SMALL_BUDGET);
     let is_rejected = |fixture: &Fixture, command| {
         format!("{:?}", fixture.submit(command)).contains("memory.budget.bytes")
     };
     let commands = [new_token, new_acls, new_group_config, new_topic_config];
     let counts = commands.map(|new| {
-        (0..500)
-            .find(|number| is_rejected(&fixture, new(*number)))
+        (0..2000)
+            .find(|number| is_rejected(&fixture, new(&fixture, *number)))
             .unwrap()
     });
     fixture.restart();
     for (new, count) in commands.into_iter().zip(counts) {
-        assert!(count > 10 && is_rejected(&fixture, new(count)));
+        assert!(count > 1 && is_rejected(&fixture, new(&fixture, count)));
         assert!(
-            !is_rejected(&fixture, new(0)),
+            !is_rejected(&fixture, new(&fixture, 0)),
             "an existing entry can be written again"
         );
     }

@@ -1,4 +1,4 @@
-//! Compares the allocator's total with the memory budget's accounts, to find memory that nothing has charged.
+//! Compares the allocator's total with the memory budget's accounts, to find memory that nothing has charged, and charges that exceed their memory.
 //!
 //! Both totals cover the whole process, so this is a separate binary whose tests take turns. To cover a new kind of state, add a workload.
 
@@ -32,8 +32,9 @@ fn totals() -> [isize; 2] {
 }
 
 /// `workload` creates one object for each number.
-fn check(count: usize, workload: fn(&Fixture, Range<usize>)) {
+fn check(count: usize, name_bytes: usize, workload: fn(&Fixture, Range<usize>)) {
     let mut fixture = Fixture::start(&[]);
+    fixture.name_bytes = name_bytes;
     // The first objects create internal topics, threads and buffers.
     workload(&fixture, 0..2);
     let before = totals();
@@ -41,10 +42,12 @@ fn check(count: usize, workload: fn(&Fixture, Range<usize>)) {
     let charged = eventually(|| {
         let now = totals();
         let [allocated, charged] = [0, 1].map(|at| now[at] - before[at]);
-        match allocated <= charged + charged.abs() / 4 + TOLERANCE_BYTES {
+        let is_charged = allocated <= charged + charged.abs() / 4 + TOLERANCE_BYTES;
+        // Charges include the allocator's overhead, which its count omits.
+        match is_charged && charged <= allocated.max(0) * 3 / 2 + TOLERANCE_BYTES {
             true => Ok(charged),
             false => Err(format!(
-                "{allocated} bytes were allocated, but only {charged} were charged"
+                "{allocated} bytes were allocated, but {charged} were charged"
             )),
         }
     });
@@ -60,17 +63,34 @@ fn check(count: usize, workload: fn(&Fixture, Range<usize>)) {
 }
 
 macro_rules! checks {
-    ($($workload:ident $count:literal,)*) => {
-        mod memory_is_charged_for {
+    ($module:ident, $name_bytes:literal: $($workload:ident $count:literal,)*) => {
+        mod $module {
             $(#[test]
             fn $workload() {
-                super::check($count, super::workloads::$workload);
+                super::check($count, $name_bytes, super::workloads::$workload);
             })*
         }
     };
 }
 
+// With short names, the estimates of the structures dominate.
 checks! {
+    charges_match_with_short_names_for, 20:
+    transactional_ids 3000,
+    offsets 500,
+    offsets_with_metadata 300,
+    single_offsets 1500,
+    classic_members 300,
+    consumer_members 300,
+    share_partitions 40,
+    tokens 1000,
+    group_configs 1500,
+    schemas 600,
+}
+
+// With long names, a few leaked copies exceed the tolerance.
+checks! {
+    charges_match_for, 4000:
     topics 100,
     deleted_idle_topics 10,
     deleted_written_topics 12,

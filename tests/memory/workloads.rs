@@ -1,4 +1,4 @@
-//! Workloads that create state, or create and delete it. Names are long, so that a few leaked copies exceed the tolerance.
+//! Workloads that create state, or create and delete it.
 
 use std::ops::Range;
 
@@ -24,10 +24,6 @@ use dohle_security::{Operation, ResourceType};
 use crate::fixture::{Fixture, connect, eventually, read_response};
 
 const PARTITIONS: i32 = 20;
-
-fn long_name(number: usize) -> String {
-    format!("{number:04000}")
-}
 
 fn wire<T: From<StrBytes>>(text: &str) -> T {
     StrBytes::from_string(text.to_owned()).into()
@@ -134,7 +130,7 @@ pub fn deleted_written_topics(fixture: &Fixture, numbers: Range<usize>) {
 
 pub fn rejected_batches(fixture: &Fixture, numbers: Range<usize>) {
     for number in numbers {
-        fixture.call(&batches(&long_name(number), 5, 0));
+        fixture.call(&batches(&fixture.name(number), 5, 0));
     }
 }
 
@@ -146,7 +142,7 @@ pub fn producers(fixture: &Fixture, numbers: Range<usize>) {
 pub fn transactions(fixture: &Fixture, numbers: Range<usize>) {
     prepare(fixture, 0);
     prepare(fixture, 1);
-    for name in numbers.map(long_name) {
+    for name in numbers.map(|number| fixture.name(number)) {
         let init = InitProducerIdRequest::default()
             .with_transactional_id(Some(wire(&name)))
             .with_transaction_timeout_ms(600_000);
@@ -164,6 +160,16 @@ pub fn transactions(fixture: &Fixture, numbers: Range<usize>) {
     }
 }
 
+pub fn transactional_ids(fixture: &Fixture, numbers: Range<usize>) {
+    prepare(fixture, 1);
+    for name in numbers.map(|number| fixture.name(number)) {
+        let init = InitProducerIdRequest::default()
+            .with_transactional_id(Some(wire(&name)))
+            .with_transaction_timeout_ms(600_000);
+        fixture.succeed(&init, |response| response.error_code);
+    }
+}
+
 fn commit(fixture: &Fixture, group: &str, partitions: i32) {
     let offsets = (0..partitions)
         .map(|index| (TopicPartition::new("t", index), 0))
@@ -177,12 +183,51 @@ fn commit(fixture: &Fixture, group: &str, partitions: i32) {
 
 pub fn offsets(fixture: &Fixture, numbers: Range<usize>) {
     prepare(fixture, 0);
-    numbers.for_each(|number| commit(fixture, &long_name(number), PARTITIONS));
+    numbers.for_each(|number| commit(fixture, &fixture.name(number), PARTITIONS));
+}
+
+pub fn single_offsets(fixture: &Fixture, numbers: Range<usize>) {
+    prepare(fixture, 0);
+    numbers.for_each(|number| commit(fixture, &fixture.name(number), 1));
+}
+
+/// Every offset of a group has the same metadata.
+pub fn offsets_with_metadata(fixture: &Fixture, numbers: Range<usize>) {
+    prepare(fixture, 0);
+    let offset = |partition_index| offset_commit_request::OffsetCommitRequestPartition {
+        partition_index,
+        committed_metadata: Some(wire(&"m".repeat(2000))),
+        ..Default::default()
+    };
+    let topic = offset_commit_request::OffsetCommitRequestTopic {
+        name: wire("t"),
+        topic_id: fixture
+            .cluster
+            .broker(1)
+            .unwrap()
+            .node
+            .metadata()
+            .topic_id("t")
+            .unwrap()
+            .0,
+        partitions: (0..PARTITIONS).map(offset).collect(),
+        ..Default::default()
+    };
+    for group in numbers.map(|number| fixture.name(number)) {
+        let commit = OffsetCommitRequest {
+            group_id: wire(&group),
+            topics: vec![topic.clone()],
+            ..Default::default()
+        };
+        fixture.succeed(&commit, |response| {
+            response.topics[0].partitions[0].error_code
+        });
+    }
 }
 
 pub fn deleted_groups(fixture: &Fixture, numbers: Range<usize>) {
     prepare(fixture, 0);
-    for group in numbers.map(long_name) {
+    for group in numbers.map(|number| fixture.name(number)) {
         commit(fixture, &group, 1);
         fixture
             .runtime
@@ -193,7 +238,7 @@ pub fn deleted_groups(fixture: &Fixture, numbers: Range<usize>) {
 
 pub fn classic_members(fixture: &Fixture, numbers: Range<usize>) {
     prepare(fixture, 0);
-    for group in numbers.map(long_name) {
+    for group in numbers.map(|number| fixture.name(number)) {
         let protocol = join_group_request::JoinGroupRequestProtocol::default()
             .with_name(wire("range"))
             .with_metadata(vec![0; 1000].into());
@@ -217,7 +262,7 @@ pub fn classic_members(fixture: &Fixture, numbers: Range<usize>) {
 
 pub fn consumer_members(fixture: &Fixture, numbers: Range<usize>) {
     prepare(fixture, 0);
-    for group in numbers.map(long_name) {
+    for group in numbers.map(|number| fixture.name(number)) {
         let join = ConsumerGroupHeartbeatRequest::default()
             .with_group_id(wire(&group))
             .with_member_id(wire("member"))
@@ -233,12 +278,50 @@ pub fn consumer_members(fixture: &Fixture, numbers: Range<usize>) {
 
 pub fn share_members(fixture: &Fixture, numbers: Range<usize>) {
     prepare(fixture, 0);
-    for group in numbers.map(long_name) {
+    for group in numbers.map(|number| fixture.name(number)) {
         let join = ShareGroupHeartbeatRequest::default()
             .with_group_id(wire(&group))
             .with_member_id(wire("member"))
             .with_subscribed_topic_names(Some(vec![wire("t")]));
         fixture.succeed(&join, |response| response.error_code);
+    }
+}
+
+pub fn share_partitions(fixture: &Fixture, numbers: Range<usize>) {
+    prepare(fixture, 0);
+    let node = fixture.cluster.broker(1).unwrap().node.clone();
+    let topic_id = node.metadata().topic_id("t").unwrap().0;
+    for group in numbers.map(|number| fixture.name(number)) {
+        let join = ShareGroupHeartbeatRequest::default()
+            .with_group_id(wire(&group))
+            .with_member_id(wire("member"))
+            .with_subscribed_topic_names(Some(vec![wire("t")]));
+        eventually(|| {
+            let assignment = fixture.call(&join).assignment;
+            assignment
+                .filter(|assigned| !assigned.topic_partitions.is_empty())
+                .ok_or("no assignment")
+        });
+        let partitions =
+            (0..PARTITIONS).map(|partition_index| share_fetch_request::FetchPartition {
+                partition_index,
+                ..Default::default()
+            });
+        let topic = share_fetch_request::FetchTopic {
+            topic_id,
+            partitions: partitions.collect(),
+            ..Default::default()
+        };
+        let fetch = ShareFetchRequest {
+            group_id: Some(wire(&group)),
+            member_id: Some(wire("member")),
+            max_wait_ms: 10,
+            max_bytes: 1000,
+            max_records: 1,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        fixture.succeed(&fetch, |response| response.error_code);
     }
 }
 
@@ -267,7 +350,7 @@ pub fn closed_connections(fixture: &Fixture, numbers: Range<usize>) {
     prepare(fixture, 0);
     accept(fixture, client_quotas([None]));
     for number in numbers {
-        let client = connect(&fixture.cluster, &long_name(number));
+        let client = connect(&fixture.cluster, &fixture.name(number));
         fixture
             .runtime
             .block_on(client.call(To::Any, &batches("t", 1, 0)))
@@ -290,16 +373,16 @@ fn client_quotas(ids: impl IntoIterator<Item = Option<String>>) -> Command {
     }))
 }
 
-pub fn new_acls(number: usize) -> Command {
+pub fn new_acls(_: &Fixture, number: usize) -> Command {
     let acls = short_names(number)
         .map(|name| Acl::allow("User:alice", Operation::Read, ResourceType::Topic, name));
     Command::Security(SecurityCommand::CreateAcls(acls.collect()))
 }
 
-pub fn new_token(number: usize) -> Command {
+pub fn new_token(fixture: &Fixture, number: usize) -> Command {
     let user = TokenUser {
         kind: "User".to_owned(),
-        name: long_name(number),
+        name: fixture.name(number),
     };
     Command::Security(SecurityCommand::Token(TokenCommand::Create(
         DelegationToken {
@@ -315,8 +398,8 @@ pub fn new_token(number: usize) -> Command {
     )))
 }
 
-pub fn new_group_config(number: usize) -> Command {
-    let resource = ConfigResource::new(ConfigResourceType::Group, long_name(number));
+pub fn new_group_config(fixture: &Fixture, number: usize) -> Command {
+    let resource = ConfigResource::new(ConfigResourceType::Group, fixture.name(number));
     let configs = entries(&[("consumer.session.timeout.ms", "50000")]);
     Command::ReplaceConfigs(ReplaceConfigs {
         resources: vec![ReplaceResourceConfigs { resource, configs }],
@@ -324,7 +407,7 @@ pub fn new_group_config(number: usize) -> Command {
     })
 }
 
-pub fn new_topic_config(number: usize) -> Command {
+pub fn new_topic_config(_: &Fixture, number: usize) -> Command {
     let replicas: Vec<String> = (0..2000).map(|index| format!("{index}:1")).collect();
     new_topic(
         &format!("t{number}"),
@@ -334,7 +417,7 @@ pub fn new_topic_config(number: usize) -> Command {
 }
 
 pub fn acls(fixture: &Fixture, numbers: Range<usize>) {
-    numbers.for_each(|number| accept(fixture, new_acls(number)));
+    numbers.for_each(|number| accept(fixture, new_acls(fixture, number)));
 }
 
 pub fn users(fixture: &Fixture, numbers: Range<usize>) {
@@ -357,20 +440,20 @@ pub fn quotas(fixture: &Fixture, numbers: Range<usize>) {
 }
 
 pub fn tokens(fixture: &Fixture, numbers: Range<usize>) {
-    numbers.for_each(|number| accept(fixture, new_token(number)));
+    numbers.for_each(|number| accept(fixture, new_token(fixture, number)));
 }
 
 pub fn group_configs(fixture: &Fixture, numbers: Range<usize>) {
-    numbers.for_each(|number| accept(fixture, new_group_config(number)));
+    numbers.for_each(|number| accept(fixture, new_group_config(fixture, number)));
 }
 
 pub fn topic_configs(fixture: &Fixture, numbers: Range<usize>) {
-    numbers.for_each(|number| accept(fixture, new_topic_config(number)));
+    numbers.for_each(|number| accept(fixture, new_topic_config(fixture, number)));
 }
 
 pub fn schemas(fixture: &Fixture, numbers: Range<usize>) {
     for number in numbers {
-        let schema = serde_json::json!({"title": long_name(number)});
+        let schema = serde_json::json!({"title": fixture.name(number)});
         let body = serde_json::json!({"schemaType": "JSON", "schema": schema.to_string()});
         eventually(|| {
             read_response(fixture.send_http(

@@ -53,6 +53,11 @@ const RUNS: &[(&str, u64, &str)] = &[
         11,
         "quorum-acks,lose-log,lose-two-logs,return-empty",
     ),
+    (
+        "innocent_neighbors_of_a_leak",
+        12,
+        "memory-limit,leaked-ids,transactions,kill,crash",
+    ),
 ];
 
 pub fn listed() -> Vec<Test> {

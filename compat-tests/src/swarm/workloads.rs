@@ -3,6 +3,7 @@
 mod change_events;
 pub mod churn;
 mod consumer;
+mod innocent;
 pub mod neighbors;
 mod old_client;
 mod producer;
@@ -227,6 +228,11 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
     }
     if change_events::is_enabled(shared) {
         all.push(("change-events", Box::<change_events::Connector>::default()));
+    }
+    if shared.has(Feature::LeakedIds) && shared.has(Feature::MemoryLimit) {
+        all.push(("redeployment", Box::new(innocent::Deployments::service())));
+        all.push(("backfill", Box::new(innocent::Deployments::backfill())));
+        all.push(("checkpoints", Box::<innocent::Checkpoints>::default()));
     }
     for (number, (name, workload)) in (1..).zip(all) {
         let random = StdRng::seed_from_u64(shared.cluster.plan.seed ^ (number << 48));

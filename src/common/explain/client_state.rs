@@ -90,12 +90,12 @@ impl ClientState {
             PRODUCERS => (
                 "producer ids",
                 format!("its producers of topic \"{name}\" take {memory}"),
-                "change the application to reuse its producers, or give the broker more memory; unused producer ids expire after ten minutes",
+                "change the application to reuse its producers, or give the broker more memory; at the limit, producers expire after ten idle minutes",
             ),
             COORDINATORS => (
                 "groups and transactional ids",
                 format!("its ids \"{name}\" take {memory}"),
-                "change the application to reuse its ids and delete its unused groups (`dohle groups`), or give the broker more memory",
+                "change the application to reuse its ids and delete its unused groups (`dohle groups`), or give the broker more memory; at the limit, finished transactional ids expire after a day",
             ),
             SHARE_SESSIONS => (
                 "share sessions",
@@ -123,7 +123,7 @@ impl ClientState {
             evidence: vec![
                 usage,
                 origin,
-                "at the limit, the largest holders are delayed or rejected, and other applications can still start".to_owned(),
+                "at the limit, the largest holders are rejected, and other applications can still start".to_owned(),
             ],
             next: next.to_owned(),
         })

@@ -9,7 +9,6 @@ use super::capacity::CapacityUse;
 use super::{Finding, bytes, listed};
 use crate::client_state::{ClientState, IsVisible};
 use dohle_base::cold::{ColdSort, CollectMap};
-use dohle_base::fairness::limit_of;
 use dohle_base::memory::{Purpose, Snapshot};
 
 /// The tagged field: empty in a request, a [`Report`] in the response.
@@ -89,10 +88,7 @@ impl Report {
                 purpose: usage.purpose.name().to_owned(),
                 description: usage.purpose.description().to_owned(),
                 used_bytes: usage.used_bytes as u64,
-                limit_bytes: match usage.purpose {
-                    Purpose::Coordinators => limit_of(usage.share_bytes),
-                    _ => usage.share_bytes,
-                } as u64,
+                limit_bytes: usage.share_bytes as u64,
                 waiting: usage.waiters,
                 waits: usage.waits,
             })
@@ -321,10 +317,11 @@ mod tests {
             (Purpose::Coordinators, 200, ""),
             (Purpose::Coordinators, 280, "will soon reject new groups"),
             (Purpose::Coordinators, 300, "rejects new groups"),
-            (Purpose::StoredSchemas, 200, "rejects new schemas"),
+            (Purpose::StoredSchemas, 300, "rejects new schemas"),
             (Purpose::Partitions, 700, "state fills"),
         ] {
             let budget = Budget::new(800);
+            budget.set_share(purpose, 300);
             let _lease = budget.charge(purpose, bytes);
             let causes = causes(&budget, 900);
             assert!(

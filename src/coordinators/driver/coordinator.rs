@@ -5,7 +5,7 @@
 //! additional operations that these modules need from a state machine.
 
 pub mod loader;
-mod memory;
+pub(crate) mod memory;
 mod reachability;
 pub mod shard;
 pub mod shards;
@@ -16,10 +16,9 @@ use std::sync::Arc;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::LeaderEpoch;
+use dohle_base::types::{LeaderEpoch, ProducerId};
 use dohle_group::coordinator::{Coordinator, Growth, ReplyToken};
 
-pub use memory::holders;
 pub use shard::{RunningShard, ShardOptions};
 pub use shards::LedShards;
 
@@ -107,7 +106,12 @@ pub trait ShardMachine:
         0
     }
 
-    /// Called only while the coordinators are at their memory limit.
+    /// The ids whose size changes when this producer's transaction ends.
+    fn ids_in_transaction(_hard: &Self::Hard, _producer: ProducerId) -> Vec<Arc<str>> {
+        Vec::new()
+    }
+
+    /// Called only while stored state is at its memory limit.
     fn growth(_hard: &Self::Hard, _soft: &Self::Soft, _request: &Self::Request) -> Growth {
         Growth::None
     }

@@ -14,7 +14,9 @@ use dohle_base::config::{BrokerConfig, LegacyVersions};
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Client;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TimestampMs, TopicPartition};
+use dohle_base::types::{
+    LeaderEpoch, NodeId, Offset, PartitionId, ProducerId, TimestampMs, TopicPartition,
+};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
@@ -92,9 +94,7 @@ impl ShardMachine for GroupCoordinator {
     }
 
     fn size_bytes(hard: &Self::Hard, soft: &Self::Soft) -> usize {
-        hard.size_bytes()
-            + soft.size_bytes()
-            + hard.group_topic_count() * crate::group_lag::GROUP_TOPIC_BYTES
+        soft.total_bytes(hard) + hard.group_topic_count() * crate::group_lag::GROUP_TOPIC_BYTES
     }
 
     fn id_of_request(request: &Request) -> Option<&Arc<str>> {
@@ -119,6 +119,10 @@ impl ShardMachine for GroupCoordinator {
 
     fn entry_bytes(hard: &Self::Hard, soft: &Self::Soft, id: &Arc<str>) -> usize {
         soft.group_bytes(hard, id, crate::group_lag::GROUP_TOPIC_BYTES)
+    }
+
+    fn ids_in_transaction(hard: &Self::Hard, producer: ProducerId) -> Vec<Arc<str>> {
+        hard.groups_in_transaction(producer).cloned().collect()
     }
 
     fn growth(hard: &Self::Hard, soft: &Self::Soft, request: &Request) -> Growth {

@@ -16,10 +16,10 @@ use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::SHARE_GROUP_STATE;
 use dohle_group::command::append_error_for_clients;
-use dohle_group::coordinator::ReplyToken;
+use dohle_group::coordinator::{Growth, ReplyToken};
 use dohle_group::share::coordinator::{
     Command, Record, Reply, Request, ShareCoordinator, ShareCoordinatorConfig,
-    ShareCoordinatorShard, ShareKey,
+    ShareCoordinatorShard, ShareKey, ShareState, StateOperation,
 };
 use dohle_host::task::boxed;
 use dohle_partition_driver::partitions::Partitions;
@@ -76,6 +76,29 @@ impl ShardMachine for ShareCoordinator {
 
     fn size_bytes(hard: &Self::Hard, _: &Self::Soft) -> usize {
         hard.size_bytes()
+    }
+
+    fn id_of_request(request: &Request) -> Option<&Arc<str>> {
+        matches!(request.asked, StateOperation::Initialize { .. }).then_some(&request.key.group)
+    }
+
+    fn id_of_record(record: &Record) -> Option<&Arc<str>> {
+        Some(&record.key.group)
+    }
+
+    fn ids<'a>(hard: &'a Self::Hard, _: &'a Self::Soft) -> impl Iterator<Item = &'a Arc<str>> {
+        hard.groups()
+    }
+
+    fn entry_bytes(hard: &Self::Hard, _: &Self::Soft, id: &Arc<str>) -> usize {
+        hard.group_bytes(id)
+    }
+
+    fn growth(hard: &Self::Hard, _: &Self::Soft, request: &Request) -> Growth {
+        match hard.get(&request.key) {
+            Some(_) => Growth::None,
+            None => Growth::NewEntry(2 * size_of::<(ShareKey, ShareState)>()),
+        }
     }
 
     /// A tombstone for the all-zero topic id, which no topic has.

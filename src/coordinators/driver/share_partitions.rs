@@ -24,10 +24,12 @@ pub use fetch::{Fetched, ShareFetch, share_fetch};
 pub use share_partition::LedShare;
 
 use self::dead_letters::DeadLetterOutcome;
+use crate::coordinator::memory::log_rejection;
 use crate::{HasShareContext, ShareContext};
 use dohle_base::cold::CollectMap;
 use dohle_base::config::{GroupConfig, group};
 use dohle_base::error::ErrorCode;
+use dohle_base::memory::budget;
 use dohle_base::metrics::{Samples, table};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{NodeId, PartitionId};
@@ -37,9 +39,9 @@ use dohle_controller::features::SHARE_VERSION;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::records::ConfigResourceType;
 use dohle_group::share::coordinator::ShareKey;
-use dohle_group::share::limits;
 use dohle_group::share::partition::{Limits, Tally};
 use dohle_group::share::session::{SessionKey, ShareSessions};
+use dohle_group::share::{LOADED_PARTITION_BYTES, limits};
 use dohle_host::clock;
 use dohle_host::log_limit::LogLimit;
 use dohle_host::task::boxed;
@@ -88,7 +90,7 @@ impl SharePartitions {
         clock::now_since(self.started).tick
     }
 
-    /// Returns a group's share partition for a locally led partition. The first call starts loading it.
+    /// Returns a group's share partition for a locally led partition. The first call starts loading it, or fails with COORDINATOR_NOT_AVAILABLE if there is no memory.
     pub fn lead(
         self: &Arc<Self>,
         owner: &impl HasShareContext,
@@ -99,6 +101,11 @@ impl SharePartitions {
         let mut led = self.led.lock();
         if let Some(known) = led.get(key).filter(|known| known.serves(term_epoch)) {
             return Ok(Arc::clone(known));
+        }
+        // Their groups are charged for them, but a client can fetch without being a member.
+        if led.len() >= budget().limit_bytes() / LOADED_PARTITION_BYTES {
+            log_rejection(&key.group, None);
+            return Err(ErrorCode::CoordinatorNotAvailable);
         }
         let begun = Arc::new(LedShare::new(
             key.clone(),

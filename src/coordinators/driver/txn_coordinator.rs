@@ -13,7 +13,7 @@ use super::coordinator::shards::Shard;
 use super::coordinator::{Decoded, LedShards, RecordUnreadable, ShardMachine, ShardOptions};
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
-use dohle_base::fairness::Client;
+use dohle_base::fairness::{Client, IdleVisitor};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TimestampMs};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
@@ -79,13 +79,14 @@ impl ShardMachine for TxnCoordinator {
         }
     }
 
-    fn size_bytes(hard: &Self::Hard, _: &Self::Soft) -> usize {
-        hard.size_bytes()
+    fn size_bytes(hard: &Self::Hard, soft: &Self::Soft) -> usize {
+        hard.size_bytes() + soft.size_bytes()
     }
 
     fn id_of_request(request: &Request) -> Option<&Arc<str>> {
         match request {
             Request::InitProducerId(init) => Some(&init.transactional_id),
+            Request::AddPartitions(add) if !add.verify_only => Some(&add.transactional_id),
             _ => None,
         }
     }
@@ -103,7 +104,7 @@ impl ShardMachine for TxnCoordinator {
     }
 
     fn entry_bytes(hard: &Self::Hard, _: &Self::Soft, id: &Arc<str>) -> usize {
-        hard.idle_bytes(id)
+        hard.entry_bytes(id)
     }
 
     fn growth(hard: &Self::Hard, _: &Self::Soft, request: &Request) -> Growth {
@@ -240,6 +241,13 @@ impl TxnCoordinators {
     pub fn for_each(&self, mut each: impl FnMut(&Arc<str>, &dohle_txn::TransactionMetadata)) {
         for shard in self.shards.active() {
             shard.look(|hard, _| hard.iter().for_each(|(id, known)| each(id, known)));
+        }
+    }
+
+    /// Offers the finished transactional ids that have long been unused for early expiry.
+    pub fn visit_idle_ids(&self, expires: IdleVisitor<'_>) {
+        for shard in self.shards.active() {
+            shard.visit_idle_ids(expires);
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::TxnContext;
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
-use dohle_base::fairness::Client;
+use dohle_base::fairness::{Client, pool};
 use dohle_base::types::{NodeId, PartitionId, ProducerEpoch, ProducerId, TopicPartition};
 use dohle_controller::producer_ids::is_obsolete;
 use dohle_controller::topics::TRANSACTION_STATE;
@@ -57,11 +57,14 @@ impl TxnContext {
         unverified: &[Unverified],
     ) -> Vec<ErrorCode> {
         let names = unverified.iter().map(|pending| name_of(&pending.partition));
+        // While memory is short, a log may not remember that a marker has fenced a producer.
+        let is_full = || pool().level().is_full();
         let needs_coordinator = writer.joins
             || self
                 .cluster
                 .config()
-                .transaction_partition_verification_enable;
+                .transaction_partition_verification_enable
+            || is_full();
         let answers = match needs_coordinator {
             true => {
                 let add = AddPartitions {
@@ -82,13 +85,20 @@ impl TxnContext {
                 Ok(answers) => answers
                     .get(&(&*pending.partition.topic, pending.partition.index.0))
                     .copied(),
-                Err(error) => return **error,
+                Err(error) => Some(**error),
             };
             let error = error.unwrap_or(ErrorCode::UnknownServerError);
             if error == ErrorCode::None {
                 pending
                     .partition
                     .verified(writer.producer_id, pending.guard);
+            } else if error != ErrorCode::ConcurrentTransactions
+                && (!error.is_retriable() || writer.joins && is_full())
+            {
+                // A retry needs the verification to keep its batches in order, except with KIP-890, where each transaction starts at sequence 0.
+                pending
+                    .partition
+                    .not_verified(writer.producer_id, pending.guard);
             }
             error
         };

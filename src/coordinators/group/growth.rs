@@ -1,6 +1,7 @@
 //! Estimates the size of a group, and how much a request would enlarge it.
 //!
-//! Heartbeats, rebalances and commits of known members and partitions never count as growth, so running applications continue when memory is short.
+//! Heartbeats, rebalances and commits of known members and partitions never count as growth, so running applications continue when memory is short. A
+//! transaction's offsets do count, but reuse the memory that the previous transaction has released.
 
 use std::sync::Arc;
 
@@ -10,6 +11,7 @@ use crate::heap_size::{HeapSize, entry_bytes};
 use crate::offset_store::ENTRY_BYTES;
 use crate::server_assigned::{Group, size_bytes};
 use crate::share::command::ShareRequest;
+use crate::state::PENDING_OFFSET_BYTES;
 use crate::streams::command::StreamsRequest;
 use crate::{GroupCoordinatorShard, GroupCoordinatorState};
 
@@ -18,9 +20,6 @@ const MEMBER_BYTES: usize = 1 << 10;
 /// Subscriptions, assignments and commit metadata vary in size during normal operation. They count as growth only if they grow beyond these sizes.
 const ORDINARY_SUBSCRIPTION_BYTES: usize = 16 << 10;
 const ORDINARY_COMMIT_METADATA_BYTES: usize = 128;
-
-/// A partition's state in the share coordinator.
-const SHARE_STATE_BYTES: usize = 256;
 
 impl Request {
     /// The group that this request can create or enlarge.
@@ -44,6 +43,12 @@ impl Request {
 }
 
 impl GroupCoordinatorShard {
+    /// The memory of the hard and the soft state.
+    pub fn total_bytes(&self, hard: &GroupCoordinatorState) -> usize {
+        let shared = hard.offset_store().id_bytes().min(self.groups.size_bytes());
+        hard.size_bytes() + self.size_bytes() - shared
+    }
+
     /// The memory of a group with its members and offsets, or 0 if it does not exist. The driver needs `topic_bytes` for each topic with offsets.
     pub fn group_bytes(
         &self,
@@ -55,15 +60,7 @@ impl GroupCoordinatorShard {
             self.group(id).map(|group| group.size_bytes()),
             hard.groups().get(id).map(|group| entry_bytes(id, group)),
             hard.consumer_group(id).map(|group| size_bytes(id, group)),
-            hard.share_group(id).map(|group| {
-                let topics = group
-                    .state_topics
-                    .initializing
-                    .values()
-                    .chain(group.state_topics.initialized.values());
-                size_bytes(id, group)
-                    + SHARE_STATE_BYTES * topics.map(|topic| topic.partitions.len()).sum::<usize>()
-            }),
+            hard.share_group(id).map(|group| size_bytes(id, group)),
             hard.streams_group(id).map(|group| {
                 let description = self
                     .streams_seen
@@ -74,13 +71,7 @@ impl GroupCoordinatorShard {
             hard.offset_store()
                 .size_of_group(id)
                 .map(|(bytes, topics)| bytes + topics * topic_bytes),
-            // A transaction's marker does not name the group, so pending offsets count as committed.
-            hard.open_transactions().of_group(id).map(|topics| {
-                topics
-                    .values()
-                    .map(|offsets| offsets.len() * ENTRY_BYTES)
-                    .sum()
-            }),
+            Some(hard.pending_bytes_of(id)),
         ];
         sizes.into_iter().flatten().sum()
     }
@@ -101,7 +92,11 @@ impl GroupCoordinatorShard {
             Request::JoinGroup(join) => self.join_bytes(hard, join),
             Request::SyncGroup(sync) => assignment_bytes(hard, sync),
             Request::OffsetCommit(commit) => commit_bytes(hard, commit),
-            Request::TxnOffsetCommit(txn) => commit_bytes(hard, &txn.commit),
+            Request::TxnOffsetCommit(txn) => {
+                let offsets = txn.commit.topics.iter().flat_map(|topic| &topic.partitions);
+                let pending = offsets.map(|offset| PENDING_OFFSET_BYTES + offset.metadata.len());
+                commit_bytes(hard, &txn.commit).max(pending.sum())
+            }
             Request::ConsumerGroupHeartbeat(heartbeat) => {
                 let group = hard.consumer_group(id);
                 let replaced =
@@ -113,10 +108,20 @@ impl GroupCoordinatorShard {
             Request::Share(request) => match &**request {
                 ShareRequest::Heartbeat(heartbeat) => {
                     let group = hard.share_group(id);
-                    let bytes = heartbeat.subscribed_topic_names.heap_bytes();
-                    heartbeat_bytes(group, &heartbeat.member_id, heartbeat.member_epoch, bytes)
+                    let names = &heartbeat.subscribed_topic_names;
+                    let loaded = group.zip(names.as_ref()).map_or(0, |(group, names)| {
+                        group
+                            .loaded_bytes(|name| !group.is_subscribed(name) && names.contains(name))
+                    });
+                    loaded
+                        + heartbeat_bytes(
+                            group,
+                            &heartbeat.member_id,
+                            heartbeat.member_epoch,
+                            names.heap_bytes(),
+                        )
                 }
-                ShareRequest::AlterOffsets(alter) => alter.topics.len() * ENTRY_BYTES,
+                ShareRequest::AlterOffsets(alter) => alter.topics.len().max(1) * ENTRY_BYTES,
                 _ => 0,
             },
             Request::Streams(StreamsRequest::Heartbeat(heartbeat)) => {
@@ -193,21 +198,21 @@ fn assignment_bytes(hard: &GroupCoordinatorState, sync: &SyncGroup) -> usize {
 }
 
 fn commit_bytes(hard: &GroupCoordinatorState, commit: &OffsetCommit) -> usize {
-    let mut bytes = 0;
+    // A commit without offsets can create a group too.
+    let mut bytes = usize::from(!hard.knows(&commit.group_id)) * ENTRY_BYTES;
     for topic in &commit.topics {
         for offset in &topic.partitions {
             let metadata_bytes = offset.metadata.len();
-            bytes += match hard
-                .offset_store()
-                .get(&commit.group_id, &topic.name, offset.partition)
-            {
-                Some(stored) => metadata_bytes.saturating_sub(
-                    stored
-                        .value
-                        .metadata
-                        .len()
-                        .max(ORDINARY_COMMIT_METADATA_BYTES),
-                ),
+            let store = hard.offset_store();
+            bytes += match store.replaced_bytes(
+                &commit.group_id,
+                &topic.name,
+                offset.partition,
+                &offset.metadata,
+            ) {
+                Some(replaced) => {
+                    metadata_bytes.saturating_sub(replaced.max(ORDINARY_COMMIT_METADATA_BYTES))
+                }
                 None => ENTRY_BYTES + metadata_bytes,
             };
         }

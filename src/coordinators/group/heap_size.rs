@@ -1,6 +1,6 @@
 //! Estimates of the heap memory that coordinator state occupies, including the allocator's overhead.
 //!
-//! An estimate depends only on a value's content, never on its capacity or history. Running totals can therefore subtract exactly what they added.
+//! An estimate depends only on a value's content, never on its capacity. Running totals can therefore subtract exactly what they added.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -10,7 +10,7 @@ mod name_table;
 mod sorted_list;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use crate::heap_size::HeapSize;
 use crate::records::OffsetCommitValue;
@@ -42,9 +42,16 @@ impl HeapSize for Details {
 }
 
 impl Entry {
-    /// Shared details count for every entry, because a later commit can end the sharing.
+    /// Shared details count for the entry that is added first, and for the one that is removed last.
     fn size_bytes(&self) -> isize {
-        (ENTRY_BYTES + self.details.heap_bytes()).cast_signed()
+        let details = self.details.as_ref().filter(|_| !self.shares_details());
+        (ENTRY_BYTES + details.map_or(0, HeapSize::heap_bytes)).cast_signed()
+    }
+
+    fn shares_details(&self) -> bool {
+        self.details
+            .as_ref()
+            .is_some_and(|details| Arc::strong_count(details) > 1)
     }
 
     fn key(&self) -> (u32, u32, i32) {
@@ -78,7 +85,7 @@ pub(crate) struct OffsetStore {
     /// Pairs of topic index and group index, so that deleting a topic needs no scan.
     groups_by_topic: SortedList<(u32, u32)>,
     /// Some clients send the same metadata for every partition of a commit. Those entries share one allocation.
-    last_details: Option<Arc<Details>>,
+    last_details: Weak<Details>,
     entry_bytes: usize,
     /// The length of `groups_by_topic`.
     pub pair_count: usize,
@@ -126,18 +133,45 @@ impl OffsetStore {
         self.entry_bytes + self.groups.size_bytes + self.topics.size_bytes
     }
 
-    pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<OffsetAndMetadata> {
-        let (group, topic) = (self.groups.index_of(group)?, self.topics.index_of(topic)?);
-        let key = (group, topic, partition);
-        let entry = self.entries.get(|entry| entry.key().cmp(&key))?;
-        Some(expand(entry, self.topics.get(topic)?.1))
+    /// The memory of the groups' ids, which a live classic group shares.
+    pub fn id_bytes(&self) -> usize {
+        self.groups.size_bytes
     }
 
-    /// A group's bytes, and the number of its topics.
+    fn entry(&self, group: &str, topic: &str, partition: i32) -> Option<&Entry> {
+        let key = (
+            self.groups.index_of(group)?,
+            self.topics.index_of(topic)?,
+            partition,
+        );
+        self.entries.get(|entry| entry.key().cmp(&key))
+    }
+
+    pub fn get(&self, group: &str, topic: &str, partition: i32) -> Option<OffsetAndMetadata> {
+        let entry = self.entry(group, topic, partition)?;
+        Some(expand(entry, self.topics.get(entry.topic)?.1))
+    }
+
+    /// The bytes of metadata that a commit of `metadata` would reuse or free. `None` if the offset does not exist.
+    pub fn replaced_bytes(
+        &self,
+        group: &str,
+        topic: &str,
+        partition: i32,
+        metadata: &str,
+    ) -> Option<usize> {
+        let entry = self.entry(group, topic, partition)?;
+        let stored = entry
+            .details
+            .as_ref()
+            .map_or("", |details| &details.metadata);
+        Some(stored.len() * usize::from(stored == metadata || !entry.shares_details()))
+    }
+
+    /// A group's bytes without its id, and the number of its topics.
     pub fn size_of_group(&self, group: &str) -> Option<(usize, usize)> {
         let (_, size) = self.groups.get(self.groups.index_of(group)?)?;
-        let bytes = NameTable::<GroupSize>::name_bytes(group) + size.entry_bytes as usize;
-        Some((bytes, size.topics as usize))
+        Some((size.entry_bytes as usize, size.topics as usize))
     }
 
     /// Updates the totals of the store and of one group.
@@ -255,10 +289,10 @@ impl OffsetStore {
             expire_timestamp: value.expire_timestamp,
             topic_id,
         };
-        if self.last_details.as_deref() != Some(&details) {
-            self.last_details = Some(Arc::new(details));
-        }
-        self.last_details.clone()
+        let last = self.last_details.upgrade().filter(|last| **last == details);
+        let details = last.unwrap_or_else(|| Arc::new(details));
+        self.last_details = Arc::downgrade(&details);
+        Some(details)
     }
 
     pub fn remove(&mut self, group_id: &str, topic_name: &str, partition: i32) {

@@ -31,7 +31,7 @@ use dohle_base::types::{Offset, ProducerId};
 #[derive(Debug, Clone)]
 pub struct GroupCoordinatorShard {
     pub config: Arc<GroupConfig>,
-    groups: LiveGroups,
+    pub(crate) groups: LiveGroups,
     pub timers: Timers<TimerKey>,
     pub cluster: Cluster,
     pub seen: BTreeMap<Arc<str>, Seen>,

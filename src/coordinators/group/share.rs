@@ -21,4 +21,5 @@ pub use group::ShareGroup;
 pub use heartbeat::Seen;
 pub use records::ShareRecord;
 
+pub use group::LOADED_PARTITION_BYTES;
 pub(crate) use shard::{delete, refuse_share_group};

@@ -163,9 +163,11 @@ pub struct GroupCoordinatorState {
 /// The memory of an open transaction's maps, in both indexes.
 const TRANSACTION_BYTES: usize = 3 << 10;
 
+/// An offset of an open transaction, in both indexes.
+pub(crate) const PENDING_OFFSET_BYTES: usize = 384;
+
 fn pending_bytes(offset: &OffsetAndMetadata) -> usize {
-    const ENTRY_BYTES: usize = 384;
-    ENTRY_BYTES + offset.value.metadata.heap_bytes()
+    PENDING_OFFSET_BYTES + offset.value.metadata.heap_bytes()
 }
 
 impl GroupCoordinatorState {
@@ -174,6 +176,36 @@ impl GroupCoordinatorState {
         self.bytes
             + self.offsets.size_bytes()
             + self.pending_transactional_offsets.len() * TRANSACTION_BYTES
+    }
+
+    /// The memory of a group's offsets in open transactions.
+    pub(crate) fn pending_bytes_of(&self, group: &str) -> usize {
+        let transactions = self
+            .open_transactions
+            .of_group(group)
+            .map(|_| &self.pending_transactional_offsets);
+        let of_group = transactions
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, pending)| pending.of_group(group));
+        let offsets = |topics: &ByTopic<OffsetAndMetadata>| {
+            topics
+                .values()
+                .flat_map(BTreeMap::values)
+                .map(pending_bytes)
+                .sum::<usize>()
+        };
+        of_group
+            .map(|topics| TRANSACTION_BYTES + offsets(topics))
+            .sum()
+    }
+
+    /// The groups that have offsets in this producer's open transaction.
+    pub fn groups_in_transaction(&self, producer: ProducerId) -> impl Iterator<Item = &Arc<str>> {
+        self.pending_transactional_offsets
+            .get(&producer)
+            .into_iter()
+            .flat_map(Offsets::groups)
     }
 
     /// The number of pairs of a group and a topic in which it has offsets.

@@ -173,7 +173,10 @@ impl Coordinator for TxnCoordinator {
             Some(TimerKey::Timeout(id)) => soft.time_out(hard, &id, &mut out, now),
             Some(TimerKey::Markers(id)) => soft.mark_again(hard, &id, &mut out, now),
             Some(TimerKey::Waiting(id)) => soft.retry_waiting(hard, &id, &mut out, now),
-            Some(TimerKey::Expiration) => soft.expire(hard, &mut out, now),
+            Some(TimerKey::Expiration) => {
+                out = soft.decide_expiry(hard, soft.config.id_expiration_ms, &mut |_, _| true, now);
+                soft.schedule_expiration(now);
+            }
             None => {}
         }
         soft.deliver_markers(&mut out);
@@ -191,6 +194,11 @@ impl TxnCoordinatorShard {
             markers: Markers::default(),
             waiting: BTreeMap::new(),
         }
+    }
+
+    /// An estimate of the memory that grows with the number of transactional ids.
+    pub fn size_bytes(&self) -> usize {
+        self.last_epochs.len() * size_of::<(Arc<str>, ProducerEpoch)>() * 7 / 4
     }
 
     /// The number of partitions of decided transactions that are waiting for a marker.
@@ -503,12 +511,21 @@ impl TxnCoordinatorShard {
         self.timers.schedule(TimerKey::Expiration, at);
     }
 
-    /// Deletes transactional ids that have been unused for too long.
-    fn expire(&mut self, hard: &TxnCoordinatorState, out: &mut TxnDecision, now: Now) {
-        out.splittable = true;
-        let before = now.wall.0.saturating_sub(self.config.id_expiration_ms);
+    /// Deletes the finished transactional ids that have been unused for `idle_ms`, if `expires` agrees. It gets the time of their last use.
+    pub fn decide_expiry(
+        &mut self,
+        hard: &TxnCoordinatorState,
+        idle_ms: i64,
+        expires: &mut dyn FnMut(&Arc<str>, TimestampMs) -> bool,
+        now: Now,
+    ) -> TxnDecision {
+        let mut out = TxnDecision {
+            splittable: true,
+            ..TxnDecision::default()
+        };
+        let before = now.wall.0.saturating_sub(idle_ms);
         for (id, known) in hard.iter() {
-            if known.state.is_over() && known.updated.0 <= before {
+            if known.state.is_over() && known.updated.0 <= before && expires(id, known.updated) {
                 self.last_epochs.remove(id);
                 out.records.push(Record {
                     transactional_id: id.clone(),
@@ -517,7 +534,7 @@ impl TxnCoordinatorShard {
                 });
             }
         }
-        self.schedule_expiration(now);
+        out
     }
 }
 

@@ -11,6 +11,8 @@ use dohle_group::heap_size::{HeapSize, entry_bytes};
 
 /// A transactional id in the map, without its text and its partitions.
 const ENTRY_BYTES: usize = size_of::<(Arc<str>, TransactionMetadata)>() * 7 / 4;
+/// A partition of a transaction, with the name of its topic.
+const PARTITION_BYTES: usize = 96;
 
 impl HeapSize for TransactionMetadata {
     fn heap_bytes(&self) -> usize {
@@ -52,16 +54,23 @@ impl TxnCoordinatorState {
         self.size_bytes
     }
 
-    /// The memory that a transactional id keeps between transactions, or 0 if it does not exist.
-    pub fn idle_bytes(&self, id: &Arc<str>) -> usize {
-        self.get(id).map_or(0, |_| ENTRY_BYTES + id.heap_bytes())
+    /// The memory of a transactional id and its transaction, or 0 if it does not exist.
+    pub fn entry_bytes(&self, id: &Arc<str>) -> usize {
+        self.get(id).map_or(0, |known| entry_bytes(id, known))
     }
 
-    /// The partitions of a transaction do not count as growth, because they are removed when it ends.
+    /// A request that ends a transaction never counts as growth.
     pub fn growth(&self, request: &Request) -> Growth {
-        match request {
-            Request::InitProducerId(init) if self.get(&init.transactional_id).is_none() => {
-                Growth::NewEntry(ENTRY_BYTES)
+        match (
+            request,
+            request.transactional_id().and_then(|id| self.get(id)),
+        ) {
+            (Request::InitProducerId(_), None) => Growth::NewEntry(ENTRY_BYTES),
+            (Request::AddPartitions(add), Some(known)) => {
+                match add.partitions.difference(&known.partitions).count() {
+                    0 => Growth::None,
+                    added => Growth::Existing(added * PARTITION_BYTES),
+                }
             }
             _ => Growth::None,
         }

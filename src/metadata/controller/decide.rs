@@ -101,11 +101,6 @@ pub trait ConfigSchema {
     /// The value of a list that has not been set.
     fn default_value(&self, kind: ConfigResourceType, key: &str) -> Option<String>;
 
-    /// The memory budget from which the limits of ACLs, users, quotas, delegation tokens and configs follow.
-    fn entry_budget_bytes(&self) -> usize {
-        usize::MAX
-    }
-
     /// Whether the node is a configured voter. A dedicated controller has configs too, but no broker registration.
     fn names_voter(&self, _node: NodeId) -> bool {
         false
@@ -151,10 +146,6 @@ impl ConfigSchema for WithObservations<'_> {
         self.0.default_value(kind, key)
     }
 
-    fn entry_budget_bytes(&self) -> usize {
-        self.0.entry_budget_bytes()
-    }
-
     fn names_voter(&self, node: NodeId) -> bool {
         self.0.names_voter(node)
     }
@@ -181,7 +172,7 @@ pub struct Decision {
 
 pub fn decide(image: &MetadataImage, command: &Command, env: &mut Environment<'_>) -> Decision {
     let mut decision = dispatch(image, command, env);
-    crate::entry_limits::enforce(image, &mut decision, env.schema.entry_budget_bytes());
+    crate::entry_limits::enforce(image, &mut decision);
     let marks = manual::records(image, command, &decision);
     let emptied = emptied::record(image, command, &decision.records);
     decision.records.extend(marks.into_iter().chain(emptied));

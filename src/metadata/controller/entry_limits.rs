@@ -1,8 +1,8 @@
 //! Rejects changes that would add more ACLs, users, quotas, delegation tokens or configs than the smallest node can load.
 //!
-//! Each kind has its own limit, so an application that leaks tokens does not lock out the operator. A change that needs no more memory is always accepted.
+//! Each kind is one holder of the pool of stored state, so an application that leaks tokens does not lock out the operator. A change that needs no more memory is always accepted.
 
-use crate::brokers::stored_state::rooms;
+use crate::brokers::stored_state::levels;
 use crate::command::{ApiError, Reply};
 use crate::decide::Decision;
 use crate::image::{MetadataImage, entry_sizes};
@@ -24,16 +24,11 @@ enum Kind {
 }
 
 impl Kind {
-    /// Each kind with its name, and the divisor of the budget that gives its maximum.
-    const ALL: [(Self, &'static str, usize); 4] = [
-        (Self::Access, "ACLs, users and quotas", 4),
-        (Self::Tokens, "Delegation tokens", 16),
-        (Self::TopicConfigs, "Topic configs", 4),
-        (
-            Self::ClientConfigs,
-            "Configs of groups and client metrics",
-            8,
-        ),
+    const ALL: [(Self, &'static str); 4] = [
+        (Self::Access, "ACLs, users and quotas"),
+        (Self::Tokens, "Delegation tokens"),
+        (Self::TopicConfigs, "Topic configs"),
+        (Self::ClientConfigs, "Configs of groups and client metrics"),
     ];
 
     fn used_bytes(self, image: &MetadataImage) -> usize {
@@ -84,12 +79,8 @@ fn max_growth(record: &Record) -> Option<(Kind, usize)> {
     })
 }
 
-pub(crate) fn check(
-    image: &MetadataImage,
-    records: &[Record],
-    budget_bytes: usize,
-) -> Result<(), ApiError> {
-    for (kind, name, divisor) in Kind::ALL {
+pub(crate) fn check(image: &MetadataImage, records: &[Record]) -> Result<(), ApiError> {
+    for (kind, name) in Kind::ALL {
         let growths = records.iter().filter_map(max_growth);
         let growth: usize = growths
             .filter_map(|(of, bytes)| (of == kind).then_some(bytes))
@@ -98,25 +89,18 @@ pub(crate) fn check(
             continue;
         }
         let used = kind.used_bytes(image);
-        let limits = rooms(image).map(|(node, room)| {
-            let limit = room.limit(used as u64, room.state.budget / divisor as u64);
-            (limit as usize, Some(node))
-        });
-        let (limit, node) = limits.fold((budget_bytes / divisor, None), Ord::min);
-        if used + growth <= limit {
+        // A node that receives a snapshot holds it beside its old and its new image, so a kind gets at most a third of the pool.
+        let limits = levels(image)
+            .map(|(node, _, level)| (level.limit_for(used).min(level.size_bytes / 3), node));
+        let Some((limit, node)) = limits.min().filter(|(limit, _)| used + growth > *limit) else {
             continue;
-        }
+        };
         let mut after = image.clone();
         replay_on_scratch(&mut after, records);
         if kind.used_bytes(&after) > limit.max(used) {
-            let origin = match node {
-                Some(node) => format!(
-                    "at most 1/{divisor} of node {node}'s memory.budget.bytes, and less beside much other stored state"
-                ),
-                None => format!("1/{divisor} of the controller's memory.budget.bytes"),
-            };
             let message = format!(
-                "{name} would exceed their memory limit of {limit} bytes, which is {origin}. Delete unused ones, or give the nodes more memory."
+                "{name} would exceed their memory limit of {limit} bytes, which follows from node {node}'s memory.budget.bytes and its other stored \
+                 state. Delete unused ones, or give the nodes more memory."
             );
             return Err(ApiError::new(ErrorCode::PolicyViolation, message));
         }
@@ -125,7 +109,7 @@ pub(crate) fn check(
 }
 
 /// Turns a decision that exceeds a limit into the rejection of its whole command.
-pub(crate) fn enforce(image: &MetadataImage, decision: &mut Decision, budget_bytes: usize) {
+pub(crate) fn enforce(image: &MetadataImage, decision: &mut Decision) {
     fn fail<'a, T: 'a>(
         results: impl IntoIterator<Item = &'a mut Result<T, ApiError>>,
         error: &ApiError,
@@ -134,7 +118,7 @@ pub(crate) fn enforce(image: &MetadataImage, decision: &mut Decision, budget_byt
             *result = Err(error.clone());
         }
     }
-    let Err(error) = check(image, &decision.records, budget_bytes) else {
+    let Err(error) = check(image, &decision.records) else {
         return;
     };
     match &mut decision.reply {

@@ -49,10 +49,6 @@ impl ConfigSchema for LiveOptions {
         OptionsTables.default_value(kind, key)
     }
 
-    fn entry_budget_bytes(&self) -> usize {
-        budget().limit_bytes()
-    }
-
     fn names_voter(&self, node: NodeId) -> bool {
         voters(&self.0.load()).contains(node)
     }

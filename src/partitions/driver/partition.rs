@@ -225,6 +225,11 @@ impl Partition {
         self.state.lock().log.transaction_verified(producer, guard);
     }
 
+    /// Records that the coordinator has rejected the transaction.
+    pub fn not_verified(&self, producer: ProducerId, guard: VerificationGuard) {
+        self.state.lock().log.transaction_rejected(producer, guard);
+    }
+
     /// Runs a short closure on the log. Fails unless this node is the leader.
     pub fn with_leader_log<T>(
         &self,

@@ -145,7 +145,7 @@ impl Partitions {
             observed: None,
             maker: LogMaker::default(),
             mover: ReplicaMover::default(),
-            upkeep: Upkeep::new(dohle_base::memory::budget()),
+            upkeep: Upkeep::new(dohle_base::memory::budget(), dohle_base::fairness::pool()),
             load: load::LoadState::default(),
             repairs: Arc::default(),
             remote_log: Arc::default(),

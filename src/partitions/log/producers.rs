@@ -1,11 +1,11 @@
 //! The state of idempotent and transactional producers, and its snapshots.
 
 pub(crate) mod earlier_batches;
-pub(crate) mod holders;
 pub(crate) mod lost_batches;
 pub(crate) mod memory_limit;
 pub(crate) mod producer_recovery;
 pub mod producer_snapshot;
 pub(crate) mod producer_state_manager;
 pub(crate) mod rejected_batches;
+pub(crate) mod retained_batches;
 pub(crate) mod verification;

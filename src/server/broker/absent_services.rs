@@ -97,10 +97,6 @@ impl ConfigSchema for AvailableOptions {
         self.schema.default_value(kind, key)
     }
 
-    fn entry_budget_bytes(&self) -> usize {
-        self.schema.entry_budget_bytes()
-    }
-
     fn names_voter(&self, node: NodeId) -> bool {
         self.schema.names_voter(node)
     }

@@ -113,6 +113,7 @@ pub(crate) async fn keep_reported(node: Arc<Node>, mut shutdown: watch::Receiver
     tokio::select! {
         () = reporting => {}
         () = state_limits::enforce(&node, &report) => {}
+        () = state_limits::expire_early(&node) => {}
         _ = shutdown.wait_for(|stopping| *stopping) => {}
     }
 }

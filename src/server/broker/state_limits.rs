@@ -1,81 +1,90 @@
-//! Measures this node's stored state, and applies its limits to the memory budget. `metadata/controller/brokers/stored_state.rs` decides them.
+//! Measures this node's stored state, applies the resulting limits, and expires idle state early. `metadata/controller/brokers/stored_state.rs` decides the limits.
 //!
-//! Nodes in one process share the budget, so the limits of all of them are combined.
+//! Nodes in one process share the budget and the pool, so each applies its limits to the state of all.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-use dohle_base::fairness::{Follower, share_for};
+use dohle_base::fairness::{Level, expire_idle, pool};
 use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::{NodeId, Zxid};
 use dohle_controller::MetadataImage;
 use dohle_controller::brokers::capacity::{Capacity, REPLICA_BYTES};
 use dohle_controller::brokers::stored_state::{Limits, Neighbors, StoredState};
+use dohle_host::task::spawn_blocking;
+use dohle_host::wall_clock;
 use dohle_node::Node;
 
-/// Kinds of state that grow at once can exceed their common limit by the growth of a few intervals.
+/// Nodes whose state grows at once can exceed their common limit by the growth of a few intervals.
 const INTERVAL: Duration = Duration::from_millis(250);
+/// The wait after a search for idle state that has found too little.
+const EXPIRY_BACKOFF: Duration = Duration::from_secs(5);
+/// An application keeps its transactional ids if the idle ones have less than this fraction of the pool. Their producers may still be running.
+const MIN_IDLE_IDS_DIVISOR: usize = 1024;
 
-/// The limits of the nodes in this process, by their `Registration`.
-static NODES: Mutex<BTreeMap<u64, Limits>> = Mutex::new(BTreeMap::new());
+/// Each running node holds a clone.
+static NODES: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
-struct Registration(u64);
-
-impl Registration {
-    fn new() -> Self {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        Self(NEXT.fetch_add(1, Ordering::Relaxed))
-    }
-
-    fn apply(&self, limits: Limits) {
-        let mut nodes = NODES.lock();
-        nodes.insert(self.0, limits);
-        let Some(all) = nodes.values().copied().reduce(combine) else {
-            return;
-        };
-        for (purpose, bytes) in [
-            (Purpose::ProducerState, share_for(all.producers)),
-            (Purpose::Coordinators, share_for(all.coordinators)),
-            (Purpose::Partitions, share_for(all.logs)),
-            (Purpose::StoredSchemas, all.schemas as usize),
-        ] {
-            budget().set_share(purpose, bytes);
-        }
-    }
+fn used(purpose: Purpose) -> usize {
+    budget().usage(purpose).used_bytes
 }
 
-impl Drop for Registration {
-    fn drop(&mut self) {
-        NODES.lock().remove(&self.0);
-    }
-}
-
-fn combine(a: Limits, b: Limits) -> Limits {
-    let all_coordinators = a.all_coordinators.min(b.all_coordinators);
+fn apply(
+    state: StoredState,
     Limits {
-        producers: a.producers.min(b.producers),
-        follower_producers: None,
-        coordinators: (a.coordinators + b.coordinators).min(all_coordinators),
-        all_coordinators,
-        schemas: a.schemas.min(b.schemas),
-        logs: a.logs.min(b.logs),
+        own,
+        fullest,
+        schema_bytes,
+    }: Limits,
+) {
+    let in_process = used(Purpose::ProducerState) + used(Purpose::Coordinators);
+    let own = Level {
+        used_bytes: own.used_bytes.max(in_process),
+        ..own
+    };
+    let level = if own.is_full() && !fullest.is_full() {
+        own
+    } else {
+        fullest
+    };
+    pool().set_level(level);
+    let standby = state.standby_coordinators as usize;
+    let other_than_producers = own.used_bytes.saturating_sub(state.producers as usize);
+    for (purpose, bytes) in [
+        (
+            Purpose::ProducerState,
+            own.limit_bytes().saturating_sub(other_than_producers),
+        ),
+        (
+            Purpose::Coordinators,
+            level
+                .limit_for(state.coordinators as usize + standby)
+                .saturating_sub(standby),
+        ),
+        (Purpose::StoredSchemas, schema_bytes),
+        (
+            Purpose::Partitions,
+            budget().limit_bytes().saturating_sub(own.used_bytes),
+        ),
+    ] {
+        budget().set_share(purpose, bytes);
     }
 }
 
 /// Applies the limits of the node's previous process, so that recovery leaves room for the state that loads later.
 pub(crate) fn apply_before_recovery(image: &MetadataImage, me: NodeId, capacity: &Capacity) {
-    if let Some(limits) = Neighbors::of(image, me, capacity).limits(image, capacity) {
-        Registration::new().apply(limits);
+    let limits = Neighbors::of(image, me, capacity).limits(image, capacity);
+    if let Some((state, limits)) = capacity.state.zip(limits) {
+        apply(state, limits);
     }
 }
 
 fn measure(node: &Node, image: &MetadataImage) -> StoredState {
-    let nodes = NODES.lock().len().max(1);
-    let used = |purpose| (budget().usage(purpose).used_bytes / nodes) as u64;
+    let nodes = Arc::strong_count(&NODES) - 1;
+    let used = |purpose| (used(purpose) / nodes) as u64;
     // An observer's copies are not in its load, but the capacity counts them.
     let replicas = match node.config().observer_topics {
         Some(_) => image.partition_count() as u64,
@@ -83,7 +92,7 @@ fn measure(node: &Node, image: &MetadataImage) -> StoredState {
     };
     StoredState {
         budget: budget().limit_bytes() as u64,
-        producers: node.partitions.producer_holders().held_bytes() as u64,
+        producers: used(Purpose::ProducerState),
         coordinators: used(Purpose::Coordinators),
         schemas: used(Purpose::StoredSchemas),
         segments: used(Purpose::Partitions).saturating_sub(replicas * REPLICA_BYTES),
@@ -93,7 +102,7 @@ fn measure(node: &Node, image: &MetadataImage) -> StoredState {
 
 /// Runs until it is dropped. Updates `report` whenever the other nodes need a new one.
 pub(crate) async fn enforce(node: &Node, report: &watch::Sender<Capacity>) {
-    let registration = Registration::new();
+    let _registration = Arc::clone(&NODES);
     let mut cached: Option<(Zxid, Neighbors)> = None;
     loop {
         let image = node.metadata();
@@ -103,39 +112,46 @@ pub(crate) async fn enforce(node: &Node, report: &watch::Sender<Capacity>) {
             _ => Neighbors::of(&image, node.id, &capacity),
         };
         let reported = report.borrow().state.unwrap_or_default();
-        capacity.state = Some(neighbors.next_report(reported, measure(node, &image)));
+        let state = neighbors.with_standby(reported, measure(node, &image));
+        capacity.state = Some(state);
         if let Some(limits) = neighbors.limits(&image, &capacity) {
-            registration.apply(limits);
-            let follower = limits.follower_producers.map(|(limit, more)| Follower {
-                share_bytes: share_for(limit),
-                additional_bytes: more as isize,
-            });
-            node.partitions.producer_holders().set_follower(follower);
+            apply(state, limits);
         }
-        if capacity.state != Some(reported) {
+        if neighbors.must_report(reported, state) {
             report.send_replace(capacity);
         }
         cached = Some((image.applied(), neighbors));
         drop(image);
-        tokio::time::sleep(INTERVAL).await;
+        sleep(INTERVAL).await;
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nodes_in_one_process_add_their_coordinator_limits_up_to_one_budget() {
-        let node = |coordinators| Limits {
-            producers: 1,
-            follower_producers: None,
-            coordinators,
-            all_coordinators: 75,
-            schemas: 1,
-            logs: 1,
-        };
-        assert_eq!(combine(node(50), node(9)).coordinators, 59);
-        assert_eq!(combine(node(50), node(50)).coordinators, 75);
+/// Runs until it is dropped. Producers expire first, because no client notices that.
+pub(crate) async fn expire_early(node: &Node) {
+    let excess = || pool().level().excess_bytes();
+    loop {
+        sleep(INTERVAL).await;
+        if excess() == 0 {
+            continue;
+        }
+        let (partitions, transactions) =
+            (Arc::clone(&node.partitions), Arc::clone(&node.transactions));
+        let expired = spawn_blocking(move || {
+            let (now, min_bytes) = (
+                wall_clock(),
+                pool().level().size_bytes / MIN_IDLE_IDS_DIVISOR,
+            );
+            expire_idle(excess(), 0, &mut |expires| {
+                partitions.visit_idle_producers(now, expires)
+            });
+            if excess() > 0 {
+                expire_idle(excess(), min_bytes, &mut |expires| {
+                    transactions.visit_idle_ids(expires)
+                });
+            }
+        });
+        if expired.await.is_err() || excess() > 0 {
+            sleep(EXPIRY_BACKOFF).await;
+        }
     }
 }

@@ -3,8 +3,8 @@
 //! Frames that fit the connection's small buffer never wait for memory. A larger frame is leased in full once it has filled that buffer, and
 //! the socket is not read until the lease is granted. Brokers never wait.
 //!
-//! If a frame arrives slowly while others wait, it exchanges its lease for one on `SlowRequests` that covers twice the received bytes. No task
-//! waits for that purpose, so a frame may hold it while it queues for a full lease again.
+//! If a frame arrives slowly while others wait, it exchanges its lease for a charge on `SlowRequests` that covers twice the received bytes. When that
+//! share is full, the frame queues for a lease on all of its bytes there, so it never delays a fast frame again.
 
 use std::borrow::Cow;
 use std::pin::Pin;
@@ -34,9 +34,11 @@ const MIN_READ_BYTES: usize = 1024;
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// The same interval for a slow frame, which delays no other client.
 const SLOW_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A frame is slow if it receives less than this between two checks.
+/// A frame is slow if it would need more than this many further checks at its current rate.
+const FAST_CHECKS: usize = 10;
+/// A frame that receives this much between two checks is never closed.
 const MIN_PROGRESS_BYTES: usize = 16 * 1024;
-/// The limits for a frame whose memory others need: on the time for an eighth of its bytes, and on silence while it holds a full lease. The
+/// The limits for a frame whose memory others need: on the time for an eighth of its bytes, and on silence while others wait. The
 /// first is generous, because an overloaded network or broker makes all clients slow.
 const MAX_TIME_PER_EIGHTH: Duration = Duration::from_secs(30);
 const MAX_SILENCE: Duration = Duration::from_secs(10);
@@ -234,7 +236,7 @@ impl Inbox {
     fn reserve(&mut self) -> bool {
         let (len, capacity) = (self.buffer.len(), self.buffer.capacity());
         if self.large.is_some() {
-            return !self.holds_whole_frame() && (len < capacity || self.lease_as_slow());
+            return !self.holds_whole_frame() && (len < capacity || self.grow_slow_frame());
         }
         let target = self.small_capacity();
         if len >= target {
@@ -278,6 +280,10 @@ impl Inbox {
             Purpose::Requests => frame_pool::allocated_bytes(capacity),
             _ => request_memory::expected_bytes(&self.budget, capacity),
         };
+        let (purpose, bytes) = match self.large {
+            Some(_) => (Purpose::SlowRequests, capacity),
+            None => (purpose, bytes),
+        };
         let acquire = || frame_queue::acquire(self.budget.clone(), application, purpose, bytes);
         let memory = match self.is_from_broker {
             true => self.budget.charge(Purpose::Replication, capacity).into(),
@@ -299,15 +305,34 @@ impl Inbox {
         });
     }
 
-    /// Moves a large frame to a buffer of twice its received bytes. Returns false if the share for slow requests is used up.
-    fn lease_as_slow(&mut self) -> bool {
-        let capacity = self.large_capacity().min(2 * self.buffer.len());
-        let slow = self.budget.usage(Purpose::SlowRequests);
-        let Some(large) = self
-            .large
-            .as_mut()
-            .filter(|_| slow.used_bytes + capacity <= slow.share_bytes)
-        else {
+    fn slow_capacity(&self) -> usize {
+        self.large_capacity().min(2 * self.buffer.len())
+    }
+
+    /// Returns false if the frame must queue for memory.
+    fn grow_slow_frame(&mut self) -> bool {
+        let capacity = self.slow_capacity();
+        let has_grown = self.budget.usage(Purpose::SlowRequests).waiters == 0
+            && self
+                .large
+                .as_mut()
+                .is_some_and(|large| large.memory.lease.try_resize(capacity));
+        if has_grown {
+            self.move_to(BytesMut::with_capacity(capacity));
+        }
+        has_grown
+    }
+
+    /// Exchanges a frame's full lease for a charge. That may exceed the limits by an eighth of the budget, because the frames that are already slow use them up.
+    fn become_slow(&mut self) -> bool {
+        let (capacity, slow) = (
+            self.slow_capacity(),
+            self.budget.usage(Purpose::SlowRequests),
+        );
+        let fits = slow.used_bytes + capacity <= self.budget.limit_bytes() / 8
+            || self.budget.snapshot().used_bytes + capacity <= self.budget.limit_bytes()
+                && slow.used_bytes + capacity <= slow.share_bytes + self.budget.limit_bytes() / 8;
+        let Some(large) = self.large.as_mut().filter(|_| fits) else {
             return false;
         };
         large.memory = self.budget.charge(Purpose::SlowRequests, capacity).into();
@@ -336,17 +361,18 @@ impl Inbox {
         } else {
             large.silent_for + interval
         };
-        if self.is_from_broker || received - before >= MIN_PROGRESS_BYTES {
+        if self.is_from_broker || FAST_CHECKS * (received - before) >= len - received {
             return Ok(());
         }
-        let is_stalled = large.stalled_for > MAX_TIME_PER_EIGHTH;
         let usage = self.budget.usage(large.memory.lease.purpose());
+        let is_stalled = received - before < MIN_PROGRESS_BYTES
+            && (large.stalled_for > MAX_TIME_PER_EIGHTH
+                || large.silent_for > MAX_SILENCE && usage.waiters > 0);
         let must_close = if large.is_slow() {
-            is_stalled && usage.used_bytes > usage.share_bytes / 2
+            is_stalled && (usage.waiters > 0 || usage.used_bytes > self.budget.limit_bytes() / 16)
         } else {
-            let is_stalled = is_stalled || large.silent_for > MAX_SILENCE;
-            let has_yielded = (usage.waiters > 0 || is_stalled) && self.lease_as_slow();
-            is_stalled && usage.waiters > 0 && !has_yielded
+            let must_yield = usage.waiters > 0 || is_stalled || large.silent_for > MAX_SILENCE;
+            !(must_yield && self.become_slow()) && is_stalled && usage.waiters > 0
         };
         match must_close {
             true => Err(Closed::SlowRequest),

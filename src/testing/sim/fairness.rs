@@ -3,12 +3,12 @@
 //! Checks that a well-behaved application is admitted if one stable field distinguishes it from the leaks, and that the state stays bounded.
 
 use dohle_base::fairness::{Admission, Change, Client, Demand, Holder, Level, Slots, pattern};
-use dohle_base::types::TimestampMs;
+use dohle_base::memory::Purpose;
 
 use crate::chance::Chance;
 use crate::runner::{Check, Simulation, check_seeds, soak_and_replay};
 
-const SHARE_BYTES: usize = 16 << 20;
+const POOL_BYTES: usize = 16 << 20;
 
 fn holder(client_id: &str, id: &str, host: u8) -> Holder {
     let host = [10, 0, 0, host].into();
@@ -57,8 +57,7 @@ fn neighbors(style: u64, chance: &mut Chance) -> (Holder, Holder) {
 struct Broker {
     admission: Admission,
     entries: Vec<(Holder, usize)>,
-    now_ms: i64,
-    /// The part of the share that other kinds of state have taken.
+    /// The part of the pool that partitions have taken.
     lost_bytes: usize,
 }
 
@@ -66,14 +65,14 @@ impl Broker {
     fn level(&self) -> Level {
         Level {
             used_bytes: self.admission.used_bytes(),
-            share_bytes: SHARE_BYTES - self.lost_bytes,
+            size_bytes: POOL_BYTES - self.lost_bytes,
         }
     }
 
     fn add(&mut self, holder: &Holder, bytes: usize, change: Change) {
-        let holder = self.admission.resolve(holder, change, self.level());
-        self.admission
-            .resize(&holder, (0, bytes), change, self.level());
+        let holder =
+            self.admission
+                .add(holder, (Purpose::Coordinators, bytes), change, self.level());
         self.entries.push((holder, bytes));
     }
 
@@ -83,17 +82,15 @@ impl Broker {
             .resize(&holder, (bytes, 0), Change::Requested, self.level());
     }
 
-    /// Requests a new id once per second.
-    fn create(&mut self, holder: &Holder, bytes: usize, attempts: u64) -> bool {
-        let demand = Demand {
-            bytes,
-            new_id: Some(self.now_ms as u64),
-        };
-        let is_admitted = (0..attempts).any(|_| {
-            self.now_ms += 1000;
-            self.admission
-                .admits(holder, demand, self.level(), TimestampMs(self.now_ms))
-        });
+    fn create(&mut self, holder: &Holder, bytes: usize) -> bool {
+        let is_admitted = self.admission.admits(
+            holder,
+            Demand {
+                bytes,
+                is_new: true,
+            },
+            self.level(),
+        );
         if is_admitted {
             self.add(holder, bytes, Change::Requested);
         }
@@ -114,19 +111,29 @@ impl Broker {
 
 fn run(seed: u64) -> Check {
     let (mut chance, mut broker) = (Chance::new(seed), Broker::default());
+    let mut peak = POOL_BYTES / 8 * 7;
     for _ in 0..4 {
-        let bound = SHARE_BYTES.max(broker.level().used_bytes + SHARE_BYTES / 4);
+        // A holder can regain what it has released, and both reserves are renewed after a load.
+        let bound = peak.max(broker.level().used_bytes) + POOL_BYTES / 4;
         let mut rejections = 0;
         while rejections < 50 {
             let (leak, neighbor) = neighbors(seed, &mut chance);
             let bytes = chance.between(500, 60_000) as usize;
-            rejections += usize::from(!broker.create(&leak, bytes, chance.between(1, 2)));
-            assert!(broker.create(&neighbor, 1000, 1));
+            rejections += usize::from(!broker.create(&leak, bytes));
+            assert!(broker.create(&neighbor, 1000));
             broker.remove(broker.entries.len() - 1);
             assert!(broker.level().used_bytes <= bound);
         }
         assert!(broker.level().is_full());
-        assert!((1..8).contains(&broker.admission.largest()().len()));
+        peak = broker.level().used_bytes;
+        assert!(
+            (1..8).contains(
+                &broker
+                    .admission
+                    .largest(Purpose::Coordinators, broker.level())()
+                .len()
+            )
+        );
         let entries = broker.entries.clone();
         match chance.below(3) {
             0 => (0..entries.len() / 3).for_each(|index| broker.remove(index)),
@@ -152,23 +159,72 @@ fn small_holders_are_admitted_and_state_stays_bounded() {
 }
 
 #[test]
-fn a_large_holder_is_delayed_and_then_rejected_even_after_a_restart() {
+fn one_application_can_fill_the_pool_and_is_then_rejected_even_after_a_restart() {
     let (mut broker, leak) = (Broker::default(), holder("rdkafka", "job-1", 1));
-    while broker.create(&leak, 10_000, 1) {}
-    assert!(broker.create(&leak, 10_000, 2));
-    while broker.create(&leak, 10_000, 2) {}
+    while broker.create(&leak, 10_000) {}
+    assert!(broker.level().used_bytes.abs_diff(POOL_BYTES / 8 * 7) < 10_000);
     let mut restarted = Broker::default();
     restarted.load(broker.entries, true);
-    assert!(!restarted.create(&leak, 10_000, 2));
+    assert!(!restarted.create(&leak, 10_000));
+}
+
+#[test]
+fn a_holder_of_less_than_half_as_much_as_the_leak_continues() {
+    for percent in [0, 6, 28] {
+        let (mut broker, job) = (Broker::default(), holder("sink", "payments-1", 1));
+        assert!(broker.create(&job, 1 + POOL_BYTES * percent / 100));
+        while broker.create(&holder("rdkafka", "job-1", 1), 10_000) {}
+        let created = (0..).take_while(|_| broker.create(&job, 10_000)).count();
+        assert!(created * 10_000 > POOL_BYTES / 70, "{percent}: {created}");
+        assert!(broker.create(&holder("sink", "shop", 1), 10_000));
+    }
+}
+
+#[test]
+fn any_holder_regains_what_it_has_released_however_much_was_loaded() {
+    for (entries, other_bytes) in [(1500, 0), (300, 4 * POOL_BYTES), (4000, POOL_BYTES)] {
+        let (mut broker, shop) = (Broker::default(), holder("shop", "shop", 1));
+        broker.load(vec![(holder("report", "report", 1), 1 + other_bytes)], true);
+        broker.load(vec![(shop.clone(), 10_000); entries], true);
+        (0..200).for_each(|_| broker.remove(1));
+        assert!((0..200).all(|_| broker.create(&shop, 10_000)), "{entries}");
+        assert!((0..200).any(|_| !broker.create(&shop, 10_000)), "{entries}");
+    }
 }
 
 #[test]
 fn small_holders_are_admitted_after_the_limit_falls() {
     let (mut broker, leak) = (Broker::default(), holder("rdkafka", "job-1", 1));
-    while broker.create(&leak, 10_000, 2) {}
-    broker.lost_bytes = SHARE_BYTES / 8 * 7;
-    assert!(!broker.create(&leak, 10_000, 2));
-    assert!(broker.create(&holder("rdkafka", "shop", 1), 10_000, 1));
+    while broker.create(&leak, 10_000) {}
+    broker.lost_bytes = POOL_BYTES / 8 * 7;
+    assert!(!broker.create(&leak, 10_000));
+    assert!(broker.create(&holder("rdkafka", "shop", 1), 10_000));
+}
+
+#[test]
+fn a_running_application_repeats_its_transaction_after_leaks_have_used_the_reserve() {
+    const TRANSACTION_BYTES: usize = POOL_BYTES / 20;
+    let (mut broker, app) = (Broker::default(), holder("rdkafka", "shop", 1));
+    assert!(broker.create(&app, 1000));
+    for leak in ["job-1", "report-1", "test-1", "export-1"] {
+        let demand = Demand {
+            bytes: TRANSACTION_BYTES,
+            is_new: false,
+        };
+        assert!(
+            broker.admission.admits(&app, demand, broker.level()),
+            "before {leak}"
+        );
+        for sizes in [
+            (1000, 1000 + TRANSACTION_BYTES),
+            (1000 + TRANSACTION_BYTES, 1000),
+        ] {
+            broker
+                .admission
+                .resize(&app, sizes, Change::Requested, broker.level());
+        }
+        while broker.create(&holder("rdkafka", leak, 1), 10_000) {}
+    }
 }
 
 /// Leaks until the broker rejects ids. In the templates, `ID` and `OTHER` are random words, and `VARIED` also has a random length and separators.
@@ -183,7 +239,7 @@ fn leak_random_ids(broker: &mut Broker, chance: &mut Chance, templates: [&str; 2
                 .replace("OTHER", &other)
                 .replace("VARIED", &varied)
         });
-        rejections += usize::from(!broker.create(&holder(&client_id, &id, 1), 20_000, 2));
+        rejections += usize::from(!broker.create(&holder(&client_id, &id, 1), 20_000));
     }
 }
 
@@ -203,10 +259,16 @@ fn ids_of_random_letters_count_as_one_application() {
     ] {
         let (mut chance, mut broker) = (Chance::new(1), Broker::default());
         leak_random_ids(&mut broker, &mut chance, templates);
-        assert_eq!(broker.admission.largest()()[0].client_id, reported);
+        assert_eq!(
+            broker
+                .admission
+                .largest(Purpose::Coordinators, broker.level())()[0]
+                .client_id,
+            reported
+        );
         for client_id in ["web", "shop", "rdkafka", "consumer-shop-1", "producer-shop"] {
             assert!(
-                broker.create(&holder(client_id, "shop", 1), 20_000, 1),
+                broker.create(&holder(client_id, "shop", 1), 20_000),
                 "{client_id} beside {templates:?}"
             );
         }
@@ -221,26 +283,28 @@ fn ids_of_random_letters_count_as_one_application() {
 fn a_leak_without_a_mask_spares_other_client_ids_and_existing_groups() {
     let (mut chance, mut broker) = (Chance::new(1), Broker::default());
     let existing = holder("consumer-billing-1", "billing", 1);
-    assert!(broker.create(&existing, 200_000, 1));
+    assert!(broker.create(&existing, 200_000));
     leak_random_ids(&mut broker, &mut chance, ["consumer-VARIED-1", "VARIED"]);
-    assert_eq!(broker.admission.largest()()[0].client_id, "consumer-*-*");
-    assert!(broker.create(&holder("web", "shop", 1), 20_000, 1));
-    let member = Demand {
-        bytes: 20_000,
-        new_id: None,
-    };
-    assert!(
+    assert_eq!(
         broker
             .admission
-            .admits(&existing, member, broker.level(), TimestampMs(0))
+            .largest(Purpose::Coordinators, broker.level())()[0]
+            .client_id,
+        "consumer-*-*"
     );
+    assert!(broker.create(&holder("web", "shop", 1), 20_000));
+    let member = Demand {
+        bytes: 20_000,
+        is_new: false,
+    };
+    assert!(broker.admission.admits(&existing, member, broker.level()));
 
     leak_random_ids(&mut broker, &mut chance, ["OTHERVARIED", "VARIED"]);
     let level = broker.level();
     assert!(
         broker
             .admission
-            .admits(&holder("web", "shop", 1), member, level, TimestampMs(0))
+            .admits(&holder("web", "shop", 1), member, level)
     );
 }
 

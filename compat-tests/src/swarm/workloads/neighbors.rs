@@ -53,9 +53,8 @@ const PRODUCERS_PER_OPERATION: usize = 100;
 const JOBS_PER_OPERATION: usize = 25;
 /// Long ids reach the coordinators' limit with few requests.
 const ID_BYTES: usize = 16_000;
-/// With the smallest memory budget, a broker reaches each limit only after this many leaks. An earlier error is caused by a fault.
-const MIN_PRODUCERS: usize = 700;
-const MIN_JOBS: usize = 100;
+/// With the smallest memory budget, a broker reaches its limit only after leaks of this size. An earlier error is caused by a fault.
+const MIN_LEAKED_BYTES: usize = 6 << 20;
 
 /// Removes the topic configs that the run has not declared, as Terraform and Strimzi's topic operator do.
 pub struct Reconciler;
@@ -189,12 +188,18 @@ fn commit(client: &mut Client, group: &str) -> Result<()> {
     request(&client.coordinator(0, group)?, "OffsetCommit", 8, &commit).map(drop)
 }
 
-fn init_transactions(client: &mut Client, id: &str) -> Result<()> {
+pub(super) fn init_transactions(client: &mut Client, id: &str) -> Result<()> {
     let init = json!({"transactional_id": id, "transaction_timeout_ms": 60_000});
     request(&client.coordinator(1, id)?, "InitProducerId", 4, &init).map(drop)
 }
 
 impl Leaker {
+    fn may_be_rejected(&self, shared: &Shared) -> bool {
+        let replicas = usize::from(shared.cluster.nodes().min(3));
+        self.producers * LEAK_PARTITIONS as usize * 200 + self.jobs * 2 * ID_BYTES * replicas
+            > MIN_LEAKED_BYTES
+    }
+
     fn leak_producer(&mut self, shared: &Shared, client: &mut Client) -> Result<()> {
         let leaders = partitions_by_leader(client.metadata()?, LEAK_TOPIC)?;
         if leaders.is_empty() {
@@ -230,7 +235,7 @@ impl Leaker {
                 .with_topic_data(vec![topic]);
             let topics = client.send(&leader, 9, &produce)?.responses;
             for partition in topics.iter().flat_map(|topic| &topic.partition_responses) {
-                self.are_producers_rejected |= self.producers > MIN_PRODUCERS
+                self.are_producers_rejected |= self.may_be_rejected(shared)
                     && partition.error_code == ErrorCode::RequestTimedOut.code();
                 succeeded(partition.error_code)
                     .with_context(|| format!("leaked producer {}", self.producers))?;
@@ -248,8 +253,8 @@ impl Leaker {
         commit(client, &id)
             .and_then(|()| init_transactions(client, &id))
             .inspect_err(|error| {
-                self.are_jobs_rejected =
-                    self.jobs > MIN_JOBS && error.to_string().contains("COORDINATOR_NOT_AVAILABLE");
+                self.are_jobs_rejected = self.may_be_rejected(shared)
+                    && error.to_string().contains("COORDINATOR_NOT_AVAILABLE");
             })
             .with_context(|| format!("leaked job {}", self.jobs))?;
         self.jobs += 1;

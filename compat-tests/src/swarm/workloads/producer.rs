@@ -59,6 +59,8 @@ pub struct Producer {
     pub sequences: BTreeMap<Place, i32>,
     /// Version 12 adds the partition to the transaction (KIP-890).
     pub produce_version: i16,
+    /// How far the records' timestamps are behind the clock.
+    pub lag_ms: i64,
     transactional_id: Option<&'static str>,
     generation: u64,
 }
@@ -84,6 +86,7 @@ impl Producer {
             epoch: response.producer_epoch,
             sequences: BTreeMap::new(),
             produce_version: 9,
+            lag_ms: 0,
             transactional_id,
             generation: shared.generation.load(Ordering::Relaxed),
         })
@@ -121,7 +124,7 @@ impl Producer {
         let is_old = (shared.has(Feature::OldTimestamps) || inherits_retention)
             && place.0 != EXPIRING
             && !is_draining;
-        let timestamp_ms = now_ms() - if is_old { OLD_MS } else { 0 };
+        let timestamp_ms = now_ms() - if is_old { OLD_MS } else { self.lag_ms };
         let (mut model, mut ids) = (shared.model(), Vec::new());
         let count = match place.0 {
             // Every second batch has only the hot key, so compaction leaves many gaps between batches.

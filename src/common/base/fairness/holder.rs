@@ -46,9 +46,9 @@ pub fn fingerprint(value: impl Hash) -> u64 {
 }
 
 /// Truncates a field, and replaces the characters that could control a terminal.
-fn printable(text: &str) -> String {
+fn printable(text: &str, max_bytes: usize) -> String {
     text.char_indices()
-        .take_while(|(at, _)| *at < MAX_FIELD_BYTES)
+        .take_while(|(at, _)| *at < max_bytes)
         .map(|(_, c)| match c {
             ' '..='~' => c,
             _ if c.is_alphanumeric() => c,
@@ -64,7 +64,8 @@ pub fn pattern(id: &str) -> String {
     let mut result = String::new();
     // The position after the last `*`, while only a separator has followed it.
     let mut wildcard_end = None;
-    for part in printable(id).split_inclusive(is_separator) {
+    // Read beyond the length of a field, so that a longer counter does not change where the pattern is cut.
+    for part in printable(id, 2 * MAX_FIELD_BYTES).split_inclusive(is_separator) {
         let word = part.trim_end_matches(is_separator);
         let stem = word.trim_end_matches(char::is_numeric);
         let is_generated = stem.contains(char::is_numeric)
@@ -78,6 +79,7 @@ pub fn pattern(id: &str) -> String {
         wildcard_end = (is_generated || stem != word).then_some(result.len());
         result.extend(part.strip_prefix(word));
     }
+    result.truncate(result.ceil_char_boundary(MAX_FIELD_BYTES));
     result
 }
 
@@ -106,7 +108,7 @@ impl Holder {
     }
 
     pub(super) fn from_fields(fields: [&str; 5]) -> Self {
-        let fields = fields.map(printable);
+        let fields = fields.map(|field| printable(field, MAX_FIELD_BYTES));
         let [user, client_id, name, host, _] = &fields;
         let client_id = replace_name(client_id, name, ANY);
         let [user, client_id, name, host] = [user, &client_id, name, host].map(fingerprint);
@@ -135,6 +137,12 @@ impl Holder {
 
     pub fn has_client(&self) -> bool {
         !self.0.text.starts_with("\n\n")
+    }
+
+    /// The topic, or the pattern of the id.
+    pub fn name(&self) -> &str {
+        let [_, _, name, ..] = self.fields();
+        name
     }
 
     /// In the order of `encode`.
@@ -190,9 +198,9 @@ pub struct LargeHolder {
     pub amount: usize,
 }
 
-/// The narrowest accounts that have more than an eighth of the total, largest first. They do not overlap, so there are at most seven.
-pub(super) fn largest(mut holders: Vec<(Holder, usize)>) -> Vec<LargeHolder> {
-    let threshold = holders.iter().map(|(_, amount)| amount).sum::<usize>() / 8;
+/// The narrowest accounts that have more than an eighth of `total`, largest first. They do not overlap, so there are at most seven.
+pub(super) fn largest(mut holders: Vec<(Holder, usize)>, total: usize) -> Vec<LargeHolder> {
+    let threshold = total / 8;
     let mut indexes: Vec<usize> = (0..8).collect();
     indexes.cold_sort_by_key(|index| index.count_zeros());
     let mut found = BTreeMap::new();
@@ -247,6 +255,9 @@ mod tests {
         ] {
             assert_eq!(pattern(id), expected);
         }
+        let [short, long] =
+            [9, 10_000].map(|count| pattern(&format!("job-{count}-{}", "x".repeat(500))));
+        assert_eq!(short, long);
         assert_eq!(pattern(&"x".repeat(30_000)).len(), MAX_FIELD_BYTES);
     }
 
@@ -260,7 +271,7 @@ mod tests {
             };
             (Holder::decode(Holder::new(Some(client), "t").encode()), 1)
         });
-        let [found] = largest(holders.collect()).try_into().unwrap();
+        let [found] = largest(holders.collect(), 50).try_into().unwrap();
         assert_eq!(
             (&*found.client_id, &*found.name, &*found.host, found.amount),
             ("job-*", "t", "*", 50)

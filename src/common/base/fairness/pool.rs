@@ -1,120 +1,115 @@
 //! The thread-safe driver of an [`Admission`]. Its lock is taken before the lock of the memory budget.
+//!
+//! The holdings only divide the state among its holders. The state itself has leases on the budget.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 
 use super::{Admission, Change, Demand, Holder, LargeHolder, Level};
-use crate::memory::{Budget, Lease, Purpose};
-use crate::types::TimestampMs;
+use crate::memory::{Budget, Lease, Purpose, budget};
 
-/// The holders of one purpose's memory. Clones refer to the same pool.
-#[derive(Clone)]
+/// The holders of stored state. Clones refer to the same pool.
+#[derive(Debug, Clone)]
 pub struct Pool(Arc<Mutex<State>>);
 
-/// Another broker that replicates the pool's state, and has less room for it.
-#[derive(Debug, Clone, Copy)]
-pub struct Follower {
-    pub share_bytes: usize,
-    /// How much more it holds than this pool.
-    pub additional_bytes: isize,
+/// The pool that all nodes in this process share.
+pub fn pool() -> &'static Pool {
+    static POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(budget()));
+    &POOL
 }
 
+#[derive(Debug)]
 struct State {
-    follower: Option<Follower>,
     admission: Admission,
-    budget: Budget,
-    /// Covers only the table of holders. Their state has its own leases.
+    size_bytes: usize,
+    /// The difference between the last level that was set, and the holdings at that time.
+    other_bytes: isize,
+    /// For the table of holders.
     lease: Lease,
-}
-
-impl std::fmt::Debug for Pool {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pool").finish_non_exhaustive()
-    }
 }
 
 impl State {
     fn level(&self) -> Level {
-        if let Some(follower) = self.follower {
-            return Level {
-                used_bytes: self
-                    .admission
-                    .used_bytes()
-                    .saturating_add_signed(follower.additional_bytes),
-                share_bytes: follower.share_bytes,
-            };
-        }
-        let usage = self.budget.usage(self.lease.purpose());
         Level {
-            used_bytes: match usage.purpose {
-                // The hash tables of a topic's partitions double together, so their leases can jump over the whole reserve.
-                Purpose::ProducerState => self.admission.used_bytes(),
-                _ => usage.used_bytes,
-            },
-            share_bytes: usage.share_bytes,
+            used_bytes: self
+                .admission
+                .used_bytes()
+                .saturating_add_signed(self.other_bytes),
+            size_bytes: self.size_bytes,
         }
     }
 }
 
 impl Pool {
-    pub fn new(budget: &Budget, purpose: Purpose) -> Self {
+    pub fn new(budget: &Budget) -> Self {
         Self(Arc::new(Mutex::new(State {
-            follower: None,
             admission: Admission::default(),
-            budget: budget.clone(),
-            lease: budget.charge(purpose, 0),
+            size_bytes: budget.limit_bytes(),
+            other_bytes: 0,
+            lease: budget.charge(Purpose::Coordinators, 0),
         })))
     }
 
-    /// While a follower is set, the pool has that follower's level.
-    pub fn set_follower(&self, follower: Option<Follower>) {
-        self.0.lock().follower = follower;
-    }
-
-    pub fn held_bytes(&self) -> usize {
-        self.0.lock().admission.used_bytes()
+    /// Sets the level of the fullest node that must hold this state. Until the next call, the level follows the holdings.
+    pub fn set_level(&self, level: Level) {
+        let mut state = self.0.lock();
+        state.size_bytes = level.size_bytes;
+        state.other_bytes = level.used_bytes as isize - state.admission.used_bytes() as isize;
     }
 
     pub fn level(&self) -> Level {
         self.0.lock().level()
     }
 
-    pub fn admits(&self, holder: &Holder, demand: Demand, now: TimestampMs) -> bool {
+    pub fn admits(&self, holder: &Holder, demand: Demand) -> bool {
         let mut state = self.0.lock();
         let level = state.level();
-        state.admission.admits(holder, demand, level, now)
+        state.admission.admits(holder, demand, level)
     }
 
-    /// Always succeeds.
-    pub fn charge(&self, holder: &Holder, bytes: usize, change: Change) -> Holding {
-        let state = self.0.lock();
-        let holder = state.admission.resolve(holder, change, state.level());
-        drop(state);
-        let mut holding = Holding {
+    /// Always succeeds. A holding must never have a size of 0.
+    pub fn charge(
+        &self,
+        holder: &Holder,
+        purpose: Purpose,
+        bytes: usize,
+        change: Change,
+    ) -> Holding {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        let state = &mut *self.0.lock();
+        let level = state.level();
+        let holder = state
+            .admission
+            .add(holder, (purpose, bytes as usize), change, level);
+        state.lease.resize(state.admission.own_bytes());
+        Holding {
             pool: self.clone(),
             holder,
-            bytes: 0,
-            is_significant: false,
-        };
-        holding.resize(bytes, change);
-        holding
+            bytes,
+        }
     }
 
-    pub fn largest(&self) -> Vec<LargeHolder> {
-        let compare = self.0.lock().admission.largest();
+    pub fn largest(&self, purpose: Purpose) -> Vec<LargeHolder> {
+        let state = self.0.lock();
+        let compare = state.admission.largest(purpose, state.level());
+        drop(state);
         compare()
     }
 }
 
 /// One entry's charge to its holder, which is released on drop.
-#[derive(Debug)]
 #[must_use]
 pub struct Holding {
     pool: Pool,
     holder: Holder,
     bytes: u32,
-    is_significant: bool,
+}
+
+impl std::fmt::Debug for Holding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.holder.fmt(f)
+    }
 }
 
 impl Holding {
@@ -122,28 +117,31 @@ impl Holding {
         &self.holder
     }
 
-    /// Whether the holder was large, or the pool full, at the last change of size.
+    pub fn bytes(&self) -> usize {
+        self.bytes as usize
+    }
+
+    /// Whether the next owner of the entry should know its holder: the holder has a noticeable part of the pool, or the pool is full.
     pub fn is_significant(&self) -> bool {
-        self.is_significant
+        let state = self.pool.0.lock();
+        state.level().is_full() || state.admission.bytes_of(&self.holder) > state.size_bytes / 128
     }
 
     /// An unchanged size takes no lock.
     pub fn resize(&mut self, bytes: usize, change: Change) {
         let to = u32::try_from(bytes).unwrap_or(u32::MAX);
         let from = std::mem::replace(&mut self.bytes, to);
-        if from == to {
-            return;
+        if from != to {
+            let state = &mut *self.pool.0.lock();
+            let (level, sizes) = (state.level(), (from as usize, to as usize));
+            state.admission.resize(&self.holder, sizes, change, level);
+            state.lease.resize(state.admission.own_bytes());
         }
-        let state = &mut *self.pool.0.lock();
-        let (level, admission) = (state.level(), &mut state.admission);
-        admission.resize(&self.holder, (from as usize, to as usize), change, level);
-        self.is_significant = level.is_full() || admission.is_large(&self.holder, level);
-        state.lease.resize(admission.own_bytes());
     }
 }
 
 impl Drop for Holding {
     fn drop(&mut self) {
-        self.resize(0, Change::Requested);
+        self.resize(0, Change::Loaded);
     }
 }

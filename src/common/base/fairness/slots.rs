@@ -123,6 +123,7 @@ impl<K: Ord + Clone> Slots<K> {
                 .iter()
                 .map(|((weight, _), holder)| (holder.clone(), *weight))
                 .collect(),
+            self.by_weight.keys().map(|(weight, _)| weight).sum(),
         )
     }
 }

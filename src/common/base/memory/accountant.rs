@@ -72,6 +72,29 @@ impl Budget {
         self.0.state.lock().ledger.available(purpose)
     }
 
+    /// The bytes that a cache can add without being shrunk at once.
+    pub fn cache_room_bytes(&self) -> usize {
+        self.0.state.lock().ledger.cache_room()
+    }
+
+    /// Counts stored entries that were deleted for lack of memory. Logs the first ones, and then each doubling of their number.
+    pub fn on_expired_early(&self, purpose: Purpose, count: usize) {
+        let count = count as u64;
+        let total = self
+            .0
+            .state
+            .lock()
+            .ledger
+            .count_early_expiries(purpose, count);
+        if total.leading_zeros() < (total - count).leading_zeros() {
+            crate::warn!(
+                state = purpose.name(),
+                total,
+                "idle producers or transactional ids expired early for lack of memory; see `dohle explain memory`"
+            );
+        }
+    }
+
     pub fn usage(&self, purpose: Purpose) -> Usage {
         self.0.state.lock().ledger.usage(purpose)
     }

@@ -1,7 +1,8 @@
 //! Decides which leases are granted. The ledger is pure: it has no clock, lock or thread.
 //!
 //! A lease *fits* if it keeps its purpose within its share, and the total within the budget. Only replication and metadata may use the last
-//! eighth of the budget, which is the reserve.
+//! eighth of the budget, which is the reserve. Stored state may fill the whole budget, so up to a quarter of the budget is not counted for it, and remains
+//! available to requests and caches.
 //!
 //! Waiters form one first-in, first-out queue per purpose and size class. Each queue has a *guarantee*: its first waiter is granted, even if it
 //! does not fit, while the queue's outstanding grants are small or there are none. Therefore:
@@ -30,8 +31,6 @@ pub(super) struct Ticket {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Snapshot {
     pub limit_bytes: usize,
-    /// The part of the limit that only replication and metadata may lease.
-    pub reserve_bytes: usize,
     /// Can exceed the limit, because charges always succeed.
     pub used_bytes: usize,
     /// In the order of [`Purpose::ALL`].
@@ -48,6 +47,8 @@ pub struct Usage {
     pub waiters: usize,
     /// The leases that have had to wait since startup.
     pub waits: u64,
+    /// The stored entries that have expired early since startup.
+    pub early_expiries: u64,
 }
 
 #[derive(Debug)]
@@ -65,6 +66,7 @@ struct Account {
     used: usize,
     share: usize,
     waits: u64,
+    early_expiries: u64,
     queues: [Queue; CLASSES],
 }
 
@@ -129,10 +131,22 @@ impl Ledger {
         self.limit / 8
     }
 
+    /// The total that limits leases and caches.
+    fn counted(&self) -> usize {
+        let stored: usize = Purpose::STORED
+            .map(|purpose| self.account(purpose).used)
+            .iter()
+            .sum();
+        self.used
+            - stored
+                .saturating_sub(self.limit / 8 * 5)
+                .min(self.limit / 4)
+    }
+
     /// The size of the largest lease that fits.
     pub fn available(&self, purpose: Purpose) -> usize {
         let account = self.account(purpose);
-        let free = self.limit.saturating_sub(self.used);
+        let free = self.limit.saturating_sub(self.counted());
         let free = match purpose.uses_reserve() {
             // Charges of other purposes cannot take the reserve away.
             true => free.max(self.reserve().saturating_sub(account.used)),
@@ -221,7 +235,22 @@ impl Ledger {
 
     /// The bytes that caches should release. They shrink from three quarters of the budget, which is before clients wait for the total.
     pub fn excess(&self) -> usize {
-        self.used.saturating_sub(self.limit - 2 * self.reserve())
+        self.counted().saturating_sub(self.cache_limit())
+    }
+
+    /// The bytes that a cache can add without causing an excess.
+    pub fn cache_room(&self) -> usize {
+        self.cache_limit().saturating_sub(self.counted())
+    }
+
+    fn cache_limit(&self) -> usize {
+        self.limit - 2 * self.reserve()
+    }
+
+    /// Returns the new total.
+    pub fn count_early_expiries(&mut self, purpose: Purpose, count: u64) -> u64 {
+        self.account_mut(purpose).early_expiries += count;
+        self.account(purpose).early_expiries
     }
 
     pub fn usage(&self, purpose: Purpose) -> Usage {
@@ -232,13 +261,13 @@ impl Ledger {
             share_bytes: account.share,
             waiters: account.queues.iter().map(|queue| queue.waiters).sum(),
             waits: account.waits,
+            early_expiries: account.early_expiries,
         }
     }
 
     pub fn snapshot(&self) -> Snapshot {
         Snapshot {
             limit_bytes: self.limit,
-            reserve_bytes: self.reserve(),
             used_bytes: self.used,
             purposes: Purpose::ALL
                 .iter()

@@ -38,7 +38,7 @@ macro_rules! purposes {
 purposes! {
     Requests "requests" 1/8 "Produce requests that are being read or appended";
     DecodedRequests "decoded_requests" 1/4 "Other requests in progress, including their decoded form";
-    SlowRequests "slow_requests" 1/8 "The received parts of requests that arrive slowly";
+    SlowRequests "slow_requests" 1/2 "The received parts of requests that arrive slowly";
     SpareBuffers "spare_buffers" 1/16 "Request buffers that are kept for reuse";
     Responses "responses" 1/8 "Responses that clients have not read yet";
     Connections "connections" 1/1 "The state of open connections";
@@ -51,11 +51,11 @@ purposes! {
     Cleaner "cleaner" 1/4 "The key maps and buffers of log compaction";
     Storage "storage" 1/4 "The buffers of journals, recovery and scrubbing";
     LogTails "log_tails" 1/8 "The newest records of each log, until they are written to its segment";
-    ProducerState "producer_state" 1/2 "The state of idempotent and transactional producers";
+    ProducerState "producer_state" 1/1 "The state of idempotent and transactional producers";
     Partitions "partitions" 1/1 "The state of partitions and their segments";
     FetchSessions "fetch_sessions" 1/4 "Incremental fetch sessions";
-    Coordinators "coordinators" 1/2 "Groups, committed offsets and transactions";
-    StoredSchemas "stored_schemas" 1/4 "The subjects of the schema registry";
+    Coordinators "coordinators" 1/1 "Groups, committed offsets and transactions";
+    StoredSchemas "stored_schemas" 1/1 "The subjects of the schema registry";
     Schemas "schemas" 1/4 "Parsed schemas, validators and schema registry requests";
     ClientMetrics "client_metrics" 1/8 "Quota meters and the metrics that clients push";
     Console "console" 1/4 "Searches and other requests of the console";
@@ -67,6 +67,15 @@ purposes! {
 }
 
 impl Purpose {
+    /// The purposes that can neither wait nor shrink.
+    pub const STORED: [Self; 5] = [
+        Self::Metadata,
+        Self::Partitions,
+        Self::ProducerState,
+        Self::Coordinators,
+        Self::StoredSchemas,
+    ];
+
     /// Whether the cluster's health depends on this purpose, so that it may use the reserve.
     pub fn uses_reserve(self) -> bool {
         matches!(self, Self::Replication | Self::Metadata)

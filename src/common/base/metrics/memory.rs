@@ -2,7 +2,7 @@
 
 use super::samples::{Collect, Samples};
 use super::table;
-use crate::memory::Budget;
+use crate::memory::{Budget, Purpose};
 
 impl Collect for Budget {
     fn collect(&self, samples: &mut Samples) {
@@ -13,6 +13,16 @@ impl Collect for Budget {
             samples.push(table::MEMORY_USED, &labels, usage.used_bytes as f64);
             samples.push(table::MEMORY_WAITERS, &labels, usage.waiters as f64);
             samples.push(table::MEMORY_WAITS, &labels, usage.waits as f64);
+            if matches!(
+                usage.purpose,
+                Purpose::ProducerState | Purpose::Coordinators
+            ) {
+                samples.push(
+                    table::MEMORY_EARLY_EXPIRIES,
+                    &labels,
+                    usage.early_expiries as f64,
+                );
+            }
         }
     }
 }

@@ -49,6 +49,7 @@ metric_table! {
     MEMORY_USED: Gauge "dohle_memory_used_bytes" ["purpose"] "Memory that is charged to the budget";
     MEMORY_WAITERS: Gauge "dohle_memory_waiters" ["purpose"] "Requests and tasks that are waiting for memory";
     MEMORY_WAITS: Counter "dohle_memory_waits_total" ["purpose"] "Times that a request or task had to wait for memory";
+    MEMORY_EARLY_EXPIRIES: Counter "dohle_memory_early_expiries_total" ["purpose"] "Idle producers (producer_state) and finished transactional ids (coordinators) that expired early for lack of memory";
     CLIENT_STATE: Gauge "dohle_client_state_ratio" ["state", "user", "client_id", "name", "host"] "The part of a limit that one application holds. Reported for at most seven applications per state, while nine tenths of the limit are in use";
     PARTITION_CAPACITY: Gauge "dohle_partition_capacity_bytes" [] "The memory that this node has for replicas and metadata (see memory.partitions.bytes)";
     PARTITION_CAPACITY_USED: Gauge "dohle_partition_capacity_used_bytes" [] "The part of the partition capacity that existing topics use";

@@ -3,14 +3,17 @@
 //!
 //! The next coordinator learns an entry's holder from a record header, which Kafka and earlier releases ignore. The header is written only for large
 //! holders, and at the limit. Other loaded entries have no known client until one uses them.
+//!
+//! A broker's pool also counts the shards that it may take over. An application's ids are spread over all shards, so a holding counts once per replica.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use dohle_base::fairness::{Change, Client, Demand, Holder, Holding, Pool, fingerprint, pattern};
+use dohle_base::fairness::{
+    Change, Client, Demand, Holder, Holding, Pool, fingerprint, pattern, pool,
+};
 use dohle_base::memory::{Budget, Lease, Purpose, budget, system_limit_bytes};
-use dohle_base::types::TimestampMs;
 use dohle_group::coordinator::Growth;
 use dohle_host::log_limit::LogLimit;
 use dohle_protocol::record::{Header, Headers};
@@ -25,12 +28,6 @@ const PROCESS_BYTES: usize = 64 << 20;
 
 static REJECTIONS: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
 
-/// The holders of all coordinator state in this process.
-pub fn holders() -> &'static Pool {
-    static POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(budget(), Purpose::Coordinators));
-    &POOL
-}
-
 /// How much more state can be loaded without running out of memory. Only state that was admitted under other limits can exhaust this.
 pub(super) fn loadable_bytes() -> usize {
     static SYSTEM_BYTES: LazyLock<usize> = LazyLock::new(system_limit_bytes);
@@ -38,14 +35,7 @@ pub(super) fn loadable_bytes() -> usize {
 }
 
 fn loadable_within(budget: &Budget, system_bytes: usize) -> usize {
-    let stored = [
-        Purpose::Coordinators,
-        Purpose::Metadata,
-        Purpose::Partitions,
-        Purpose::ProducerState,
-        Purpose::StoredSchemas,
-    ];
-    let used: usize = stored
+    let used: usize = Purpose::STORED
         .map(|purpose| budget.usage(purpose).used_bytes)
         .iter()
         .sum();
@@ -74,7 +64,12 @@ impl Holdings {
         if let Some(header) = headers.find(|header| header.key == HOLDER_HEADER) {
             self.0.entry(fingerprint(id)).or_insert_with(|| {
                 let holder = Holder::decode(header.value.unwrap_or_default());
-                holders().charge(&holder, HOLDING_BYTES, Change::Loaded)
+                pool().charge(
+                    &holder,
+                    Purpose::Coordinators,
+                    HOLDING_BYTES,
+                    Change::Loaded,
+                )
             });
         } else if !self.0.is_empty() && !M::is_stored(hard, id) {
             self.0.remove(&fingerprint(id));
@@ -87,6 +82,7 @@ pub(super) struct ShardMemory {
     pool: Pool,
     lease: Lease,
     state_bytes: usize,
+    replicas: usize,
     holdings: HashMap<u64, Holding>,
     /// The ids that the current decision may have resized.
     touched: Vec<Arc<str>>,
@@ -95,7 +91,7 @@ pub(super) struct ShardMemory {
 
 impl Default for ShardMemory {
     fn default() -> Self {
-        Self::new(budget(), holders())
+        Self::new(budget(), pool())
     }
 }
 
@@ -105,6 +101,7 @@ impl ShardMemory {
             pool: pool.clone(),
             lease: budget.charge(Purpose::Coordinators, 0),
             state_bytes: 0,
+            replicas: 1,
             holdings: HashMap::new(),
             touched: Vec::new(),
             has_new_holding: false,
@@ -112,19 +109,26 @@ impl ShardMemory {
     }
 
     /// Charges every loaded entry.
-    pub fn restore<M: ShardMachine>(&mut self, hard: &M::Hard, soft: &M::Soft, loaded: Holdings) {
-        self.holdings = loaded.0;
+    pub fn restore<M: ShardMachine>(
+        &mut self,
+        hard: &M::Hard,
+        soft: &M::Soft,
+        loaded: Holdings,
+        replicas: usize,
+    ) {
+        (self.holdings, self.replicas) = (loaded.0, replicas);
         let mut count = 0;
         // Ids are sorted, so most have the pattern of their predecessor.
         let mut unknown = (String::new(), Holder::new(None, ""));
         for id in M::ids(hard, soft) {
-            let bytes = HOLDING_BYTES + M::entry_bytes(hard, soft, id);
+            let bytes = replicas * (HOLDING_BYTES + M::entry_bytes(hard, soft, id));
             let holding = self.holdings.entry(fingerprint(id)).or_insert_with(|| {
                 let name = pattern(id);
                 if name != unknown.0 {
                     unknown = (name.clone(), Holder::new(None, &name));
                 }
-                self.pool.charge(&unknown.1, bytes, Change::Loaded)
+                self.pool
+                    .charge(&unknown.1, Purpose::Coordinators, bytes, Change::Loaded)
             });
             holding.resize(bytes, Change::Loaded);
             count += 1;
@@ -149,13 +153,13 @@ impl ShardMemory {
         (hard, soft): (&M::Hard, &M::Soft),
         request: &M::Request,
         client: Option<Client<'_>>,
-        now: TimestampMs,
     ) -> bool {
         let Some(id) = M::id_of_request(request) else {
             return true;
         };
         let key = fingerprint(id);
-        let bytes = || HOLDING_BYTES + M::entry_bytes(hard, soft, id);
+        let replicas = self.replicas;
+        let bytes = || replicas * (HOLDING_BYTES + M::entry_bytes(hard, soft, id));
         let known = self
             .holdings
             .get(&key)
@@ -167,12 +171,12 @@ impl ShardMemory {
         let demand = match level.is_full().then(|| M::growth(hard, soft, request)) {
             None | Some(Growth::None) => None,
             Some(Growth::Existing(bytes)) => Some(Demand {
-                bytes,
-                new_id: None,
+                bytes: replicas * bytes,
+                is_new: false,
             }),
             Some(Growth::NewEntry(bytes)) => Some(Demand {
-                bytes: bytes + id.len(),
-                new_id: Some(key),
+                bytes: replicas * (bytes + id.len()),
+                is_new: true,
             }),
         };
         if let Some(demand) = demand {
@@ -180,8 +184,8 @@ impl ShardMemory {
             if let Some(holding) = self.holdings.get_mut(&key) {
                 holding.resize(bytes(), Change::Loaded);
             }
-            if !self.pool.admits(&holder, demand, now) {
-                log_rejection(id, client, level.limit_bytes());
+            if !self.pool.admits(&holder, demand) {
+                log_rejection(id, client);
                 return false;
             }
         }
@@ -190,8 +194,11 @@ impl ShardMemory {
                 true => Change::Loaded,
                 false => Change::Requested,
             };
-            self.holdings
-                .insert(key, self.pool.charge(&holder, bytes(), change));
+            self.holdings.insert(
+                key,
+                self.pool
+                    .charge(&holder, Purpose::Coordinators, bytes(), change),
+            );
             self.has_new_holding = true;
         }
         self.touch(Some(id));
@@ -204,17 +211,21 @@ impl ShardMemory {
         }
     }
 
+    pub fn holding(&self, id: &Arc<str>) -> Option<&Holding> {
+        self.holdings.get(&fingerprint(id))
+    }
+
     /// The header for one record of a batch about `id`.
     pub fn header(&self, id: Option<&Arc<str>>) -> Option<Header<'_>> {
-        let holding = self.holdings.get(&fingerprint(id?))?;
-        (holding.is_significant() && holding.holder().has_client()).then(|| Header {
+        let holding = self.holding(id?)?;
+        (holding.holder().has_client() && holding.is_significant()).then(|| Header {
             key: HOLDER_HEADER,
             value: Some(holding.holder().encode()),
         })
     }
 
     /// Measures the entries that a decision has touched.
-    pub fn update<M: ShardMachine>(&mut self, hard: &M::Hard, soft: &M::Soft) {
+    pub fn update<M: ShardMachine>(&mut self, hard: &M::Hard, soft: &M::Soft, change: Change) {
         let touched = std::mem::take(&mut self.touched);
         let before = std::mem::replace(&mut self.state_bytes, M::size_bytes(hard, soft));
         if !std::mem::take(&mut self.has_new_holding) && before == self.state_bytes {
@@ -222,10 +233,14 @@ impl ShardMemory {
         }
         for id in touched {
             let (key, bytes) = (fingerprint(&id), M::entry_bytes(hard, soft, &id));
+            let Some(holding) = self.holdings.get_mut(&key) else {
+                continue;
+            };
             if bytes == 0 {
+                holding.resize(0, change);
                 self.holdings.remove(&key);
-            } else if let Some(holding) = self.holdings.get_mut(&key) {
-                holding.resize(HOLDING_BYTES + bytes, Change::Requested);
+            } else {
+                holding.resize(self.replicas * (HOLDING_BYTES + bytes), change);
             }
         }
         if self.holdings.capacity() / 4 > self.holdings.len() {
@@ -235,14 +250,14 @@ impl ShardMemory {
     }
 }
 
-fn log_rejection(id: &str, client: Option<Client<'_>>, limit_bytes: usize) {
+pub(crate) fn log_rejection(id: &str, client: Option<Client<'_>>) {
     if let Some(suppressed) = REJECTIONS.admit(Instant::now()) {
         dohle_base::warn!(
             ids = pattern(id),
             ?client,
-            limit_bytes,
+            limit_bytes = pool().level().limit_bytes(),
             suppressed,
-            "coordinator memory limit reached; delete unused groups, or raise memory.budget.bytes"
+            "coordinator memory limit reached; reuse group ids and transactional ids, or raise memory.budget.bytes. See `dohle explain memory`"
         );
     }
 }

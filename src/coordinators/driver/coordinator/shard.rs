@@ -12,6 +12,9 @@
 //! `unload`.
 
 mod direct;
+mod holdings;
+#[cfg(any(test, feature = "test-hooks"))]
+mod manual;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock};
@@ -19,17 +22,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-#[cfg(any(test, feature = "test-hooks"))]
-use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::ShardMachine;
-use super::memory::{Holdings, ShardMemory};
+use super::memory::ShardMemory;
 use super::reachability::Reachability;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
-use dohle_base::fairness::Client;
+use dohle_base::fairness::{Change, Client};
 use dohle_base::state_machine::{Now, Tick};
 use dohle_base::types::{AppendOrigin, Offset, ProducerId, TimestampMs};
 use dohle_group::coordinator::{
@@ -155,11 +156,6 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         shard
     }
 
-    pub(super) fn restore_holdings(&self, loaded: Holdings) {
-        let state = &mut *long_work::lock(&self.state);
-        state.memory.restore::<M>(&state.hard, &state.soft, loaded);
-    }
-
     /// Submits a request, and waits until its reply is released.
     pub async fn request(&self, request: M::Request) -> M::Reply {
         self.request_from(None, request).await
@@ -200,7 +196,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let State {
             hard, soft, memory, ..
         } = &mut *state;
-        if !memory.admits::<M>((hard, soft), &request, client, self.now().wall) {
+        if !memory.admits::<M>((hard, soft), &request, client) {
             state.answer(
                 token,
                 M::refuse(&request, ErrorCode::CoordinatorNotAvailable),
@@ -282,9 +278,16 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         }
     }
 
+    fn execute_decision(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
+        self.execute(state, decision, now);
+        state
+            .memory
+            .update::<M>(&state.hard, &state.soft, Change::Requested);
+    }
+
     /// Executes a decision, and any decisions that follow from it.
     #[inline(never)]
-    fn execute_decision(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
+    fn execute(&self, state: &mut State<M>, decision: DecisionOf<M>, now: Now) {
         let mut work = VecDeque::from([decision]);
         while let Some(decision) = work.pop_front() {
             let mut appended = self.append(state, &decision, now);
@@ -316,7 +319,6 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 work.extend(state.release_head(Outcome::Committed, now));
             }
         }
-        state.memory.update::<M>(&state.hard, &state.soft);
     }
 
     /// Appends a no-op record, whose commit confirms that this node is still the coordinator.
@@ -383,6 +385,9 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         };
         let batch = end.marker.to_batch(end.producer_id, end.epoch, now.wall);
         let appended = self.log_append(&batch, origin, now)?;
+        for id in M::ids_in_transaction(&state.hard, end.producer_id) {
+            state.memory.touch(Some(&id));
+        }
         M::replay_transaction_end(&mut state.hard, end.producer_id, end.marker.committed);
         Ok(appended.into())
     }
@@ -526,36 +531,6 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
             Ok(Err(_)) => Outcome::NotCommitted(ErrorCode::NotLeaderOrFollower),
             Err(_) => Outcome::NotCommitted(ErrorCode::RequestTimedOut),
         }
-    }
-
-    /// Does the task's pending work synchronously, for callers that control the clock.
-    #[cfg(any(test, feature = "test-hooks"))]
-    pub fn turn(&self) {
-        loop {
-            let outcome = {
-                let mut state = long_work::lock(&self.state);
-                let now = self.now().tick;
-                let Some(head) = state.held.front_mut() else {
-                    break;
-                };
-                match &mut head.commit {
-                    Commit::Waiting(commit) => match commit.try_recv() {
-                        Ok(Ok(())) => Outcome::Committed,
-                        Ok(Err(error)) => Outcome::NotCommitted(error),
-                        Err(TryRecvError::Closed) => {
-                            Outcome::NotCommitted(ErrorCode::NotLeaderOrFollower)
-                        }
-                        Err(TryRecvError::Empty) if now >= head.until => {
-                            Outcome::NotCommitted(ErrorCode::RequestTimedOut)
-                        }
-                        Err(TryRecvError::Empty) => break,
-                    },
-                    Commit::Watched | Commit::Done => Outcome::Committed,
-                }
-            };
-            self.head_ended(outcome);
-        }
-        self.fire();
     }
 
     fn head_ended(&self, outcome: Outcome) {

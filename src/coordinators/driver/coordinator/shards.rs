@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -121,6 +121,8 @@ pub struct LedShards<M: ShardMachine> {
     slots: RwLock<HashMap<PartitionId, Slot<M>>>,
     /// The topic's partition count, or 0 until the topic exists.
     partition_count: RwLock<i32>,
+    /// The topic's replication factor.
+    replicas: AtomicUsize,
     /// Receives each shard when it becomes active.
     begun: RwLock<Option<UnboundedSender<Arc<Shard<M>>>>>,
     /// Written only while `slots` is locked.
@@ -143,6 +145,7 @@ impl<M: ShardMachine> LedShards<M> {
             runtime: tokio::runtime::Handle::current(),
             slots: RwLock::default(),
             partition_count: RwLock::new(0),
+            replicas: AtomicUsize::new(1),
             begun: RwLock::new(None),
             retired: AtomicBool::new(false),
             loads: Arc::new(Semaphore::new(concurrent_loads())),
@@ -187,6 +190,12 @@ impl<M: ShardMachine> LedShards<M> {
     /// Starts and stops shards to match the partitions that this node leads. Returns whether any shard was started.
     pub fn lead(self: &Arc<Self>, topic: &TopicImage) -> bool {
         *self.partition_count.write() = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
+        let replicas = topic
+            .partitions()
+            .map(|(_, state)| state.replicas.len())
+            .min();
+        self.replicas
+            .store(replicas.unwrap_or(1), Ordering::Relaxed);
         let mut begins = false;
         for (index, state) in topic.partitions() {
             let term_epoch = state.reign();
@@ -271,7 +280,7 @@ impl<M: ShardMachine> LedShards<M> {
         let (options, soft) = (M::options(&config), M::begin(&config, term_epoch));
         let shard = RunningShard::start(log, options, state, soft);
         shard.config.get_or_init(|| Arc::clone(&self.config));
-        shard.restore_holdings(holdings);
+        shard.restore_holdings(holdings, self.replicas.load(Ordering::Relaxed));
         loop {
             queued
                 .into_iter()

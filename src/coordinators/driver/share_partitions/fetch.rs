@@ -73,6 +73,8 @@ pub async fn share_fetch(
         .places
         .iter()
         .map(|place| target(context, &fetch, *place))
+        // No error tells a client to wait, so a partition without memory only returns no records.
+        .filter(|target| !matches!(target.share, Err(ErrorCode::CoordinatorNotAvailable)))
         .collect();
     let deadline = Instant::now() + fetch.max_wait;
     let waiting = Waiting::new(&targets, isolation);

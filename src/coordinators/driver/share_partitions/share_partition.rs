@@ -14,7 +14,7 @@ use super::SharePartitions;
 use super::dead_letters::Dead;
 use crate::ShareContext;
 use dohle_base::error::ErrorCode;
-use dohle_base::memory::{Purpose, budget};
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_group::share::coordinator::{
@@ -25,9 +25,6 @@ use dohle_host::task::{boxed, spawn_blocking};
 use dohle_host::wall_clock;
 use dohle_partition_driver::fetch_waiter::FetchWaiter;
 use dohle_partition_driver::partition::Partition;
-
-/// The task of a share partition, and a typical number of in-flight batches.
-const SHARE_PARTITION_BYTES: usize = 8 << 10;
 
 /// The backoff after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -217,8 +214,9 @@ impl LedShare {
         shares: Arc<SharePartitions>,
         context: Arc<ShareContext>,
     ) {
-        let _memory = budget().charge(Purpose::Coordinators, SHARE_PARTITION_BYTES);
-        match self.load(&context).await {
+        let mut in_flight = budget().charge(Purpose::Coordinators, 0);
+        // The steps that make requests are boxed, so that an idle task is small.
+        match Box::pin(self.load(&context)).await {
             Ok((machine, state_epoch, stored)) => {
                 let mut state = self.state.lock();
                 if matches!(state.phase, Phase::Loading) {
@@ -236,16 +234,16 @@ impl LedShare {
                 self.fence(code_for_members(refused.error));
             }
         }
-        while let Some(step) = self.next_step(&shares, &context) {
+        while let Some(step) = self.next_step(&shares, &context, &mut in_flight) {
             match step {
                 Step::Store(write, waiters) => {
                     // Check for stale state before a write that no local member requested. The group may have been deleted, and a new group with the same id
                     // may have the same state epoch.
                     if waiters.is_empty() && !shares.sessions.lock().has_group(&self.key.group) {
-                        self.end_if_stale(&context).await;
+                        Box::pin(self.end_if_stale(&context)).await;
                     }
                     if self.serves(self.reign) {
-                        self.store(&shares, &context, write, waiters).await;
+                        Box::pin(self.store(&shares, &context, write, waiters)).await;
                     }
                 }
                 Step::WriteDeadLetters(dead) => {
@@ -272,7 +270,12 @@ impl LedShare {
     }
 
     /// Returns `None` once the share partition is closed.
-    fn next_step(&self, shares: &SharePartitions, context: &ShareContext) -> Option<Step> {
+    fn next_step(
+        &self,
+        shares: &SharePartitions,
+        context: &ShareContext,
+        in_flight: &mut Lease,
+    ) -> Option<Step> {
         let limits = context.share_options(&self.key.group).limits;
         let mut state = self.state.lock();
         let State {
@@ -285,6 +288,7 @@ impl LedShare {
             return None;
         };
         let is_free = machine.expire(&limits, shares.now());
+        in_flight.resize(machine.heap_bytes());
         shares.tally.lock().add(machine.take_tally());
         let step = match machine.take_write() {
             Some(write) => Step::Store(write, std::mem::take(waiters)),

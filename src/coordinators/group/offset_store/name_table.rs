@@ -34,7 +34,7 @@ fn compare<T>(slots: &[Slot<T>], index: u32, name: &str) -> Ordering {
 }
 
 impl<T> NameTable<T> {
-    pub fn name_bytes(name: &str) -> usize {
+    fn name_bytes(name: &str) -> usize {
         size_of::<(Slot<T>, u32)>() + allocation(ARC_HEADER_BYTES + name.len())
     }
 

@@ -93,7 +93,7 @@ fn an_offset_takes_at_most_150_bytes() {
             assert!(bytes <= limit, "{shape:?}: {bytes} bytes per offset");
             let estimate = hard.size_bytes() / count;
             assert!(
-                estimate * 10 >= bytes * 9 && (estimate < 2 * bytes || !metadata.is_empty()),
+                estimate * 10 >= bytes * 9 && estimate * 2 < bytes * 3,
                 "{shape:?}: estimated {estimate} bytes"
             );
             assert_eq!(hard.open_transactions().groups().count(), 0);

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use imbl::OrdMap;
+
 use super::records::{CurrentAssignment, MemberMetadata, ShareRecord, StateTopics};
 use super::{Seen, ShareSettings};
 use crate::TimerKey;
@@ -10,6 +12,10 @@ use crate::consumer::TopicPartitions;
 use crate::consumer::records::TargetMetadata;
 use crate::heap_size::HeapSize;
 use crate::server_assigned::{self, DELETED_TARGET, INITIAL_TARGET, Membership, impl_group};
+
+/// A share partition on its leader, without in-flight records. The group is charged for it while it has a subscriber, so that a leader can load it at any
+/// time, also after a restart or a failover.
+pub const LOADED_PARTITION_BYTES: usize = 1536;
 
 pub type Member = server_assigned::Member<MemberMetadata, CurrentAssignment>;
 
@@ -35,6 +41,8 @@ pub struct ShareGroup {
     membership: Membership<Self>,
     pub state_topics: Arc<StateTopics>,
     state_topics_bytes: usize,
+    /// The number of members that subscribe to each topic.
+    subscribers: OrdMap<Arc<str>, usize>,
 }
 
 impl Default for ShareGroup {
@@ -46,6 +54,7 @@ impl Default for ShareGroup {
             membership: Membership::default(),
             state_topics: Arc::default(),
             state_topics_bytes: 0,
+            subscribers: OrdMap::new(),
         }
     }
 }
@@ -65,6 +74,8 @@ impl_group!(ShareGroup, Record::Share(ShareRecord), TopicPartitions, {
 
     fn other_bytes(&self) -> usize {
         self.state_topics_bytes
+            + server_assigned::map_bytes(self.subscribers.len())
+            + self.loaded_bytes(|name| self.is_subscribed(name))
     }
 
     fn timer_key((): (), group_id: Arc<str>, member_id: Arc<str>) -> TimerKey {
@@ -83,10 +94,42 @@ impl ShareGroup {
 
     /// Every topic to which a member subscribes, whether or not it exists.
     pub fn subscribed_topics(&self) -> BTreeSet<Arc<str>> {
-        let names = self
-            .members()
-            .map(|member| &member.metadata.subscribed_topic_names);
-        names.flatten().cloned().collect()
+        self.subscribers.keys().cloned().collect()
+    }
+
+    pub(crate) fn is_subscribed(&self, topic: &Arc<str>) -> bool {
+        self.subscribers.contains_key(topic)
+    }
+
+    /// The memory that the share partitions of these topics need on their leaders.
+    pub(crate) fn loaded_bytes(&self, is_included: impl Fn(&Arc<str>) -> bool) -> usize {
+        let topics = self
+            .state_topics
+            .initialized
+            .values()
+            .filter(|topic| is_included(&topic.name));
+        topics
+            .map(|topic| topic.partitions.len() * LOADED_PARTITION_BYTES)
+            .sum()
+    }
+
+    fn count_subscriptions(&mut self, member_id: &str, change: isize) {
+        let member = self.membership.member(member_id);
+        for name in member
+            .iter()
+            .flat_map(|member| &member.metadata.subscribed_topic_names)
+        {
+            match self
+                .subscribers
+                .get(name)
+                .copied()
+                .unwrap_or(0)
+                .saturating_add_signed(change)
+            {
+                0 => self.subscribers.remove(name),
+                count => self.subscribers.insert(name.clone(), count),
+            };
+        }
     }
 
     pub fn replay(&mut self, record: &ShareRecord) {
@@ -97,7 +140,11 @@ impl ShareGroup {
             }
             // The caller removes the group itself.
             ShareRecord::Group(None) => {}
-            ShareRecord::Member(id, metadata) => self.membership.set_metadata(id, metadata.clone()),
+            ShareRecord::Member(id, metadata) => {
+                self.count_subscriptions(id, -1);
+                self.membership.set_metadata(id, metadata.clone());
+                self.count_subscriptions(id, 1);
+            }
             ShareRecord::TargetMetadata(value) => {
                 self.target_metadata = value.unwrap_or(DELETED_TARGET)
             }

@@ -30,6 +30,8 @@ pub struct Seen {
     pub(super) changed_at: Tick,
     /// When the share coordinator was last asked to initialize the group's state.
     initialized_at: Option<Tick>,
+    /// No partition has been initialized since the target assignment was found to cover all of them. The check visits every member.
+    is_covered: bool,
 }
 
 pub type Draft = server_assigned::Draft<ShareGroup>;
@@ -89,7 +91,11 @@ impl Draft {
 
     /// Starts a new epoch if the members, the topics or the assignable partitions have changed.
     fn update_epoch(&mut self, must: bool) {
-        let must = must || self.is_assigned() && self.lacks_assignment();
+        let must_check = !must && !self.seen.is_covered && self.is_assigned();
+        if must_check {
+            self.seen.is_covered = !self.lacks_assignment();
+        }
+        let must = must || must_check && !self.seen.is_covered;
         let is_new =
             self.seen.version != self.cluster.version || self.group.epoch < self.seen.epoch;
         if must || is_new {
@@ -199,6 +205,9 @@ impl Draft {
             };
             let count = i32::try_from(topic.partition_count()).unwrap_or(i32::MAX);
             let ready = state.initialized.get(&topic.id);
+            if ready.is_some_and(|named| named.partitions.len() == topic.partition_count()) {
+                continue;
+            }
             let is_ready =
                 |entry: &i32| ready.is_some_and(|named| named.partitions.contains(entry));
             let partitions: BTreeSet<i32> = (0..count).filter(|entry| !is_ready(entry)).collect();
@@ -256,6 +265,7 @@ impl Draft {
 
     pub fn set_state(&mut self, state: StateTopics) {
         if state != *self.group.state_topics {
+            self.seen.is_covered = false;
             self.emit(ShareRecord::State(Some(Arc::new(state))));
         }
     }

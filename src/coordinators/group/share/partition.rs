@@ -150,6 +150,11 @@ impl fmt::Debug for SharePartition {
 }
 
 impl SharePartition {
+    /// An estimate of the memory of the in-flight records.
+    pub fn heap_bytes(&self) -> usize {
+        self.runs.heap_bytes() + self.in_flight_batches.heap_bytes()
+    }
+
     /// The state of a group that has read nothing yet.
     pub fn begin(start: i64) -> Self {
         Self {

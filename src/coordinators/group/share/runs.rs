@@ -143,6 +143,10 @@ impl<T: Clone + PartialEq> Runs<T> {
     pub fn forget_below(&mut self, offset: i64) {
         self.split_run_at(offset);
         self.0 = self.0.split_off(&offset);
+        if self.is_empty() {
+            // An emptied map keeps its last node.
+            *self = Self::default();
+        }
     }
 
     /// Removes everything from `offset` on.

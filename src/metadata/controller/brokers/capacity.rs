@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use minicbor::{Decode, Encode};
 
-use super::stored_state::{Room, StoredState};
+use super::stored_state::StoredState;
 use crate::command::{ApiError, Command};
 use crate::image::MetadataImage;
 use crate::image::memory::PARTITION_BYTES;
@@ -89,15 +89,21 @@ impl Capacity {
 
     /// The part of `bytes` that the node's other stored state leaves for partitions.
     pub fn usable_bytes(&self, image: &MetadataImage) -> u64 {
-        Room::without_partitions(image, self).map_or(self.bytes, |room| room.limit(0, self.bytes))
+        self.remaining_bytes(image, 3, self.bytes)
     }
 
     /// Repairs may exceed the limit of all stored state by a third too, so that a leak does not block them.
     fn repair_bytes(&self, image: &MetadataImage) -> u64 {
-        let max = self.bytes_with_reserve();
-        Room::without_partitions(image, self).map_or(max, |room| {
-            let total = room.total_bytes.saturating_add(room.total_bytes / 3);
-            total.saturating_sub(room.used_bytes).clamp(max / 8, max)
+        self.remaining_bytes(image, 4, self.bytes_with_reserve())
+    }
+
+    /// The part of so many thirds of the node's memory that its stored state leaves, between an eighth of `max` and `max`.
+    fn remaining_bytes(&self, image: &MetadataImage, thirds: u64, max: u64) -> u64 {
+        self.memory(image).map_or(max, |(total, used)| {
+            (total / 3)
+                .saturating_mul(thirds)
+                .saturating_sub(used)
+                .clamp(max / 8, max)
         })
     }
 

@@ -1,6 +1,6 @@
 //! Estimates the memory of the metadata entries that clients name and size: ACLs, users, quotas, delegation tokens and configs.
 //!
-//! An estimate depends only on the entry, so running totals are equal on all nodes. Text counts twice, because a snapshot holds a second copy.
+//! An estimate depends only on the entry, so running totals are equal on all nodes.
 
 use crate::records::ConfigResourceType;
 use dohle_security::acl::Acl;
@@ -13,15 +13,14 @@ pub(crate) const ACL_PATTERN_BYTES: usize = 900;
 
 pub(crate) fn acl(acl: &Acl) -> usize {
     // The name is also a key of the index.
-    240 + acl.name.len() + 2 * (acl.name.len() + acl.principal.len() + acl.host.len())
+    240 + 2 * acl.name.len() + acl.principal.len() + acl.host.len()
 }
 
 pub(crate) fn credential(user: &str, credential: &ScramCredential) -> usize {
-    256 + 2
-        * (user.len()
-            + credential.salt.len()
-            + credential.stored_key.len()
-            + credential.server_key.len())
+    256 + user.len()
+        + credential.salt.len()
+        + credential.stored_key.len()
+        + credential.server_key.len()
 }
 
 pub(crate) fn quota(entity: &QuotaEntity) -> usize {
@@ -29,7 +28,7 @@ pub(crate) fn quota(entity: &QuotaEntity) -> usize {
         Some(EntityName::Named(name)) => name.len(),
         Some(EntityName::Default) | None => 0,
     });
-    384 + 2 * names.iter().sum::<usize>()
+    384 + names.iter().sum::<usize>()
 }
 
 pub(crate) fn token(token: &DelegationToken) -> usize {
@@ -37,7 +36,7 @@ pub(crate) fn token(token: &DelegationToken) -> usize {
         .renewers
         .iter()
         .chain([&token.owner, &token.requester]);
-    let users = users.map(|user| 112 + 2 * (user.kind.len() + user.name.len()));
+    let users = users.map(|user| 112 + user.kind.len() + user.name.len());
     let credentials = token
         .credentials
         .iter()
@@ -48,10 +47,10 @@ pub(crate) fn token(token: &DelegationToken) -> usize {
 pub(crate) fn config(kind: ConfigResourceType, resource: &str, key: &str, value: &str) -> usize {
     // A topic's value is also parsed for its logs, and each element of a list is then a separate string.
     let parsed = match kind {
-        ConfigResourceType::Topic => value.len() + 80 * value.matches(',').count(),
+        ConfigResourceType::Topic => value.len() + 56 * value.matches(',').count(),
         _ => 0,
     };
-    192 + 2 * (resource.len() + key.len() + value.len()) + parsed
+    192 + resource.len() + key.len() + value.len() + parsed
 }
 
 /// The totals of `config`.

@@ -86,7 +86,7 @@ impl Partition {
             return Ok(());
         }
         if let Some(unlogged) = LINES.admit(Instant::now()) {
-            dohle_base::warn!(partition = %self, ?client, unlogged, "rejecting new producer ids: producer state has reached its share of memory.budget.bytes. Reuse producers, or raise the budget");
+            dohle_base::warn!(partition = %self, ?client, unlogged, "rejecting new producer ids: stored state has reached its memory limit. Reuse producers, or raise memory.budget.bytes; see `dohle explain memory`");
         }
         Err(ProduceError::Unavailable(ErrorCode::RequestTimedOut))
     }

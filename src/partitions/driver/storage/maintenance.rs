@@ -12,8 +12,7 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::LogDir;
-use dohle_base::fairness::Pool;
-use dohle_base::memory::Purpose;
+use dohle_base::fairness::IdleVisitor;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
 use dohle_host::wall_clock;
@@ -164,8 +163,12 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
 }
 
 impl Partitions {
-    pub fn producer_holders(&self) -> &Pool {
-        self.upkeep.schedule.producer_holders()
+    /// Offers the producers that clients no longer retry for early expiry.
+    pub fn visit_idle_producers(&self, now: TimestampMs, expires: IdleVisitor<'_>) {
+        let silent_since = TimestampMs(now.0 - MIN_PRODUCER_EXPIRATION_MS);
+        for partition in self.due(LogTask::ProducerExpiry, silent_since) {
+            partition.with_log(|log| log.visit_idle_producers(silent_since, expires));
+        }
     }
 
     /// The partitions for which a task is due. Skips those of failed directories.
@@ -180,25 +183,7 @@ impl Partitions {
     }
 }
 
-/// Expires idle producers early once their state fills half of its share of the memory budget.
-pub(crate) fn expire_producers(partitions: &Partitions, mut expiration_ms: i64, now: TimestampMs) {
-    let usage = partitions
-        .upkeep
-        .schedule
-        .budget()
-        .usage(Purpose::ProducerState);
-    // The level can be that of a smaller follower.
-    let level = partitions.producer_holders().level();
-    let is_short =
-        usage.used_bytes > usage.share_bytes / 2 || level.used_bytes > level.share_bytes / 2;
-    if is_short && expiration_ms > MIN_PRODUCER_EXPIRATION_MS {
-        expiration_ms = MIN_PRODUCER_EXPIRATION_MS;
-        dohle_base::warn!(
-            bytes = usage.used_bytes,
-            expiration_ms,
-            "producer state is short of memory; expiring idle producers before producer.id.expiration.ms"
-        );
-    }
+pub(crate) fn expire_producers(partitions: &Partitions, expiration_ms: i64, now: TimestampMs) {
     let silent_since = TimestampMs(now.0 - expiration_ms);
     for partition in partitions.due(LogTask::ProducerExpiry, silent_since) {
         partition.with_log(|log| log.expire_producers(silent_since));

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU32;
 
 use parking_lot::Mutex;
 
+use dohle_base::fairness::Pool;
 use dohle_base::memory::Budget;
 use dohle_base::types::{PartitionId, TopicId};
 use dohle_log::{CheckpointKind, LogSchedule};
@@ -20,9 +21,9 @@ pub(crate) struct Upkeep {
 }
 
 impl Upkeep {
-    pub fn new(budget: &Budget) -> Self {
+    pub fn new(budget: &Budget, pool: &Pool) -> Self {
         Self {
-            schedule: Arc::new(LogSchedule::new(budget)),
+            schedule: Arc::new(LogSchedule::new(budget, pool)),
             uncheckpointed: Mutex::default(),
             remaining_sweeps: AtomicU32::new(0),
         }

@@ -11,6 +11,7 @@ use dohle_base::config::{BrokerConfig, topic};
 use dohle_base::disk::crash::{CrashOutcome, CrashStorage};
 use dohle_base::disk::memory::MemStorage;
 use dohle_base::disk::storage::Storage;
+use dohle_base::fairness::{Pool, expire_idle};
 use dohle_base::memory::{Budget, Purpose};
 use dohle_base::types::{
     AppendOrigin, NodeId, Offset, PartitionId, ProducerEpoch, ProducerId, TimestampMs,
@@ -46,9 +47,19 @@ fn load(disk: Arc<dyn Storage>) -> (LogManager, Vec<FoundLog>) {
 }
 
 fn start(disk: Arc<dyn Storage>, image: &MetadataImage) -> Partitions {
+    let budget = Budget::new(1 << 30);
+    start_within(&budget, &Pool::new(&budget), disk, image)
+}
+
+fn start_within(
+    budget: &Budget,
+    pool: &Pool,
+    disk: Arc<dyn Storage>,
+    image: &MetadataImage,
+) -> Partitions {
     let (logs, found) = load(disk);
     let mut partitions = Partitions::new(NodeId(1), Arc::new(logs), found, 0);
-    partitions.upkeep = Upkeep::new(&Budget::new(1 << 30));
+    partitions.upkeep = Upkeep::new(budget, pool);
     partitions.apply(
         image,
         &MetadataDelta::whole(image),
@@ -236,23 +247,39 @@ fn a_clean_start_opens_no_log() {
 }
 
 #[test]
-fn producer_state_stays_within_its_share() {
-    let partitions = start(Arc::new(MemStorage::default()), &image_of(1));
-    let (partition, budget) = (&partitions.all()[0], partitions.upkeep.schedule.budget());
-    budget.set_share(Purpose::ProducerState, 20_000);
+fn producer_state_stays_within_the_pool() {
+    let budget = Budget::new(30_000);
+    let pool = Pool::new(&budget);
+    let partitions = start_within(
+        &budget,
+        &pool,
+        Arc::new(MemStorage::default()),
+        &image_of(1),
+    );
+    let partition = &partitions.all()[0];
     let admitted = (0..1000).map_while(|id| produce(partition, id, 0)).count();
     assert!((50..200).contains(&admitted), "{admitted}");
     assert!(produce(partition, 0, 1).is_some());
     assert_eq!(produce_as("producer-2", partition, 2000, 0), None);
     assert!(produce_as("shop", partition, 2001, 0).is_some());
     assert_eq!(
-        partitions.producer_holders().largest()[0].client_id,
+        pool.largest(Purpose::ProducerState)[0].client_id,
         "producer-*"
     );
-    maintain(&partitions, NOW);
+    let expire = |now| {
+        expire_idle(pool.level().excess_bytes(), 0, &mut |expires| {
+            partitions.visit_idle_producers(now, expires)
+        })
+    };
+    expire(NOW);
     assert_eq!(produce(partition, 1000, 0), None);
-    maintain(&partitions, TimestampMs(DAY_MS / 24));
-    assert_eq!(budget.usage(Purpose::ProducerState).used_bytes, 0);
+    expire(TimestampMs(DAY_MS / 24));
+    let usage = budget.usage(Purpose::ProducerState);
+    assert_eq!(
+        (usage.used_bytes, usage.early_expiries),
+        (0, admitted as u64 + 1)
+    );
+    assert_eq!(pool.level().used_bytes, 0);
     // A pipelined batch must not overtake the rejected one.
     assert_eq!(produce(partition, 1000, 1), None);
     assert!(produce(partition, 1000, 0).is_some());

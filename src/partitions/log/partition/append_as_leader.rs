@@ -53,6 +53,11 @@ impl PartitionLog {
         }
     }
 
+    /// Records that the coordinator has rejected the transaction.
+    pub fn transaction_rejected(&mut self, producer: ProducerId, guard: VerificationGuard) {
+        self.verifications.rejected(producer, guard);
+    }
+
     /// Records the coordinator's confirmation that this partition is part of the transaction.
     pub fn transaction_verified(&mut self, producer: ProducerId, guard: VerificationGuard) {
         self.verifications.verified(producer, guard);

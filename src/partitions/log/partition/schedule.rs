@@ -11,13 +11,14 @@ use parking_lot::Mutex;
 
 use super::partition_log::{PartitionLog, RecentBatch};
 use crate::integrity::blocks::{BLOCK_BYTES, Block};
-use crate::producers::holders::ProducerHolders;
 use crate::producers::memory_limit::PRODUCER_BYTES;
 use crate::producers::rejected_batches::RejectedBatches;
 use crate::segment::log_segment::LogSegment;
-use dohle_base::fairness::{Client, Demand, Holder, Pool, fingerprint};
+use dohle_base::fairness::{
+    Change, Client, Demand, Holder, Holding, IdleEntry, IdleVisitor, Pool, fingerprint,
+};
 use dohle_base::memory::{Budget, Lease, Purpose};
-use dohle_base::types::{PartitionId, TimestampMs, TopicId};
+use dohle_base::types::{PartitionId, ProducerId, TimestampMs, TopicId};
 use dohle_protocol::record_batch::BatchHeader;
 
 pub(crate) const AT_ONCE: TimestampMs = TimestampMs(i64::MIN);
@@ -56,27 +57,23 @@ pub struct LogSchedule {
     queues: [Mutex<Queue>; LogTask::ALL.len()],
     next_number: AtomicU64,
     budget: Budget,
-    producer_holders: Pool,
+    pool: Pool,
     rejected: Mutex<RejectedBatches>,
 }
 
 impl LogSchedule {
-    pub fn new(budget: &Budget) -> Self {
+    pub fn new(budget: &Budget, pool: &Pool) -> Self {
         Self {
             queues: Default::default(),
             next_number: AtomicU64::new(0),
             budget: budget.clone(),
-            producer_holders: Pool::new(budget, Purpose::ProducerState),
+            pool: pool.clone(),
             rejected: Mutex::default(),
         }
     }
 
     pub fn budget(&self) -> &Budget {
         &self.budget
-    }
-
-    pub fn producer_holders(&self) -> &Pool {
-        &self.producer_holders
     }
 
     /// The partitions whose deadline for `task` is not after `now`.
@@ -101,7 +98,10 @@ pub(crate) struct Tracking {
     segments: Lease,
     indexes: Lease,
     producers: Lease,
-    holders: ProducerHolders,
+    /// The new producer whose batch is being appended.
+    admitted: Option<(ProducerId, Holder)>,
+    /// The charge of the producers without a known client, which goes to the topic.
+    without_client: Option<Holding>,
 }
 
 impl Tracking {
@@ -141,7 +141,8 @@ impl PartitionLog {
             segments: lease(Purpose::Partitions),
             indexes: lease(Purpose::Indexes),
             producers: lease(Purpose::ProducerState),
-            holders: ProducerHolders::default(),
+            admitted: None,
+            without_client: None,
         }));
         for task in LogTask::ALL {
             self.reschedule(task);
@@ -211,7 +212,7 @@ impl PartitionLog {
             && self.tracking.as_deref().is_some_and(is_short);
         if postpones {
             WARNING.call_once(|| {
-                dohle_base::warn!(partition = %self.topic_partition, "partitions and segments use half of memory.budget.bytes; small segments now roll only hourly. Raise segment.ms, or add memory");
+                dohle_base::warn!(partition = %self.topic_partition, "partitions and segments use half of the memory that other stored state leaves; small segments now roll only hourly. Raise segment.ms, or add memory");
             });
         }
         postpones
@@ -234,15 +235,60 @@ impl PartitionLog {
                 indexes.offsets.heap_bytes() + indexes.times.heap_bytes()
             }) + self.recent.capacity() * size_of::<RecentBatch>(),
         );
-        let pool = &tracking.schedule.producer_holders;
+        let charge = |holder: &Holder, bytes, change| {
+            tracking
+                .schedule
+                .pool
+                .charge(holder, Purpose::ProducerState, bytes, change)
+        };
+        if let Some((id, holder)) = tracking
+            .admitted
+            .take_if(|(id, _)| self.producers.entry(*id).is_some())
+        {
+            self.producers
+                .charge(id, || charge(&holder, PRODUCER_BYTES, Change::Requested));
+        }
+        match (
+            &mut tracking.without_client,
+            self.producers.len_without_client() * PRODUCER_BYTES,
+        ) {
+            (holding, 0) => *holding = None,
+            (Some(holding), bytes) => holding.resize(bytes, Change::Loaded),
+            (holding, bytes) => {
+                *holding = Some(charge(
+                    &Holder::new(None, &self.topic_partition.topic),
+                    bytes,
+                    Change::Loaded,
+                ))
+            }
+        }
         tracking
-            .holders
-            .update(&self.producers, &self.topic_partition.topic, pool);
-        tracking.producers.resize(
-            self.producers.heap_bytes()
-                + self.verifications.heap_bytes()
-                + tracking.holders.heap_bytes(),
+            .producers
+            .resize(self.producers.len() * PRODUCER_BYTES + self.verifications.heap_bytes());
+    }
+
+    /// Offers the producers that have been idle since `silent_since` for early expiry.
+    pub fn visit_idle_producers(&mut self, silent_since: TimestampMs, expires: IdleVisitor<'_>) {
+        let (name, before) = (
+            fingerprint(&self.topic_partition.topic),
+            self.producers.len(),
         );
+        self.producers.expire_if(|last_used| {
+            last_used <= silent_since
+                && expires(IdleEntry {
+                    name,
+                    last_used,
+                    bytes: PRODUCER_BYTES,
+                })
+        });
+        self.verifications.expire(silent_since);
+        if let Some(tracking) = &self.tracking {
+            tracking
+                .schedule
+                .budget
+                .on_expired_early(Purpose::ProducerState, before - self.producers.len());
+        }
+        self.reschedule(LogTask::ProducerExpiry);
     }
 
     /// Whether there is memory for the batch's producer. A new producer is charged to `client` once its batch is appended.
@@ -261,15 +307,12 @@ impl PartitionLog {
         let holder = Holder::new(client, &self.topic_partition.topic);
         let demand = Demand {
             bytes: PRODUCER_BYTES,
-            new_id: Some(fingerprint(header.producer_id)),
+            is_new: true,
         };
-        let is_full = !tracking
-            .schedule
-            .producer_holders
-            .admits(&holder, demand, now);
+        let is_full = !tracking.schedule.pool.admits(&holder, demand);
         let mut rejected = tracking.schedule.rejected.lock();
         let is_admitted = !rejected.rejects(tracking.number, &header, is_full, now);
-        tracking.holders.admitted = is_admitted.then_some((header.producer_id, holder));
+        tracking.admitted = is_admitted.then_some((header.producer_id, holder));
         is_admitted
     }
 }
@@ -294,7 +337,8 @@ mod tests {
                 ..test_log::config()
             };
             let mut log = test_log::log(&storage, config);
-            log.track(&Arc::new(LogSchedule::new(&Budget::new(budget_bytes))));
+            let budget = Budget::new(budget_bytes);
+            log.track(&Arc::new(LogSchedule::new(&budget, &Pool::new(&budget))));
             for time in 1..=50 {
                 let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
                 // A backfill: the timestamps are days apart, but the appends are not.

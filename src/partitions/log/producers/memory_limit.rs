@@ -13,8 +13,8 @@ use dohle_base::types::ProducerId;
 
 /// While memory is short, producers expire after this time. It exceeds the default delivery timeouts of the Java client and librdkafka.
 pub const MIN_PRODUCER_EXPIRATION_MS: i64 = 10 * 60_000;
-/// The average memory of one producer in one log.
-pub(crate) const PRODUCER_BYTES: usize = 256;
+/// The memory of one producer in one log: its allocation, and its part of a hash table that is two thirds full.
+pub(crate) const PRODUCER_BYTES: usize = size_of::<Producer>() + 16 + 26;
 const MIN_KEPT: usize = 16;
 
 /// The sums of `MemoryUse::counts` over all logs.
@@ -40,11 +40,10 @@ impl Eviction {
     ) -> Option<Self> {
         // `squares / active` is the size of the log that an average active producer writes to.
         let is_large = own_active >= squares / active.max(1) / 2;
-        (all > share / 2).then(|| Self {
-            kept: MIN_KEPT.max((capacity / 8 / logs.max(1)) as usize),
-            // A leader admits fewer active producers than its share, so its own recovery and an equally large follower keep them all.
-            is_forced: is_large && active > capacity && all > capacity + capacity / 4
-                || active > capacity + capacity / 2,
+        (all > share).then(|| Self {
+            kept: MIN_KEPT.max((capacity / 16 / logs.max(1)) as usize),
+            // A leader admits fewer active producers than its capacity, so its own recovery and an equally large follower keep them all.
+            is_forced: is_large && active > capacity || active > capacity + capacity / 4,
         })
     }
 }
@@ -54,7 +53,7 @@ impl Eviction {
 /// Batches do not name their client, but the producers that one application abandons have written similar numbers of records. The largest group of
 /// similar producers therefore loses its least recent ones first.
 pub(super) fn by_priority(
-    producers: &HashMap<ProducerId, Producer>,
+    producers: &HashMap<ProducerId, Box<Producer>>,
     is_idle: impl Fn(&Producer) -> bool,
 ) -> Vec<(u32, ProducerId)> {
     let magnitude = |count: i32| count.saturating_add(1).leading_zeros() as u8;
@@ -90,17 +89,23 @@ pub(super) fn on_active_evicted(producer: ProducerId) {
     }
 }
 
-/// The current share and its maximum.
+/// The part of the pool that other state leaves, and the part of the budget that partitions leave.
 fn share_bytes() -> [usize; 2] {
     #[cfg(test)]
     if let Some(shares) = tests::SHARES.get() {
         return shares;
     }
-    let purpose = Purpose::ProducerState;
+    let (limit, partitions) = (budget().limit_bytes(), budget().usage(Purpose::Partitions));
     [
-        budget().usage(purpose).share_bytes,
-        purpose.share_of(budget().limit_bytes()),
+        budget().usage(Purpose::ProducerState).share_bytes,
+        limit - partitions.used_bytes.min(limit / 2),
     ]
+}
+
+/// Whether the producers exceed what a leader can admit, even from the reserve.
+pub(super) fn exceeds_reserve() -> bool {
+    let ([_, all, ..], [share, capacity]) = (&TOTALS, share_bytes());
+    all.load(Relaxed) as usize * PRODUCER_BYTES > share + capacity / 8
 }
 
 /// One log's part of the total. It is no part of the producer state, so all values are equal.
@@ -110,6 +115,8 @@ pub(super) struct MemoryUse {
     /// The number of producers, and of idle producers, at the last check.
     checked_len: usize,
     idle: usize,
+    /// The number of producers that are charged to a client.
+    pub with_client: usize,
 }
 
 impl MemoryUse {
@@ -205,15 +212,15 @@ mod tests {
     #[test]
     fn active_producers_are_evicted_only_from_large_logs_beyond_the_share() {
         for (all, active, own, expected) in [
-            (50, 50, 50, None),
-            (125, 125, 125, Some(false)),
-            (126, 126, 126, Some(true)),
+            (85, 85, 85, None),
+            (100, 100, 100, Some(false)),
+            (101, 101, 101, Some(true)),
             (160, 100, 100, Some(false)),
-            (140, 140, 20, Some(false)),
-            (160, 160, 20, Some(true)),
+            (125, 125, 20, Some(false)),
+            (126, 126, 20, Some(true)),
         ] {
             let squares = own * own + (active - own) * (active - own);
-            let eviction = Eviction::decide([2, all, active, squares], own, [100; 2]);
+            let eviction = Eviction::decide([2, all, active, squares], own, [87, 100]);
             assert_eq!(eviction.map(|eviction| eviction.is_forced), expected);
             let reduced = Eviction::decide([2, all, active, squares], own, [12, 100]);
             assert_eq!(reduced.unwrap().is_forced, expected == Some(true));
@@ -263,6 +270,27 @@ mod tests {
                         .all(|id| state.remembers(ProducerId(id)))
                 );
             }
+        }
+        SHARES.set(None);
+    }
+
+    #[test]
+    fn a_marker_adds_no_producer_while_memory_is_short() {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let mut log = log(&storage, config());
+        let marker = dohle_protocol::end_txn_marker::EndTxnMarker {
+            committed: false,
+            coordinator_epoch: 0,
+        };
+        for (id, shares) in [(1, None), (2, Some([0; 2]))] {
+            SHARES.set(shares);
+            let batch = marker.to_batch(ProducerId(id), ProducerEpoch(0), verify::now());
+            let origin = AppendOrigin::Marker {
+                transaction_version: 0,
+            };
+            log.append_as_leader(&batch, LeaderEpoch(0), origin, verify::now())
+                .unwrap();
+            assert_eq!(log.producers().len(), 1);
         }
         SHARES.set(None);
     }

@@ -4,10 +4,9 @@
 //! offset delta, timestamp, coordinator epoch, and first offset of the open transaction. As in Kafka, only a producer's last batch is stored.
 //! The *complete* encoding, for the shutdown summary and for other replicas, appends `earlier_batches`.
 
-use std::collections::VecDeque;
-
 use super::earlier_batches;
 use super::producer_state_manager::{BatchMetadata, Producer, ProducerEntry, ProducerStateManager};
+use super::retained_batches::RetainedBatches;
 use crate::integrity::verify::now;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
@@ -103,7 +102,7 @@ pub(super) fn decode_parts(bytes: &[u8], earlier: &[u8]) -> Option<ProducerState
         // Kafka and earlier releases store no idle time.
         let stored = idle_times.next_if(|(owner, _)| *owner == id);
         let active_at = TimestampMs(now.0 - stored.map_or(0, |(_, idle_ms)| idle_ms));
-        (id, Producer { entry, active_at })
+        (id, Producer::new(entry, active_at))
     }));
     for (id, batch) in earlier.batches() {
         state.add_earlier_batch(id, batch);
@@ -121,9 +120,9 @@ fn decode_entry(mut bytes: &[u8]) -> (ProducerId, ProducerEntry) {
     let timestamp = TimestampMs(bytes.get_i64());
     let coordinator_epoch = bytes.get_i32();
     let open = bytes.get_i64();
-    let mut batches = VecDeque::with_capacity(1);
+    let mut batches = RetainedBatches::default();
     if last_offset.0 >= 0 {
-        batches.push_back(BatchMetadata {
+        batches.push(BatchMetadata {
             last_sequence,
             last_offset,
             offset_delta,
@@ -149,7 +148,7 @@ mod tests {
     fn state_of(entries: [(ProducerId, ProducerEntry); 2]) -> ProducerStateManager {
         let active_at = TimestampMs(5000);
         ProducerStateManager::from_producers(
-            entries.map(|(id, entry)| (id, Producer { entry, active_at })),
+            entries.map(|(id, entry)| (id, Producer::new(entry, active_at))),
         )
     }
 
@@ -166,12 +165,16 @@ mod tests {
     fn state() -> ProducerStateManager {
         let entry = |sequence, open| ProducerEntry {
             epoch: ProducerEpoch(2),
-            batches: VecDeque::from([BatchMetadata {
-                last_sequence: sequence,
-                last_offset: Offset(99),
-                offset_delta: 9,
-                timestamp: TimestampMs(1234),
-            }]),
+            batches: RetainedBatches(
+                [BatchMetadata {
+                    last_sequence: sequence,
+                    last_offset: Offset(99),
+                    offset_delta: 9,
+                    timestamp: TimestampMs(1234),
+                }]
+                .into_iter()
+                .collect(),
+            ),
             last_timestamp: TimestampMs(1234),
             coordinator_epoch: -1,
             current_txn_first_offset: open,
@@ -198,12 +201,16 @@ mod tests {
     fn the_bytes_are_kafkas() {
         let entry = |offset, delta, sequence, timestamp| ProducerEntry {
             epoch: ProducerEpoch(0),
-            batches: VecDeque::from([BatchMetadata {
-                last_sequence: sequence,
-                last_offset: Offset(offset),
-                offset_delta: delta,
-                timestamp: TimestampMs(timestamp),
-            }]),
+            batches: RetainedBatches(
+                [BatchMetadata {
+                    last_sequence: sequence,
+                    last_offset: Offset(offset),
+                    offset_delta: delta,
+                    timestamp: TimestampMs(timestamp),
+                }]
+                .into_iter()
+                .collect(),
+            ),
             last_timestamp: TimestampMs(timestamp),
             coordinator_epoch: -1,
             current_txn_first_offset: None,

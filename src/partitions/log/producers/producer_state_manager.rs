@@ -10,18 +10,20 @@
 //! Unlike in Kafka, a producer's idle time does not depend on its records' timestamps. It starts when this broker appends or replays the
 //! producer's last batch, and snapshots preserve it (`earlier_batches`).
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 
-use super::memory_limit::{MIN_PRODUCER_EXPIRATION_MS, MemoryUse, by_priority, on_active_evicted};
+use super::memory_limit::{
+    MIN_PRODUCER_EXPIRATION_MS, MemoryUse, by_priority, exceeds_reserve, on_active_evicted,
+};
+use super::retained_batches::RetainedBatches;
 use crate::integrity::verify::now;
 use crate::segment::transaction_index::AbortedTxn;
+use dohle_base::fairness::Holding;
+use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::AppendOrigin;
 use dohle_base::types::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::record_batch::{BatchHeader, increment_sequence};
-
-/// The number of batches retained per producer, which equals its maximum number of in-flight requests.
-const BATCHES_KEPT: usize = 5;
 
 /// A replay knows no high watermark, so every transaction that it passes counts as unreplicated. Beyond this number, the oldest are merged.
 const MAX_UNREPLICATED: usize = 4096;
@@ -54,7 +56,7 @@ impl BatchMetadata {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProducerEntry {
     pub epoch: ProducerEpoch,
-    pub batches: VecDeque<BatchMetadata>,
+    pub batches: RetainedBatches,
     /// The largest timestamp of the last batch, which the client chooses.
     pub last_timestamp: TimestampMs,
     /// The coordinator epoch of the last marker, or -1 before the first.
@@ -63,11 +65,31 @@ pub struct ProducerEntry {
 }
 
 /// A producer's entry, and the time of its last batch by the broker's clock.
-#[derive(Debug, Clone, Eq)]
+#[derive(Debug)]
 pub(super) struct Producer {
     pub entry: ProducerEntry,
     pub active_at: TimestampMs,
+    /// The charge to the client that wrote the first batch. Batches do not name their client, so a replicated or recovered producer has none.
+    holding: Option<Holding>,
 }
+
+impl Producer {
+    pub fn new(entry: ProducerEntry, active_at: TimestampMs) -> Self {
+        Self {
+            entry,
+            active_at,
+            holding: None,
+        }
+    }
+}
+
+impl Clone for Producer {
+    fn clone(&self) -> Self {
+        Self::new(self.entry.clone(), self.active_at)
+    }
+}
+
+impl Eq for Producer {}
 
 /// Replicas of one log have equal producers, although each has appended the batches at another time.
 impl PartialEq for Producer {
@@ -127,7 +149,8 @@ pub struct ProducerBatch<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProducerStateManager {
-    producers: HashMap<ProducerId, Producer>,
+    /// Boxed, because up to half of the slots are unused.
+    producers: HashMap<ProducerId, Box<Producer>>,
     /// Open transactions by their first offset.
     ongoing: BTreeMap<Offset, ProducerId>,
     /// Transactions whose marker may not be below the high watermark yet. Maps the first offset to the marker's offset.
@@ -143,7 +166,7 @@ impl ProducerStateManager {
         for (id, producer) in producers {
             let open = producer.entry.current_txn_first_offset;
             state.ongoing.extend(open.map(|first| (first, id)));
-            state.producers.insert(id, producer);
+            state.producers.insert(id, Box::new(producer));
             state.enforce_limit();
         }
         state
@@ -171,14 +194,19 @@ impl ProducerStateManager {
             return;
         };
         let max_len = self.len() - usize::from(eviction.is_forced) * self.len() / 4;
-        let (mut kept, is_idle) = (0, idle_test());
+        let (before, mut kept, is_idle) = (self.len(), 0, idle_test());
         for (_, id) in by_priority(&self.producers, &is_idle) {
             let is_kept = |producer: &Producer| {
                 kept < eviction.kept
                     || kept < max_len && !is_idle(producer)
                     || producer.entry.current_txn_first_offset.is_some()
             };
-            if self.producers.get(&id).is_some_and(is_kept) {
+            if self
+                .producers
+                .get(&id)
+                .map(Box::as_ref)
+                .is_some_and(is_kept)
+            {
                 kept += 1;
             } else if self
                 .producers
@@ -188,6 +216,7 @@ impl ProducerStateManager {
                 on_active_evicted(id);
             }
         }
+        budget().on_expired_early(Purpose::ProducerState, before - self.len());
         self.shrink();
     }
 
@@ -200,15 +229,32 @@ impl ProducerStateManager {
     fn shrink(&mut self) {
         self.producers.shrink_to(self.len() + self.len() / 4);
         self.count_idle();
+        self.memory.with_client = self
+            .producers
+            .values()
+            .filter(|producer| producer.holding.is_some())
+            .count();
+    }
+
+    /// Charges a producer to its client, if it exists.
+    pub(crate) fn charge(&mut self, id: ProducerId, holding: impl FnOnce() -> Holding) {
+        if let Some(producer) = self.producers.get_mut(&id) {
+            self.memory.with_client += usize::from(producer.holding.replace(holding()).is_none());
+        }
+    }
+
+    /// The number of producers that are charged to no client.
+    pub(crate) fn len_without_client(&self) -> usize {
+        self.len() - self.memory.with_client
     }
 
     /// The producer state that a log starting at `offset` cannot rebuild from its own batches. The result has no open transactions: those that began
     /// below the start of a tiered log are complete, and later ones are in the log's batches.
     pub(crate) fn before(&self, offset: Offset) -> Self {
         Self::from_producers(self.producers.iter().filter_map(|(id, producer)| {
-            let mut earlier = producer.clone();
+            let mut earlier = Producer::clone(producer);
             let entry = &mut earlier.entry;
-            entry.batches.retain(|batch| batch.last_offset < offset);
+            entry.batches.0.retain(|batch| batch.last_offset < offset);
             entry.current_txn_first_offset = None;
             (producer.entry.batches.is_empty() || !entry.batches.is_empty())
                 .then_some((*id, earlier))
@@ -225,11 +271,8 @@ impl ProducerStateManager {
 
     /// Adds a batch that precedes a producer's retained batches.
     pub(super) fn add_earlier_batch(&mut self, producer: ProducerId, batch: BatchMetadata) {
-        if let Some(ProducerEntry { batches, .. }) = self.entry_mut(producer)
-            && (1..BATCHES_KEPT).contains(&batches.len())
-        {
-            batches.reserve_exact(BATCHES_KEPT - batches.len());
-            batches.push_front(batch);
+        if let Some(entry) = self.entry_mut(producer) {
+            entry.batches.push_earlier(batch);
         }
     }
 
@@ -382,21 +425,27 @@ impl ProducerStateManager {
         if !header.has_producer_id() || (header.is_control() && batch.marker.is_none()) {
             return;
         }
-        let producer = self.producers.entry(header.producer_id);
-        let Producer { entry, active_at } = producer.or_insert_with(|| Producer {
-            entry: ProducerEntry {
+        // A marker cannot be rejected. A transaction that wrote nothing here leaves only an epoch, which verification makes unnecessary. A full pool enforces verification.
+        if batch.marker.is_some() && self.entry(header.producer_id).is_none() && exceeds_reserve() {
+            return;
+        }
+        let producer = self.producers.entry(header.producer_id).or_insert_with(|| {
+            let entry = ProducerEntry {
                 epoch: header.producer_epoch,
-                batches: VecDeque::with_capacity(1),
+                batches: RetainedBatches::default(),
                 last_timestamp: header.max_timestamp,
                 coordinator_epoch: -1,
                 current_txn_first_offset: None,
-            },
-            active_at: now,
+            };
+            Box::new(Producer::new(entry, now))
         });
+        let Producer {
+            entry, active_at, ..
+        } = &mut **producer;
         *active_at = now;
         if entry.epoch != header.producer_epoch {
             entry.epoch = header.producer_epoch;
-            entry.batches.clear();
+            entry.batches.0.clear();
         }
         entry.last_timestamp = header.max_timestamp;
         if let Some(marker) = batch.marker {
@@ -407,15 +456,7 @@ impl ProducerStateManager {
             }
             return;
         }
-        if entry.batches.len() == BATCHES_KEPT {
-            entry.batches.pop_front();
-        }
-        if entry.batches.len() == entry.batches.capacity() {
-            entry
-                .batches
-                .reserve_exact(BATCHES_KEPT.saturating_sub(entry.batches.len()));
-        }
-        entry.batches.push_back(BatchMetadata {
+        entry.batches.push(BatchMetadata {
             last_sequence: header.last_sequence(),
             last_offset: batch.last_offset,
             offset_delta: header.last_offset_delta,
@@ -466,8 +507,13 @@ impl ProducerStateManager {
 
     /// Removes the producers that have been idle since `silent_since`, unless they have an open transaction.
     pub fn expire(&mut self, silent_since: TimestampMs) {
+        self.expire_if(|active_at| active_at <= silent_since);
+    }
+
+    /// Like `expire`, for the producers whose time of last activity passes a test.
+    pub(crate) fn expire_if(&mut self, mut expires: impl FnMut(TimestampMs) -> bool) {
         self.producers.retain(|_, producer| {
-            producer.active_at > silent_since || producer.entry.current_txn_first_offset.is_some()
+            producer.entry.current_txn_first_offset.is_some() || !expires(producer.active_at)
         });
         self.shrink();
     }
@@ -478,13 +524,6 @@ impl ProducerStateManager {
             .values()
             .map(|producer| producer.active_at)
             .min()
-    }
-
-    /// An estimate, which assumes that every producer has all of its batches.
-    pub(crate) fn heap_bytes(&self) -> usize {
-        // A hash table fills at most seven eighths of its slots.
-        self.producers.capacity() * size_of::<(ProducerId, Producer)>() * 8 / 7
-            + self.producers.len() * BATCHES_KEPT * size_of::<BatchMetadata>()
     }
 }
 

@@ -83,6 +83,17 @@ impl Verifications {
         }
     }
 
+    /// Ends a verification that the coordinator has rejected. No marker would end it.
+    pub(crate) fn rejected(&mut self, producer_id: ProducerId, guard: VerificationGuard) {
+        if self
+            .by_producer
+            .get(&producer_id)
+            .is_some_and(|known| known.guard == guard && !known.is_verified)
+        {
+            self.by_producer.remove(&producer_id);
+        }
+    }
+
     /// Whether a batch may start its transaction. `is_known` is set if the partition has batches of this producer.
     pub(crate) fn check(
         &self,

@@ -115,9 +115,40 @@ async fn a_slow_frame_yields_its_lease_and_still_completes() {
 }
 
 #[tokio::test]
+async fn slow_frames_beyond_their_share_wait_only_for_each_other() {
+    // Each step is one check: 60 KB/s, and 600 KB/s.
+    for step in [3_000, 30_000] {
+        let (budget, bytes) = (Budget::new(BUDGET), frame(0, LARGE));
+        let mut slow: Vec<_> = (0..12).map(|_| Peer::new(&budget)).collect();
+        let (mut fast, mut completed, mut sent_at) = (Peer::new(&budget), 0, None);
+        for check in 0..2 * LARGE / step {
+            let chunk = bytes.chunks(step).nth(check).unwrap_or_default();
+            for peer in &mut slow {
+                completed += peer.send(chunk).len();
+                let is_slow = peer.inbox.large.as_ref().is_some_and(LargeFrame::is_slow);
+                if !peer.inbox.waits_for_memory() && (!is_slow || check % 20 == 0) {
+                    peer.stall(1).unwrap();
+                }
+            }
+            // By now, each slow frame has had its turn.
+            if check >= 25 {
+                let next = if sent_at.is_none() { &bytes[..] } else { &[] };
+                assert!(
+                    check - *sent_at.get_or_insert(check) < 15,
+                    "{step}: {check}"
+                );
+                sent_at = sent_at.filter(|_| fast.send(next).is_empty());
+            }
+            assert!(budget.snapshot().used_bytes <= BUDGET);
+        }
+        assert_eq!(completed, slow.len());
+    }
+}
+
+#[tokio::test]
 async fn a_stalled_frame_that_cannot_yield_is_closed_only_if_others_wait() {
     let (budget, bytes) = (Budget::new(BUDGET), frame(0, LARGE));
-    let _other_slow_frames = budget.charge(Purpose::SlowRequests, BUDGET / 8);
+    let _other_slow_frames = budget.charge(Purpose::SlowRequests, BUDGET / 8 * 5);
     let [mut stalled, mut fast] = [(); 2].map(|()| Peer::new(&budget));
     stalled.send(&bytes[..LARGE]);
     stalled.stall(1000).unwrap();
@@ -136,7 +167,7 @@ async fn a_frame_above_half_of_the_budget_is_refused_by_name() {
 #[tokio::test]
 async fn a_frame_with_steady_progress_is_not_closed_while_others_wait() {
     let (budget, bytes) = (Budget::new(BUDGET), frame(0, LARGE));
-    let _other_slow_frames = budget.charge(Purpose::SlowRequests, BUDGET / 8);
+    let _other_slow_frames = budget.charge(Purpose::SlowRequests, BUDGET / 8 * 5);
     let [mut steady, mut waiting] = [(); 2].map(|()| Peer::new(&budget));
     steady.send(&bytes[..10_000]);
     waiting.send(&bytes);

@@ -35,7 +35,7 @@ mod tests {
         assert_eq!(max_wait(&budget, 5000, long), long);
         for (purpose, bytes) in [
             (Purpose::DecodedRequests, 3 << 19),
-            (Purpose::Partitions, 7 << 20),
+            (Purpose::Partitions, 9 << 20),
         ] {
             let _used = budget.charge(purpose, bytes);
             assert_eq!(max_wait(&budget, 5000, long), SHORT_WAIT);

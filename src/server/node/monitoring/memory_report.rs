@@ -1,7 +1,8 @@
 //! Builds this node's memory report for the console and `dohle explain`.
 
 use crate::node::Node;
-use dohle_base::memory::{budget, system_limit_bytes};
+use dohle_base::fairness::pool;
+use dohle_base::memory::{Purpose, budget, system_limit_bytes};
 use dohle_explain::client_state::{COORDINATORS, ClientState, PRODUCERS, SHARE_SESSIONS};
 use dohle_explain::memory::Report;
 
@@ -21,20 +22,17 @@ pub fn of(node: &Node) -> Report {
 
 /// The largest holders of each kind of state that is near its limit.
 pub(super) fn largest_clients(node: &Node) -> Vec<ClientState> {
-    let mut clients = Vec::new();
-    for (state, pool) in [
-        (PRODUCERS, node.partitions.producer_holders()),
-        (
-            COORDINATORS,
-            dohle_coordinator_driver::coordinator::holders(),
-        ),
+    let (mut clients, level) = (Vec::new(), pool().level());
+    for (state, purpose) in [
+        (PRODUCERS, Purpose::ProducerState),
+        (COORDINATORS, Purpose::Coordinators),
     ] {
-        let level = pool.level();
+        let largest = || pool().largest(purpose);
         clients.extend(ClientState::near_limit(
             state,
             level.used_bytes,
             level.limit_bytes(),
-            || pool.largest(),
+            largest,
         ));
     }
     let limit = usize::try_from(node.config().group_share_max_share_sessions).unwrap_or(0);

@@ -19,6 +19,7 @@ use super::{LinkState, Part, current, reverse_checkpoints, submit};
 use crate::audit::record_copied_offsets;
 use dohle_base::cold::CollectMap;
 use dohle_base::error::ErrorCode;
+use dohle_base::fairness::pool;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{LeaderEpoch, TopicPartition};
 use dohle_client::{Client, ClientError, ListedGroup};
@@ -26,7 +27,6 @@ use dohle_controller::command::Command;
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{GroupNews, Link, LinkCommand, MirrorState, Note};
 use dohle_controller::topics::CONSUMER_OFFSETS;
-use dohle_coordinator_driver::coordinator::holders;
 use dohle_group::command::{OffsetDelete, Reply, Request};
 use dohle_group::share::command::{ShareReply, ShareRequest};
 use dohle_links_logic::link_lifecycle::{is_coordinator, owner};
@@ -624,7 +624,7 @@ impl Groups {
             }
             Err(error)
                 if error.code() == Some(ErrorCode::CoordinatorNotAvailable)
-                    && holders().level().is_full() =>
+                    && pool().level().is_full() =>
             {
                 self.is_full = true
             }
@@ -648,7 +648,7 @@ impl Groups {
                 ErrorCode::None => self.here.extend([(key, commit.offset)]),
                 // The group has members on this cluster.
                 ErrorCode::UnknownMemberId => self.read.extend([key.0]),
-                ErrorCode::CoordinatorNotAvailable if holders().level().is_full() => {
+                ErrorCode::CoordinatorNotAvailable if pool().level().is_full() => {
                     if is_new {
                         self.there.remove(&key);
                     }

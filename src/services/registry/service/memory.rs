@@ -130,7 +130,7 @@ pub(crate) fn require_room(used_bytes: usize, bytes_after: usize) -> Result<(), 
     Err(Error::new(
         Error::UNAVAILABLE,
         format!(
-            "The registry is full: its share of memory.budget.bytes is {limit_bytes} bytes. The fullest broker sets this limit. Delete unused subjects permanently, or give the brokers more memory."
+            "The registry is full: memory.budget.bytes and the other stored state of the fullest broker leave it {limit_bytes} bytes. Delete unused subjects permanently, or give the brokers more memory."
         ),
     ))
 }

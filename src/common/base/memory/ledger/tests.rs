@@ -28,6 +28,16 @@ fn charges_above_the_budget_leave_the_guarantees_and_the_reserve() {
 }
 
 #[test]
+fn a_full_pool_leaves_room_for_requests_and_caches() {
+    let mut ledger = Ledger::new(256 * MIB);
+    ledger.resize(Purpose::ProducerState, None, 0, 224 * MIB);
+    assert_eq!(
+        (ledger.available(Requests), ledger.cache_room()),
+        (32 * MIB, 32 * MIB)
+    );
+}
+
+#[test]
 fn leases_above_the_budget_are_granted_one_at_a_time() {
     assert_eq!(grants(&mut Ledger::new(MIB), Requests, 9 * MIB), 1);
 }
@@ -75,7 +85,8 @@ impl Simulation {
         assert!(!overtook, "seed {seed}: a lease overtook its queue");
         let total = self.charged + self.granted(|_| true);
         assert_eq!(total, self.ledger.used, "seed {seed}");
-        let fits = total <= limit / 8 * 7
+        let uncounted = self.charged.saturating_sub(limit / 8 * 5).min(limit / 4);
+        let fits = total - uncounted <= limit / 8 * 7
             && self.granted(|other| other.purpose == ticket.purpose)
                 <= ticket.purpose.share_of(limit);
         let is_alone = self.granted(|other| same_queue(other) && other != ticket) == 0;

@@ -464,17 +464,20 @@ async fn members_do_not_expire_while_the_coordinator_is_unreachable() {
 
 #[tokio::test(start_paused = true)]
 async fn at_the_memory_limit_only_large_holders_are_rejected() {
-    use dohle_base::memory::{Budget, Purpose};
+    use dohle_base::memory::Budget;
     let (budget, shard) = (Budget::new(4 << 20), start(&Arc::default()));
-    let pool = dohle_base::fairness::Pool::new(&budget, Purpose::Coordinators);
+    let pool = dohle_base::fairness::Pool::new(&budget);
     shard.state.lock().memory = ShardMemory::new(&budget, &pool);
     let send =
         async |group, partitions| commit_error(shard.request(commit(group, partitions, 1)).await);
     assert_eq!(send("job-1", 1_000).await, ErrorCode::None);
     assert!((50_000..100_000).contains(&budget.snapshot().used_bytes));
 
-    // Another shard loads far more than the limit.
-    let loaded = budget.charge(Purpose::Coordinators, 40 << 20);
+    let level = pool.level();
+    pool.set_level(dohle_base::fairness::Level {
+        used_bytes: 145_000,
+        size_bytes: 160_000,
+    });
     assert_eq!(send("job-2", 1).await, ErrorCode::CoordinatorNotAvailable);
     assert_eq!(send("job-1", 1_100).await, ErrorCode::None);
     assert_eq!(
@@ -485,11 +488,69 @@ async fn at_the_memory_limit_only_large_holders_are_rejected() {
     assert_eq!(send("shop", 1).await, ErrorCode::None);
     assert_eq!(joined(shard.request(join()).await).error, ErrorCode::None);
 
-    drop(loaded);
+    // The application regains the memory that it releases.
+    shard
+        .request(Request::DeleteGroups(vec!["job-1".into()]))
+        .await;
+    assert_eq!(send("job-2", 1_000).await, ErrorCode::None);
+
+    pool.set_level(level);
     let before = budget.snapshot().used_bytes;
     assert_eq!(send("new", 1).await, ErrorCode::None);
     shard
         .request(Request::DeleteGroups(vec!["new".into()]))
         .await;
     assert_eq!(budget.snapshot().used_bytes, before);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_finished_transactional_ids_older_than_a_day_expire_early() {
+    use dohle_base::fairness::{Pool, expire_idle};
+    use dohle_base::memory::Budget;
+    use dohle_txn::{TransactionMetadata, TxnCoordinator, TxnCoordinatorState};
+    let mut hard = TxnCoordinatorState::default();
+    for (id, hours, is_open) in [
+        ("job-1", 48, false),
+        ("job-2", 30, false),
+        ("job-3", 23, false),
+        ("job-4", 48, true),
+        ("shop", 48, false),
+    ] {
+        let used = TimestampMs(dohle_host::wall_clock().0 - hours * 3_600_000);
+        let mut value = TransactionMetadata::new(ProducerId(1), i32::MAX, used);
+        if is_open {
+            value = value.with_partitions(&Default::default(), 0, used);
+        }
+        hard.replay(&dohle_txn::records::Record {
+            transactional_id: id.into(),
+            value: Some(value),
+            transaction_version: 0,
+        });
+    }
+    let (config, budget) = (BrokerConfig::default(), Budget::new(1 << 20));
+    let (pool, soft) = (
+        Pool::new(&budget),
+        TxnCoordinator::begin(&config, LeaderEpoch(0)),
+    );
+    let shard = RunningShard::<TxnCoordinator, _>::start(
+        Arc::<FakeLog>::default(),
+        TxnCoordinator::options(&config),
+        hard,
+        soft,
+    );
+    shard.state.lock().memory = ShardMemory::new(&budget, &pool);
+    shard.restore_holdings(Default::default(), 1);
+    for (wanted, remaining) in [
+        (1, "job-2,job-3,job-4,shop"),
+        (usize::MAX, "job-3,job-4,shop"),
+    ] {
+        let before = pool.level().used_bytes;
+        expire_idle(wanted, 1, &mut |expires| {
+            let shop = dohle_base::fairness::fingerprint("shop");
+            shard.visit_idle_ids(&mut |entry| entry.name != shop && expires(entry));
+        });
+        let ids: Vec<_> = shard.look(|hard, _| hard.iter().map(|(id, _)| id.clone()).collect());
+        assert_eq!(ids.join(","), remaining);
+        assert!(pool.level().used_bytes < before);
+    }
 }

@@ -1,6 +1,7 @@
 //! The state of each share partition, as rebuilt from one partition of `__share_group_state`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::records::{Change, Record, Snapshot, Update, batch_of, span_of};
 use super::{ShareKey, Span, Status};
@@ -8,6 +9,9 @@ use crate::heap_size::{HeapSize, entry_bytes};
 use crate::share::partition::StateBatch;
 use crate::share::runs::Runs;
 use dohle_base::types::{Offset, TimestampMs};
+
+/// An entry of `ShareCoordinatorState::groups`.
+const GROUP_BYTES: usize = size_of::<(Arc<str>, usize)>() * 7 / 4;
 
 /// A share partition as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,6 +122,8 @@ pub fn merged(batches: &[StateBatch]) -> Vec<StateBatch> {
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ShareCoordinatorState {
     partitions: BTreeMap<ShareKey, ShareState>,
+    /// The memory of each group's partitions.
+    groups: BTreeMap<Arc<str>, usize>,
     size_bytes: usize,
 }
 
@@ -140,7 +146,18 @@ impl ShareCoordinatorState {
 
     /// An estimate of the state's memory.
     pub fn size_bytes(&self) -> usize {
-        self.size_bytes
+        self.size_bytes + self.groups.len() * GROUP_BYTES
+    }
+
+    pub fn groups(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.groups.keys()
+    }
+
+    /// The memory of a group's partitions, or 0 if it has none here.
+    pub fn group_bytes(&self, group: &str) -> usize {
+        self.groups
+            .get(group)
+            .map_or(0, |bytes| bytes + GROUP_BYTES)
     }
 
     pub(super) fn replay(&mut self, record: &Record, offset: Offset) {
@@ -148,9 +165,15 @@ impl ShareCoordinatorState {
             all.get(&record.key)
                 .map_or(0, |state| entry_bytes(&record.key, state))
         };
-        self.size_bytes -= size(self);
+        let before = size(self);
         self.apply(record, offset);
-        self.size_bytes += size(self);
+        let (after, group) = (size(self), &record.key.group);
+        self.size_bytes = self.size_bytes + after - before;
+        let bytes = self.groups.entry(Arc::clone(group)).or_default();
+        *bytes = *bytes + after - before;
+        if *bytes == 0 {
+            self.groups.remove(group);
+        }
     }
 
     fn apply(&mut self, record: &Record, offset: Offset) {

@@ -38,18 +38,21 @@ impl Cluster {
         let mut capacity = self.capacity(node);
         let [reported, mut measured] = [capacity.state.unwrap(); 2];
         change(&mut measured, self.limits(node));
-        capacity.state =
-            Some(Neighbors::of(&self.0, node, &capacity).next_report(reported, measured));
+        let neighbors = Neighbors::of(&self.0, node, &capacity);
+        let next = neighbors.with_standby(reported, measured);
+        capacity.state = Some(next);
         if let Some(report) = capacity.report(&self.0, node) {
             run(&mut self.0, report);
         }
     }
 
+    /// Includes the partitions.
     fn used_bytes(&self) -> u64 {
-        rooms(&self.0)
-            .map(|(_, room)| room.used_bytes)
-            .max()
-            .unwrap()
+        let used = |node| {
+            let capacity = self.capacity(node);
+            capacity.memory(&self.0).unwrap().1 + capacity.needed_bytes(&self.0, node)
+        };
+        NODES.map(used).into_iter().max().unwrap()
     }
 
     fn add_topic(&mut self) -> bool {
@@ -66,7 +69,7 @@ impl Cluster {
             "key",
             "x".repeat(20_000),
         )];
-        let fits = crate::entry_limits::check(&self.0, &records, usize::MAX).is_ok();
+        let fits = crate::entry_limits::check(&self.0, &records).is_ok();
         if fits {
             commit(&mut self.0, &records);
         }
@@ -76,16 +79,15 @@ impl Cluster {
     /// Returns the growth of the fullest node.
     fn fill(&mut self, kind: usize) -> u64 {
         let before = self.used_bytes();
-        for node in NODES {
-            match kind {
-                0 => while self.add_topic() {},
-                1 => self.report(node, |state, limits| {
-                    state.coordinators = limits.coordinators
-                }),
-                2 => self.report(node, |state, limits| state.producers = limits.producers),
-                3 => self.report(NodeId(1), |state, limits| state.schemas = limits.schemas),
-                _ => while self.add_config() {},
-            }
+        let room = |limits: Limits| limits.fullest.limit_for(0) as u64;
+        match kind {
+            0 => while self.add_topic() {},
+            1 => self.report(NodeId(1), |state, limits| state.coordinators = room(limits)),
+            2 => self.report(NodeId(1), |state, limits| state.producers = room(limits)),
+            3 => self.report(NodeId(1), |state, limits| {
+                state.schemas = limits.schema_bytes as u64
+            }),
+            _ => while self.add_config() {},
         }
         for node in NODES {
             self.report(node, |_, _| {});
@@ -95,11 +97,11 @@ impl Cluster {
 }
 
 #[test]
-fn one_kind_alone_reaches_its_maximum() {
-    for (kind, eighths) in [6, 6, 3, 2, 1].into_iter().enumerate() {
+fn one_kind_alone_can_use_nearly_all_of_the_pool() {
+    for (kind, eighths) in [6, 7, 7, 7, 3].into_iter().enumerate() {
         let bytes = Cluster::new([BUDGET; 3]).fill(kind);
         assert!(
-            bytes.abs_diff(BUDGET / 8 * eighths) < BUDGET / 24,
+            bytes.abs_diff(BUDGET / 8 * eighths) < BUDGET / 20,
             "kind {kind}: {bytes}"
         );
     }
@@ -108,11 +110,11 @@ fn one_kind_alone_reaches_its_maximum() {
 #[test]
 fn all_kinds_together_are_bounded_and_none_is_locked_out() {
     fn fill_remaining(cluster: &Cluster, order: &[usize]) {
-        // Each kind may always use an eighth of its maximum, even if the budget is full.
+        // Each kind may use a little, even if the budget is full.
         assert!(cluster.used_bytes() < BUDGET / 4 * 5, "{order:?}");
         for kind in (0..5).filter(|kind| !order.contains(kind)) {
             let (mut next, order) = (Cluster(cluster.0.clone()), [order, &[kind]].concat());
-            assert!(next.fill(kind) > BUDGET / 100, "{order:?}");
+            assert!(next.fill(kind) > BUDGET / 400, "{order:?}");
             fill_remaining(&next, &order);
         }
     }
@@ -122,32 +124,51 @@ fn all_kinds_together_are_bounded_and_none_is_locked_out() {
 #[test]
 fn the_smallest_node_sets_the_limits() {
     let mut cluster = Cluster::new([10 * BUDGET, 10 * BUDGET, BUDGET]);
-    let limits = cluster.limits(NodeId(1));
+    let (limits, small) = (cluster.limits(NodeId(1)), cluster.limits(NodeId(3)).own);
     assert_eq!(
-        (limits.coordinators, limits.schemas),
-        (BUDGET / 4, BUDGET / 4)
+        (limits.fullest, limits.schema_bytes),
+        (small, small.limit_bytes() - small.used_bytes)
     );
-    assert_eq!(limits.follower_producers, Some((BUDGET / 8 * 3, 0)));
-    assert!(cluster.fill(4) <= BUDGET / 8);
+    assert!(cluster.fill(4) <= BUDGET / 3);
 }
 
 #[test]
-fn a_leader_counts_the_producers_that_its_follower_has_from_other_leaders() {
-    let mut cluster = Cluster::new([BUDGET; 3]);
-    assert_eq!(cluster.limits(NodeId(1)).follower_producers, None);
-    cluster.report(NodeId(2), |state, _| state.producers = 1 << 20);
+fn a_leader_counts_the_state_of_its_follower_before_the_follower_reports_it() {
+    let mut cluster = Cluster::new([10 * BUDGET, 10 * BUDGET, BUDGET]);
+    let empty = cluster.limits(NodeId(1)).fullest.used_bytes;
+    cluster.report(NodeId(3), |state, _| state.producers = 2 << 20);
+    cluster.report(NodeId(2), |state, _| state.coordinators = 1 << 20);
     assert_eq!(
-        cluster.limits(NodeId(1)).follower_producers,
-        Some((BUDGET / 8 * 3, 1 << 20))
+        cluster.limits(NodeId(1)).fullest.used_bytes - empty,
+        3 << 20
+    );
+    cluster.report(NodeId(1), |state, _| {
+        (state.producers, state.coordinators) = (4 << 20, 1 << 20)
+    });
+    assert_eq!(
+        cluster.limits(NodeId(1)).fullest.used_bytes - empty,
+        6 << 20
     );
 }
 
 #[test]
 fn small_changes_are_not_reported() {
-    let mut cluster = Cluster::new([BUDGET; 3]);
-    let before = cluster.0.applied();
-    cluster.report(NodeId(1), |state, _| state.producers = BUDGET / 100);
-    assert_eq!(cluster.0.applied(), before);
+    let cluster = Cluster::new([BUDGET; 3]);
+    let capacity = cluster.capacity(NodeId(1));
+    let (neighbors, reported) = (
+        Neighbors::of(&cluster.0, NodeId(1), &capacity),
+        capacity.state.unwrap(),
+    );
+    let is_reported = |producers| {
+        neighbors.must_report(
+            reported,
+            StoredState {
+                producers,
+                ..reported
+            },
+        )
+    };
+    assert_eq!([BUDGET / 100, BUDGET / 50].map(is_reported), [false, true]);
 }
 
 #[test]

@@ -348,7 +348,13 @@ fn a_snapshot_preserves_the_open_transactions() {
     log.data(1, 0, 0);
     log.data(2, 0, 0);
     log.end(1, true);
-    let copy = ProducerStateManager::from_producers(log.state.producers.clone());
+    let copy = ProducerStateManager::from_producers(
+        log.state
+            .producers
+            .clone()
+            .into_iter()
+            .map(|(id, producer)| (id, *producer)),
+    );
     assert_eq!(copy.first_unstable_offset(), Some(Offset(1)));
     assert_eq!(copy.first_undecided_offset(), Some(Offset(1)));
 }

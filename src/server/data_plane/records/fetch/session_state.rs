@@ -59,9 +59,7 @@ impl SessionState {
             return true;
         }
         // Stay below the level at which caches shrink, or the session would be evicted again at once.
-        let memory = budget().snapshot();
-        memory.used_bytes + growth + 2 * memory.reserve_bytes <= memory.limit_bytes
-            && self.lease.try_resize(bytes)
+        growth <= budget().cache_room_bytes() && self.lease.try_resize(bytes)
     }
 
     /// Starts a new watch, which reads every partition, if the client's access may have changed.
