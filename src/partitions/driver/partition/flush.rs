@@ -10,12 +10,13 @@ use super::{Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::flusher::JOURNAL_PART_BYTES;
 use crate::storage::write_window::{WritePermit, WriteWindow};
+use dohle_base::disk::storage::File;
 use dohle_base::disk::{is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
 use dohle_log::{
-    CheckpointDraft, FlushPoint, FlushWork, Journal, JournalPart, PartitionLog, ResumePointUpdate,
-    TailWrite,
+    CheckpointDraft, EpochWrite, FlushPoint, FlushWork, Journal, JournalPart, PartitionLog,
+    ResumePointUpdate, TailWrite,
 };
 
 /// The retry delay for a flush that could not start for lack of resources.
@@ -181,7 +182,7 @@ impl Partition {
         state.place.flusher.enqueue(Arc::clone(self));
     }
 
-    /// Writes the tail without the lock, and collects the files to sync. Later appends wait for the next flush.
+    /// Writes the tail and the leader epochs without the lock, and collects the files to sync. Later appends wait for the next flush.
     pub(crate) fn begin_file_flush(self: &Arc<Self>) -> Option<FlushWork> {
         let tail = self.begin(|state| {
             state
@@ -190,9 +191,10 @@ impl Partition {
                 .transpose()
         })?;
         let written = tail.map_or(Ok(()), TailWrite::run);
+        let written = written.and_then(|()| self.write_epochs());
         self.begin(|state| match state.flush.is_held() {
             true => Ok(None),
-            false => written.and_then(|()| state.log.begin_flush_of_written(Offset(i64::MAX))),
+            false => written.and_then(|_epochs| state.log.begin_flush_of_written(Offset(i64::MAX))),
         })
     }
 
@@ -215,15 +217,28 @@ impl Partition {
         written.inspect_err(|error| _ = self.state.lock().on_flush_not_started(self, error))
     }
 
+    /// See `EpochWrite::run`.
+    fn write_epochs(&self) -> io::Result<Option<Arc<dyn File>>> {
+        let write = {
+            let state = self.state.lock_during_write();
+            let is_flushable = state.usable().is_ok() && !state.flush.is_held();
+            is_flushable.then(|| state.log.begin_epoch_write())
+        };
+        write.flatten().map_or(Ok(None), EpochWrite::run)
+    }
+
     /// Prepares the flush after which the log no longer needs its current journal entries. After an error, the journal must keep them.
     pub(crate) fn begin_release(&self) -> io::Result<Option<FlushWork>> {
         self.write_tail()?;
+        let written = self.write_epochs();
         let mut state = self.state.lock_during_write();
         // Until a move's swap is durable, a crash restores the old log, which needs its entries even though the new log is flushed.
         if state.flush.is_held() && state.is_kept() {
             return Err(io::ErrorKind::ResourceBusy.into());
         }
-        state.unless_removed(self, |log| log.begin_flush_of_written(log.durable_offset()))
+        state.unless_removed(self, |log| {
+            written.and_then(|_epochs| log.begin_flush_of_written(log.durable_offset()))
+        })
     }
 
     fn begin<T>(

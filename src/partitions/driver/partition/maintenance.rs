@@ -10,7 +10,7 @@ use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
 use dohle_host::log_limit::LogLimit;
 use dohle_host::monotonic_clock;
 use dohle_log::cleaner::{Cleanable, CleaningPlan};
-use dohle_log::{AppendSource, Deletion, FilesToDelete, LogTask};
+use dohle_log::{AppendSource, Appender, Deletion, FilesToDelete, LogTask};
 
 impl Partition {
     /// Renames expired segments for deletion, and releases unneeded reserved space. Blocks on the disk.
@@ -78,14 +78,13 @@ impl Partition {
     /// Closes the active segment and marks the whole log as dirty, so that the next cleaning covers all records. Returns false while the log is
     /// being cleaned or truncated. Blocks on the disk.
     pub fn prepare_full_cleaning(&self) -> io::Result<bool> {
-        self.with_open_log(|state| {
-            if state.log.is_being_cleaned() || state.usable().and(state.check_settled()).is_err() {
-                return Ok(false);
-            }
-            state.log.roll()?;
-            state.log.set_cleaner_checkpoint(None);
-            Ok(true)
-        })
+        let mut state = self.state.lock();
+        if state.log.is_being_cleaned() || state.usable().and(state.check_settled()).is_err() {
+            return Ok(false);
+        }
+        Appender::new(&mut state).roll()?;
+        state.log.set_cleaner_checkpoint(None);
+        Ok(true)
     }
 
     /// Rejects a new producer with a retriable error while its client may not use more memory. Forgetting an active producer instead could store its retry twice.

@@ -15,7 +15,7 @@ use crate::remote_log::{RemoteLogSlot, RemoteRange, RemoteRead};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_controller::topics::is_internal;
-use dohle_log::TimestampOffset;
+use dohle_log::{Appender, TimestampOffset};
 use dohle_partition_logic::fetcher::Position;
 use dohle_tiered_logic::policy::{self, LeaderView, LocalSegment};
 use dohle_tiered_logic::{TierHead, TierKey};
@@ -259,7 +259,7 @@ impl Partition {
     pub fn roll_for_upload(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         match state.leading_epoch().and(state.check_settled()) {
-            Ok(()) => state.log.roll(),
+            Ok(()) => Appender::new(&mut state).roll(),
             Err(_) => Ok(()),
         }
     }

@@ -145,7 +145,7 @@ impl<'a> Appender<'a> {
 
     /// Closes the active segment, and starts a new one at the log end. A failure, such as a full disk, has no visible effect, and the roll can
     /// be retried.
-    pub(super) fn roll(&mut self) -> io::Result<()> {
+    pub fn roll(&mut self) -> io::Result<()> {
         self.create_directory()?;
         if let Some(tail) = self.begin_tail_write()? {
             self.unlocked(|| tail.run())?;

@@ -1,11 +1,12 @@
 //! Writes `leader-epoch-checkpoint`. The file is replaced as a whole, either as part of a flush or immediately.
 //!
 //! A flush writes a temporary file, syncs it along with the other files, and then renames it. The epochs are not durable until then.
+//! The temporary file can be written in advance, without the log's lock.
 //! A caller that needs them durable sooner writes the file immediately, which supersedes the flush's temporary file.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
@@ -21,6 +22,8 @@ struct InProgress {
     last: u64,
     /// The number of the pending version.
     waiting: Option<u64>,
+    /// The text of the temporary file, if an `EpochWrite` has written it. The flush must sync that same open file, or it could miss a write error.
+    staged: Option<(String, Weak<dyn File>)>,
 }
 
 #[derive(Debug, Default)]
@@ -34,7 +37,59 @@ pub(crate) struct NewEpochs {
     dir: PathBuf,
 }
 
+/// Writes the temporary file for the next flush, without the log's lock.
+#[derive(Debug)]
+pub struct EpochWrite {
+    after: u64,
+    in_flight: Arc<Mutex<InProgress>>,
+    storage: Arc<dyn Storage>,
+    dir: PathBuf,
+    text: String,
+}
+
+impl EpochWrite {
+    /// Blocks on disk I/O. Keep the file until the flush has begun. If its text is outdated by then, the flush writes it again.
+    pub fn run(self) -> io::Result<Option<Arc<dyn File>>> {
+        let mut in_flight = self.in_flight.lock();
+        if in_flight.last != self.after {
+            return Ok(None);
+        }
+        in_flight.staged = None;
+        let file = match write_temporary(&*self.storage, &self.dir, &self.text) {
+            // A move or a deletion may have renamed the directory. Otherwise, the flush reports the error.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            written => written?,
+        };
+        in_flight.staged = Some((self.text, Arc::downgrade(&file)));
+        Ok(Some(file))
+    }
+}
+
+fn write_temporary(storage: &dyn Storage, dir: &Path, text: &str) -> io::Result<Arc<dyn File>> {
+    let file = storage.open(&dir.join(NEW_EPOCHS), OpenMode::Create)?;
+    file.truncate(0)?;
+    file.write_at(&mut [IoSlice::new(text.as_bytes())], 0)?;
+    Ok(file)
+}
+
 impl EpochFile {
+    /// Returns `None` while the temporary file holds a pending version.
+    pub(crate) fn begin_write(
+        &self,
+        storage: &Arc<dyn Storage>,
+        dir: &Path,
+        epochs: &[(LeaderEpoch, Offset)],
+    ) -> Option<EpochWrite> {
+        let in_flight = self.0.lock();
+        in_flight.waiting.is_none().then(|| EpochWrite {
+            after: in_flight.last,
+            in_flight: Arc::clone(&self.0),
+            storage: Arc::clone(storage),
+            dir: dir.to_owned(),
+            text: checkpoint::epochs_text(epochs),
+        })
+    }
+
     /// Whether a flush has a pending version that it has not renamed yet.
     pub(crate) fn is_in_flight(&self) -> bool {
         self.0.lock().waiting.is_some()
@@ -42,7 +97,10 @@ impl EpochFile {
 
     /// Cancels the pending rename, because the log has moved or another log has its directory. Returns whether a version was pending.
     pub(crate) fn give_up(&self) -> bool {
-        self.0.lock().waiting.take().is_some()
+        let mut in_flight = self.0.lock();
+        in_flight.last += 1;
+        in_flight.staged = None;
+        in_flight.waiting.take().is_some()
     }
 
     /// The file is durable on return.
@@ -66,10 +124,12 @@ impl EpochFile {
         epochs: &[(LeaderEpoch, Offset)],
     ) -> io::Result<(Arc<dyn File>, NewEpochs)> {
         let mut in_flight = self.0.lock();
-        let file = storage.open(&dir.join(NEW_EPOCHS), OpenMode::Create)?;
-        file.truncate(0)?;
         let text = checkpoint::epochs_text(epochs);
-        file.write_at(&mut [IoSlice::new(text.as_bytes())], 0)?;
+        let staged = in_flight.staged.take().filter(|staged| staged.0 == text);
+        let file = match staged.and_then(|(_, file)| file.upgrade()) {
+            Some(file) => file,
+            None => write_temporary(storage, dir, &text)?,
+        };
         in_flight.last += 1;
         in_flight.waiting = Some(in_flight.last);
         let new = NewEpochs {
@@ -124,6 +184,52 @@ mod tests {
         let point = work.up_to;
         work.run().unwrap();
         log.finish_flush(point);
+    }
+
+    #[test]
+    fn a_flush_uses_the_file_that_was_written_in_advance_only_if_it_is_current() {
+        for (has_new_epoch, is_closed) in [(false, false), (true, false), (false, true)] {
+            let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+            let storage: Arc<dyn Storage> = Arc::new(disk.clone());
+            let mut log = log(&storage, config());
+            log.assign_epoch_start(LeaderEpoch(4), Offset(0));
+            append(&mut log, &batch(1, 1, 10));
+            let file = log.begin_epoch_write().unwrap().run().unwrap();
+            let _open = file.filter(|_| !is_closed);
+            if has_new_epoch {
+                log.assign_epoch_start(LeaderEpoch(7), Offset(1));
+            }
+            disk.take_calls();
+            let work = log.begin_flush().unwrap().unwrap();
+            let write = (Op::Write, Path::new(DIR).join(NEW_EPOCHS));
+            assert_eq!(
+                disk.take_calls().contains(&write),
+                has_new_epoch || is_closed
+            );
+            work.run().unwrap();
+            assert_eq!(on_disk(&*storage), [4, 7][..1 + usize::from(has_new_epoch)]);
+        }
+    }
+
+    #[test]
+    fn a_late_write_changes_neither_a_pending_version_nor_the_directory_of_another_log() {
+        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+        let mut log = log(&storage, config());
+        log.assign_epoch_start(LeaderEpoch(4), Offset(0));
+        append(&mut log, &batch(1, 1, 10));
+        let late = log.begin_epoch_write().unwrap();
+        log.assign_epoch_start(LeaderEpoch(7), Offset(1));
+        let work = log.begin_flush().unwrap().unwrap();
+        log.assign_epoch_start(LeaderEpoch(8), Offset(1));
+        assert!(log.begin_epoch_write().is_none());
+        late.run().unwrap();
+        work.run().unwrap();
+        assert_eq!(on_disk(&*storage), [4, 7]);
+
+        let late = log.begin_epoch_write().unwrap();
+        log.mark_out_of_use();
+        late.run().unwrap();
+        assert!(!storage.exists(&Path::new(DIR).join(NEW_EPOCHS)));
     }
 
     #[test]

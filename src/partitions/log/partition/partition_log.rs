@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::appender::Appender;
-use super::epoch_file::{EpochFile, NewEpochs};
+use super::epoch_file::{EpochFile, EpochWrite, NewEpochs};
 use super::flush::{FlushPoint, FlushesInFlight};
 use super::leader_epoch_cache::LeaderEpochCache;
 use super::log_config::LogConfig;
@@ -491,6 +491,15 @@ impl PartitionLog {
             self.epoch_began = false;
         }
         Ok(())
+    }
+
+    /// Returns `None` unless a flush that begins now would write the leader epochs to a temporary file.
+    pub fn begin_epoch_write(&self) -> Option<EpochWrite> {
+        if !(self.epochs_dirty || self.epoch_began) || self.flushed >= self.log_end {
+            return None;
+        }
+        self.epoch_file
+            .begin_write(&self.storage, &self.dir, self.epochs.entries())
     }
 
     /// Like `write_epochs`, but the flush syncs the file along with the others. Returns `None` if the epochs are already durable.

@@ -116,6 +116,30 @@ fn a_new_log_and_an_abort_delay_neither_reads_nor_flushes() {
 }
 
 #[test]
+fn the_leader_epochs_and_a_roll_for_an_upload_do_not_delay_reads() {
+    let world = World::without_files(1, 1 << 20, &[]);
+    append(&world.partitions[0], 100).unwrap();
+    let work = |partition: &Arc<Partition>| {
+        let flush = partition.begin_file_flush().unwrap();
+        partition.finish_flush(flush.up_to, flush.run());
+        partition.roll_for_upload().unwrap();
+    };
+    let paths = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&paths);
+    during_io(world, work, move |world, op, path| {
+        if op == Op::Write {
+            seen.lock().push(path.to_owned());
+            let request = ReadRequest::new(Offset::ZERO, 1 << 20, Isolation::ReadUncommitted);
+            world.partitions[0].read(request).unwrap();
+        }
+    });
+    for kind in ["swap", "snapshot"] {
+        let has_kind = |path: &PathBuf| path.extension() == Some(kind.as_ref());
+        assert!(paths.lock().iter().any(has_kind), "{kind}");
+    }
+}
+
+#[test]
 fn a_scrape_does_not_wait_for_the_write_in_progress() {
     let large = |partition: &Arc<Partition>| append(partition, 300_000).unwrap();
     let scrapes = Arc::new(AtomicUsize::new(0));
