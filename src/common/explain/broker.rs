@@ -65,7 +65,7 @@ pub fn explain(facts: &BrokerFacts) -> Vec<Finding> {
         findings.push(Finding {
             cause: format!("broker {id} is lagging on {lacking} of its {holds} replicas"),
             evidence: vec![format!("these replicas are out of the ISR; partitions led by the broker: {}", facts.leads)],
-            next: "wait for the replicas to catch up and rejoin the ISR; if they never do, the broker's disk or network is too slow".to_owned(),
+            next: "wait for the replicas to catch up and rejoin the ISR; if they never do, the broker's disk or network is too slow, or it cannot reach the leaders' advertised addresses".to_owned(),
         });
     }
     let health = facts.health.as_ref();

@@ -183,7 +183,7 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
             cause: format!("{name} is lagging on {}{consequence}", brokers(&copying)),
             evidence: vec![format!("in sync: {}", brokers(&facts.in_sync))],
             next: "wait for the follower to catch up and rejoin the ISR; if it never does, its disk or network is too slow for the \
-             produce rate".to_owned(),
+             produce rate, or it cannot reach the leader's advertised address, which `dohle check` on the leader verifies".to_owned(),
         });
     }
     findings
