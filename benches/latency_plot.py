@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Plots latency against throughput from the fixed-rate rows of a result file. Owner: benches."""
+"""Plots latency against throughput from the row "events at rising rates" of `versus.py --write-path`."""
 
 import argparse
 import html
@@ -10,21 +10,20 @@ import sys
 from dataclasses import dataclass
 from pathlib import Path
 
-from replication_goals import FIXED_RATES, FIXED_RATES_TLS
 from results import Results, Values
+from write_path_report import TITLES, key, marks
+from write_path_work import RISING
 
-PERCENTILES = ("p50", "p99", "p99.9")
-WIDTH, HEIGHT, LEFT, TOP, PANEL_WIDTH, PANEL_HEIGHT, GAP = 840, 350, 62, 62, 240, 210, 22
+PERCENTILES = ("p50", "p99")
+WIDTH, HEIGHT, LEFT, TOP, PANEL_WIDTH, PANEL_HEIGHT, GAP = 840, 350, 62, 62, 370, 210, 26
 # The background is transparent. These colors have enough contrast on both white and dark pages.
-INK, COLORS = "#768390", ("#2f81f7", "#d9700f")
-TLS_DASHES = ' stroke-dasharray="5 4"'
+INK, COLORS = "#768390", {"dohle": "#2f81f7", "kafka": "#d9700f"}
 
 
 @dataclass
 class Series:
     label: str
     color: str
-    tls: bool
     # MB/s and milliseconds, by percentile.
     points: dict[str, list[tuple[float, float]]]
 
@@ -36,18 +35,14 @@ def median(values: Values) -> float | None:
 
 
 def read_series(results: Results) -> list[Series]:
-    rows = (FIXED_RATES, FIXED_RATES_TLS)
-    sides = sorted({side for row in rows for side in results.get(row, {})}, key=lambda side: (side.startswith("kafka"), side))
     found = []
-    for side, color in zip(sides, COLORS):
-        for row in rows:
-            figures = results.get(row, {}).get(side, {})
-            rates = [figure.removeprefix("MB/s at ") for figure in figures if figure.startswith("MB/s at ")]
-            points = {percentile: [(x, y) for rate in rates if (x := median(figures[f"MB/s at {rate}"]))
-                                   and (y := median(figures[f"{percentile} ms at {rate}"]))] for percentile in PERCENTILES}
-            if points["p50"]:
-                label = "Kafka (not durable)" if side == "kafka" else f"{side} (durable)"
-                found.append(Series(label + (", TLS" if row == FIXED_RATES_TLS else ""), color, row == FIXED_RATES_TLS, points))
+    for side, color in COLORS.items():
+        figures = results.get(key(3, RISING.name), {}).get(side, {})
+        rates = [figure.removeprefix("MB/s at ") for figure in figures if figure.startswith("MB/s at ")]
+        points = {percentile: [(x, y) for rate in rates if (x := median(figures[f"MB/s at {rate}"]))
+                               and (y := median(figures[f"delivery {percentile} ms at {rate}"]))] for percentile in PERCENTILES}
+        if points["p50"]:
+            found.append(Series(TITLES[side] + (" (not warm)" if "†" in marks(figures) else ""), color, points))
     return found
 
 
@@ -62,8 +57,8 @@ def grid_line(x: float, y: float, path: str) -> str:
 def curve(series: Series, points: list[tuple[float, float]], markers: list[tuple[float, float]]) -> str:
     path = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
     dots = "".join(f'<circle cx="{x:.1f}" cy="{y:.1f}" r="2.5"/>' for x, y in markers)
-    return (f'<g stroke="{series.color}" fill="{"none" if series.tls else series.color}">'
-            f'<polyline points="{path}" fill="none" stroke-width="2"{TLS_DASHES if series.tls else ""}/>{dots}</g>')
+    return (f'<g stroke="{series.color}" fill="{series.color}">'
+            f'<polyline points="{path}" fill="none" stroke-width="2"/>{dots}</g>')
 
 
 def panel(number: int, all_series: list[Series]) -> list[str]:
@@ -100,8 +95,8 @@ def svg(all_series: list[Series], caption: str) -> str:
         parts += [curve(series, [(x, 18), (x + 32, 18)], [(x + 16, 18)]), text(x + 38, 22, series.label, 'text-anchor="start"')]
     for number in range(len(PERCENTILES)):
         parts += panel(number, all_series)
-    middle = LEFT + 1.5 * PANEL_WIDTH + GAP
-    parts += [text(-TOP - PANEL_HEIGHT / 2, 15, "end-to-end latency (ms)", 'text-anchor="middle" transform="rotate(-90)"'),
+    middle = LEFT + PANEL_WIDTH + GAP / 2
+    parts += [text(-TOP - PANEL_HEIGHT / 2, 15, "producer to consumer (ms)", 'text-anchor="middle" transform="rotate(-90)"'),
               text(middle, TOP + PANEL_HEIGHT + 38, "throughput (MB/s); only sustained rates are shown"),
               text(middle, HEIGHT - 14, caption, 'text-anchor="middle" font-size="12"')]
     return (f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{HEIGHT}" viewBox="0 0 {WIDTH} {HEIGHT}" '
@@ -119,9 +114,8 @@ def main() -> None:
         sys.exit(f"cannot read {options.result}: {error}")
     all_series = read_series(run["results"])
     if not all_series:
-        sys.exit(f'{options.result} has no sustained fixed rate; run versus.py --only "fixed rates" first')
-    delay = f", with {run['delay_ms']:g} ms of one-way delay between brokers" if run["delay_ms"] else ""
-    caption = f"Three replicas, acks=all, 1 KiB records. Three brokers and all clients share {run['machine']['cores']} cores{delay}."
+        sys.exit(f'{options.result} has no sustained fixed rate; run versus.py --write-path --brokers 3 --only "rising rates" first')
+    caption = f"JSON events with lz4, each read twice. Three replicas, acks=all. The brokers and clients share {run['machine']['cores']} cores."
     options.svg.write_text(svg(all_series, caption))
 
 

@@ -12,9 +12,10 @@ from unittest.mock import Mock, patch
 import versus
 from fetch import Failed
 from generator import Contender, until_warm
+from latency_plot import read_series
 from runner import Benchmark, Session, Step, execute, execute_sessions, select
 from write_path_report import DISK, goals_table, key, marks, summary
-from write_path_work import MANY, at_half_rate
+from write_path_work import MANY, RISING, at_half_rate
 
 
 class Benches(unittest.TestCase):
@@ -75,6 +76,20 @@ class Benches(unittest.TestCase):
     def test_half_rate(self):
         load = at_half_rate(MANY.work, 300)
         self.assertAlmostEqual(load.connections * load.request_bytes / load.every_ms / 1000, 150)
+
+    def test_rates_rise_until_one_is_not_sustained(self):
+        def generated(load, *_):
+            offered = load.connections * load.request_bytes / load.every_ms / 1000
+            return {"MB/s": min(offered, 60), "delivery p50 ms": 1, "delivery p99 ms": offered, "compiler %": 40 / offered}
+
+        with patch("write_path_work.generated", generated):
+            figures = RISING.work(Mock(plan=Namespace(row_seconds=30)))
+        self.assertEqual((figures["highest sustained MB/s"], round(figures["compiler %"])), (50, 4))
+        self.assertNotIn("MB/s at 100", figures)
+        results = {key(3, RISING.name): {"kafka": {name: [value] for name, value in figures.items()}}}
+        (series,) = read_series(results)
+        self.assertEqual([round(y) for _, y in series.points["p99"]], [10, 25, 50])
+        self.assertIn("not warm", series.label)
 
     def test_cold_short_and_saturated_rows_are_marked(self):
         self.assertEqual(marks({"compiler %": [2.9], "measured s": [20], "unsent": [0]}), "")

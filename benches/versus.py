@@ -86,7 +86,7 @@ def main():
     options = parser.parse_args()
     mode = selected_mode(parser, options)
     if mode == "published":
-        plan = Namespace(**vars(options) | {"headline": True, "result": f"{options.result}-write-path"})
+        plan = Namespace(**vars(options) | published.HEADLINE | {"result": f"{options.result}-write-path"})
         sys.exit(execute(write_path.benchmark(parser, plan), plan) | execute(published.benchmark(options, suites(options)), options))
     sys.exit(execute(MODES[mode].benchmark(parser, options) if mode else rounds.benchmark(options, suites(options)), options))
 

@@ -98,6 +98,10 @@ def measure(row: Row, name: str, results: Results, side: Contender) -> Figures:
     side.begin_row([FLUSH_EACH] if name == "flushing" else [])
     work, seconds = row.work, side.plan.row_seconds
     if not isinstance(work, Load):
+        if row.kind == "rates":
+            # Each step has its own warm-up.
+            return work(side)
+
         def attempt(_: bool) -> Figures:
             side.delete_topics()
             return work(side)
@@ -119,10 +123,8 @@ def probe_disk(size: int, plan: Namespace, _: None) -> Figures:
 
 
 def takes_part(name: str, row: Row, plan: Namespace) -> bool:
-    if row.kind in ("bystander", "recovery"):
-        # A restarted JVM cannot be warm.
-        return name in plan.disturbed and (name, row.kind) != ("kafka", "recovery")
-    return not (plan.headline and row.kind == "half" and name in ("relaxed", "flushing"))
+    # A restarted JVM cannot be warm.
+    return row.kind not in ("bystander", "recovery") or name in plan.disturbed and (name, row.kind) != ("kafka", "recovery")
 
 
 def sessions(plan: Namespace, rows: dict[int, list[Row]], results: Results) -> Iterator[Session]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from clusters import WARM_PERCENT
 from results import Results, Values, cell, markdown, meets, present, ratios
-from write_path_work import DELIVERY, EVENTS, FEW, FEW_WIDE, HALF, LARGE, MANY, MANY_WIDE, REQUESTS, ROWS, Row
+from write_path_work import DELIVERY, EVENTS, FEW, FEW_WIDE, LARGE, MANY, MANY_WIDE, REQUESTS, ROWS, Row
 
 # The figures of one row, by contender.
 Sides = dict[str, dict[str, Values]]
@@ -21,18 +21,16 @@ LATENCY = ["MB/s", "p50 ms", "p99.9 ms"]
 SHOWN = {"bytes": ["MB/s", "CPU s/GB", "disk B/B"], "requests": ["requests/s", "CPU µs/request", "disk B/B"],
          "client": ["MB/s", "CPU s/GB"], "half": LATENCY, "paced": LATENCY,
          "delivery": ["delivery p50 ms", "delivery p99 ms", "CPU µs/request"],
-         "bystander": ["usual p99 ms", "p99 ms", "p99.9 ms", "longest ms"], "recovery": ["writable s", "in sync s"]}
+         "bystander": ["usual p99 ms", "p99 ms", "p99.9 ms", "longest ms"], "recovery": ["writable s", "in sync s"],
+         "rates": ["highest sustained MB/s"]}
 SHARE_OF_LIMIT = {MANY: 0.9, MANY_WIDE: 0.8, FEW: 0.7, FEW_WIDE: 0.55}
 # Fixed in advance, so that the summary shows losses as well as wins.
 SUMMARY = [
     *((1, row, "MB/s", f"JSON events, {codec}, read twice") for codec, row in EVENTS.items()),
     (1, DELIVERY, "delivery p99 ms", "5,000 small requests/s, from producer to consumer"),
-    (1, FEW, "MB/s", "16 KiB batches, 96 partitions, 6 producers"), (1, MANY, "MB/s", "16 KiB batches, 96 partitions, 48 producers"),
-    (1, MANY, "CPU s/GB", "the same"), (1, FEW_WIDE, "MB/s", "16 KiB batches, 960 partitions, 6 producers"),
+    (1, REQUESTS, "requests/s", "single 1 KiB records"), (1, MANY, "MB/s", "16 KiB batches, 96 partitions, 48 producers"),
     (1, MANY_WIDE, "MB/s", "16 KiB batches, 960 partitions, 48 producers"), (1, LARGE, "MB/s", "256 KiB batches"),
-    (1, REQUESTS, "requests/s", "single 1 KiB records"), (1, HALF, "p99.9 ms", "half of dohle's highest rate"),
-    (3, MANY, "MB/s", "16 KiB batches, 96 partitions, 48 producers"), (3, MANY, "CPU s/GB", "the same"),
-    (3, LARGE, "MB/s", "256 KiB batches"), (3, REQUESTS, "requests/s", "single 1 KiB records"),
+    (3, EVENTS["lz4"], "MB/s", "JSON events, lz4, read twice"),
 ]
 
 

@@ -15,6 +15,7 @@ from disk import settle, written_bytes
 from ensembles import SERVING_WITHIN_S
 from fetch import WORK, Failed, run
 from generator import SIZE, Contender, Load, named, until_warm
+from replication_work import SUSTAINED
 from results import Figures
 from work import forget, franz
 
@@ -23,6 +24,7 @@ BYSTANDER = Load(3, 1, connections=3, every_ms=5)
 CLIENT_MB = 1000
 # Time for a broker to write the records that it has only in its journal and in memory.
 WRITE_BACK_S = 0.6
+RATES_MB = (10, 25, 50, 100, 150, 200, 250, 300, 400, 600, 800, 1200, 1600)
 
 
 def final_sync(side: Contender, written_before: int, produced: float) -> Figures:
@@ -59,8 +61,30 @@ def generated(load: Load, seconds: float, side: Contender) -> Figures:
     return until_warm(attempt, side.plan.warm_up_limit)
 
 
+def events(codec: str) -> Load:
+    return Load(48, 64, batches=8, connections=12, codec=codec, readers=2)
+
+
+def at_rate(load: Load, mb_per_s: float) -> Load:
+    return replace(load, every_ms=load.request_bytes * load.connections / (mb_per_s * 1e6) * 1000)
+
+
 def at_half_rate(load: Load, mb_per_s: float) -> Load:
-    return replace(load, every_ms=load.request_bytes * load.connections / (mb_per_s / 2 * 1e6) * 1000)
+    return at_rate(load, mb_per_s / 2)
+
+
+def rising_rates(load: Load, side: Contender) -> Figures:
+    """Raises the rate until a step is not sustained. Such a step has no figures, because its latency only reflects its length."""
+    figures: Figures = {}
+    for rate in RATES_MB:
+        seen = generated(at_rate(load, rate), side.plan.row_seconds / 3, side)
+        if seen["MB/s"] < SUSTAINED * rate:
+            break
+        figures |= {f"{name} at {rate}": seen[name] for name in ("MB/s", "delivery p50 ms", "delivery p99 ms")}
+        figures["highest sustained MB/s"] = rate
+        if "compiler %" in seen:
+            figures["compiler %"] = max(figures.get("compiler %", 0), seen["compiler %"])
+    return figures
 
 
 def franz_go(cluster: Cluster, topic: str, records: int) -> float:
@@ -232,12 +256,12 @@ MANY = Row("16 KiB × 96, 48 connections", "bytes", replace(SMALL, connections=4
 FEW_WIDE = Row("16 KiB × 960", "bytes", replace(SMALL, partitions=960))
 MANY_WIDE = Row("16 KiB × 960, 48 connections", "bytes", replace(SMALL, partitions=960, connections=48))
 LARGE = Row("256 KiB × 12", "bytes", Load(12, 256))
-EVENTS = {codec: Row(f"events, {codec}", "bytes", Load(48, 64, batches=8, connections=12, codec=codec, readers=2))
-          for codec in ("lz4", "zstd", "snappy", "gzip")}
+EVENTS = {codec: Row(f"events, {codec}", "bytes", events(codec)) for codec in ("lz4", "zstd", "snappy", "gzip")}
 READ_REQUESTS = Row("1 KiB with two readers", "requests", Load(96, 1, connections=96, pipelined=1, readers=2))
 DELIVERY = Row("5,000 small requests/s with two readers", "delivery", Load(48, 4, connections=48, every_ms=9.6, codec="lz4", readers=2))
 HALF = Row("half of the highest rate", "half", MANY.work)
 HALF_EVENTS = Row("events at half of Kafka's highest rate", "delivery", EVENTS["lz4"].work)
+RISING = Row("events at rising rates", "rates", lambda side: rising_rates(events("lz4"), side))
 # For each row at half of the highest rate: the row and the contender that give that rate.
 HALVED = {HALF.name: (MANY, "dohle"), HALF_EVENTS.name: (EVENTS["lz4"], "kafka")}
 CATCH_UP = Row("bystander of a catch-up read", "bystander", catch_up_read)
@@ -246,7 +270,7 @@ FIRST_WRITES = Row("bystander of first writes to 3,000 partitions", "bystander",
 ROWS = [
     REQUESTS, READ_REQUESTS, DELIVERY, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
     Row("256 KiB × 1", "bytes", Load(1, 256)),
-    HALF, HALF_EVENTS,
+    HALF, HALF_EVENTS, RISING,
     Row("a fixed 20 MB/s", "paced", Load(96, 16, batches=2, every_ms=10)),
     Row("16 KiB × 96 with a consumer group", "bytes", replace(SMALL, consumers=2)),
     Row("16 KiB × 96 with TLS", "bytes", replace(SMALL, tls=True)),
@@ -260,5 +284,4 @@ ROWS = [
     FIRST_WRITES,
 ]
 # By number of brokers.
-HEADLINE = {1: [REQUESTS, DELIVERY, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE, HALF, CATCH_UP, FIRST_WRITES],
-            3: [REQUESTS, DELIVERY, EVENTS["lz4"], HALF_EVENTS, MANY, LARGE]}
+HEADLINE = {1: [REQUESTS, DELIVERY, *EVENTS.values(), MANY, MANY_WIDE, LARGE], 3: [EVENTS["lz4"], RISING]}
