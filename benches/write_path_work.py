@@ -77,8 +77,10 @@ def rising_rates(load: Load, side: Contender) -> Figures:
     """Raises the rate until a step is not sustained. Such a step has no figures, because its latency only reflects its length."""
     figures: Figures = {}
     for rate in RATES_MB:
-        seen = generated(at_rate(load, rate), side.plan.row_seconds / 3, side)
-        if seen["MB/s"] < SUSTAINED * rate:
+        # A stall at the end of a step also lowers its rate, so a second attempt must confirm the saturation.
+        attempts = (generated(at_rate(load, rate), side.plan.row_seconds / 3, side) for _ in range(2))
+        seen = next((attempt for attempt in attempts if attempt["MB/s"] >= SUSTAINED * rate), None)
+        if not seen:
             break
         figures |= {f"{name} at {rate}": seen[name] for name in ("MB/s", "delivery p50 ms", "delivery p99 ms")}
         figures["highest sustained MB/s"] = rate
