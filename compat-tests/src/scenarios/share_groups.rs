@@ -376,17 +376,24 @@ impl Shared<'_> {
     }
 }
 
-fn feed(driver: &mut Driver, topic: &str) -> Result<i64> {
+/// Limits the backlog, because the members spend most of their time in restarts, and a producer would leave them far behind.
+fn feed(driver: &mut Driver, shared: &Shared<'_>) -> Result<i64> {
+    const MAX_BACKLOG: usize = 2_000;
     let started = Instant::now();
     let mut each = 0;
     while started.elapsed() < Duration::from_secs(60) {
+        let accepted = shared.history(|history| history.accepted.len());
+        if each as usize * PARTITIONS as usize >= accepted + MAX_BACKLOG {
+            thread::sleep(Duration::from_millis(10));
+            continue;
+        }
         let records: Vec<Outgoing> = (0..PARTITIONS)
             .flat_map(|partition| {
                 (0..20)
                     .map(move |_| Outgoing::without_key(partition, Some("to be worked on".into())))
             })
             .collect();
-        let request = json!({"topic": topic, "idempotent": true, "records": records});
+        let request = json!({"topic": shared.topic, "idempotent": true, "records": records});
         driver.call("produce", request)?;
         each += 20;
     }
@@ -416,7 +423,7 @@ fn killed_for_a_minute(client: &'static Client, address: &str) -> Result<()> {
                 scope.spawn(move || shared.work(worker))
             })
             .collect();
-        let fed = feed(&mut driver, &topic).and_then(|each| {
+        let fed = feed(&mut driver, &shared).and_then(|each| {
             let all = each as usize * PARTITIONS as usize;
             wait::until("all records are accepted", 2 * wait::SOON, || {
                 let accepted = shared.history(|history| history.accepted.len());
