@@ -2,6 +2,9 @@
 //!
 //! By itself, rustls reads at most one TLS record per system call. This module reads many records at once and passes them to rustls, which
 //! still does all parsing and decryption. The batch buffer belongs to the thread, so an idle connection needs no additional memory.
+//!
+//! The input is copied three times: into rustls, into its queue of plaintext, and into the request. The copies stay in the cache, so avoiding them gains little.
+//! Reading straight into rustls takes more system calls and is slower, its unbuffered API is no faster, and only a record layer of our own could avoid all three.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
