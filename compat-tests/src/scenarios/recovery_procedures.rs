@@ -53,6 +53,8 @@ const SECTIONS: &[(&str, usize, &[&str])] = &[
     ("Records that are damaged on every replica", 1, &["recovery::damaged_records_are_restored", "recovery::a_damaged_file_is_replaced", "recovery::damaged_records_are_skipped", "damage::skip_keeps_transaction_outcomes"]),
     ("An object in the bucket", 2, &["recovery::missing_and_damaged_objects"]),
     ("A topic", 6, &["recovery::a_deleted_topic", "recovery::deleted_records", "recovery::a_short_retention", "recovery::a_topic_of_another_cluster"]),
+    ("How a topic is restored", 0, &["topic_restore::an_incomplete_backup_changes_nothing", "topic_restore::a_cancelled_restore_changes_nothing", "recovery::consumers_of_a_loading_topic"]),
+    ("Permissions for a topic restore", 0, &["topic_restore::permissions_and_audit_events", "recovery::a_restore_hides_names"]),
     ("Clients of a restored topic", 0, &["recovery::a_deleted_topic", "recovery::deleted_records", "recovery::a_paused_consumer_rewinds", "recovery::consumers_of_a_loading_topic"]),
     ("A topic, through a temporary node", 6, &["recovery::a_temporary_node", "recovery::a_node_backup_as_source", "recovery::a_versioned_bucket"]),
     ("A topic's metadata", 2, &["recovery::strays_of_one_node", "recovery::strays_of_a_cluster"]),
