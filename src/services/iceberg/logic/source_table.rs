@@ -64,6 +64,16 @@ pub(crate) struct SourceTable {
     dropped: Vec<(String, i64)>,
 }
 
+impl Current {
+    /// Whether `stamp` is of another partition, and of the only millisecond in which this layout has appeared.
+    fn ties_with(&self, stamp: Stamp) -> bool {
+        stamp.partition != self.last.partition
+            && stamp.timestamp_ms >= 0
+            && [self.since_ms, self.last.timestamp_ms] == [stamp.timestamp_ms; 2]
+            && stamp.compare_time(&self.last).is_eq()
+    }
+}
+
 impl Layout {
     fn column(&self, name: &str) -> Option<&SourceColumn> {
         self.columns.iter().find(|column| column.name == name)
@@ -116,15 +126,23 @@ impl SourceTable {
                 layouts.iter().position(|known| *known == layout),
             )
         });
-        if !self.sources.has_several() {
-            events
-                .into_iter()
-                .for_each(|(stamp, layout)| self.on_event(stamp, layout, drifts));
+        if self.sources.has_several() {
+            return;
+        }
+        // The previous commit may have ended within the millisecond of a schema change. A tie is then more likely the older layout than a second
+        // change, which the next event would reveal anyway.
+        let committed = self.current.clone();
+        for (stamp, layout) in events {
+            let is_late = committed.as_ref().is_some_and(|committed| {
+                let is_current = |current: &Current| current.layout == committed.layout;
+                committed.ties_with(stamp) && self.current.as_ref().is_some_and(is_current)
+            });
+            self.on_event(stamp, layout, is_late, drifts);
         }
     }
 
-    /// The events of a lagging partition arrive after newer ones.
-    fn on_event(&mut self, stamp: Stamp, layout: &Layout, drifts: &mut Drifts) {
+    /// The events of a lagging partition arrive after newer ones. `is_late` is for those whose stamp does not show it.
+    fn on_event(&mut self, stamp: Stamp, layout: &Layout, is_late: bool, drifts: &mut Drifts) {
         let start = || Current {
             layout: layout.clone(),
             since_ms: stamp.timestamp_ms,
@@ -133,7 +151,7 @@ impl SourceTable {
         let mut current = self.current.take().unwrap_or_else(start);
         match (
             current.layout == *layout,
-            stamp.compare_time(&current.last).is_lt(),
+            is_late || stamp.compare_time(&current.last).is_lt(),
         ) {
             (true, true) => current.since_ms = current.since_ms.min(stamp.timestamp_ms),
             (true, false) => current.last = stamp,
@@ -141,7 +159,14 @@ impl SourceTable {
                 if stamp.timestamp_ms > current.since_ms {
                     self.note_dropped(current.layout.split_by(layout).1, stamp.timestamp_ms);
                 }
-                self.compare(layout, &current.layout, stamp.timestamp_ms, drifts);
+                // A column whose removal is already known was not renamed to one that was added later.
+                let mut late = layout.clone();
+                late.columns.retain(|SourceColumn { name, .. }| {
+                    let is_dropped = self.dropped.iter().any(|(dropped, _)| dropped == name);
+                    !is_dropped || current.layout.column(name).is_some()
+                });
+                self.compare(&late, &current.layout, stamp.timestamp_ms, drifts);
+                self.note_dropped(layout.split_by(&current.layout).1, stamp.timestamp_ms);
             }
             (false, false) => {
                 self.compare(&current.layout, layout, current.last.timestamp_ms, drifts);
@@ -224,30 +249,64 @@ impl SourceTable {
 mod tests {
     use super::*;
 
-    /// Each letter is a column. `d` has a default, and uppercase is another type.
-    fn causes(events: &[(i64, &str)]) -> String {
+    /// Each letter is a column. `d` has a default, and uppercase is another type. Each event is committed alone.
+    fn causes_by_partition(events: &[(i32, i64, &str)]) -> String {
         let (mut table, mut drifts) = (SourceTable::default(), Drifts::default());
-        for &(timestamp_ms, letters) in events {
+        for &(partition, timestamp_ms, letters) in events {
             let column = |letter: char| SourceColumn {
                 name: letter.to_lowercase().to_string(),
                 kind: letter.to_string(),
                 digits: 0,
                 is_filled: letter == 'd',
             };
-            let layout = Layout {
-                key: String::new(),
-                columns: letters.chars().map(column).collect(),
+            let stamp = Stamp {
+                partition,
+                timestamp_ms,
+                ..Stamp::default()
             };
-            table.on_event(
-                Stamp {
-                    timestamp_ms,
-                    ..Stamp::default()
-                },
-                &layout,
-                &mut drifts,
-            );
+            let summary = KeySummary {
+                layouts: vec![Layout {
+                    key: String::new(),
+                    columns: letters.chars().map(column).collect(),
+                }],
+                spans: vec![Span {
+                    layout: 0,
+                    first: stamp,
+                    last: stamp,
+                }],
+                ..KeySummary::default()
+            };
+            table.on_jobs(&[&summary], &mut drifts);
         }
         serde_json::to_string(&drifts).unwrap()
+    }
+
+    fn causes(events: &[(i64, &str)]) -> String {
+        causes_by_partition(&Vec::from_iter(
+            events.iter().map(|&(at, letters)| (0, at, letters)),
+        ))
+    }
+
+    #[test]
+    fn a_commit_may_end_within_the_millisecond_of_a_schema_change() {
+        for (events, expected) in [
+            (
+                &[(0, 1, "ab"), (0, 2, "a"), (1, 2, "ab"), (1, 3, "a")][..],
+                "[]",
+            ),
+            (
+                &[(0, 1, "a"), (0, 2, "ab"), (1, 2, "a"), (1, 3, "ab")],
+                "[]",
+            ),
+            (&[(0, 1, "ab"), (0, 2, "a"), (0, 2, "ab")], "added again"),
+            (
+                &[(0, 1, "ab"), (0, 2, "a"), (1, 2, "ab"), (1, 3, "ab")],
+                "added again",
+            ),
+        ] {
+            let found = causes_by_partition(events);
+            assert!(found.contains(expected), "{events:?}: {found}");
+        }
     }
 
     #[test]
@@ -255,6 +314,8 @@ mod tests {
         for (events, expected) in [
             (&[(1, "ad"), (2, "adb"), (3, "ab")][..], "[]"),
             (&[(1, "a"), (4, "a"), (2, "ab"), (3, "ab")], "[]"),
+            (&[(1, "ab"), (3, "a"), (4, "ac"), (2, "ab")], "[]"),
+            (&[(2, "ac"), (1, "ab")], "c replaced b"),
             (&[(1, "a"), (2, "ad")], "with a default"),
             (&[(2, "ad"), (1, "a")], "with a default"),
             (&[(1, "ab"), (2, "ac")], "c replaced b"),
