@@ -1,4 +1,6 @@
 //! A cluster that grows by editing `ensemble.voters` reports the missing votes, and the reported commands add them.
+//!
+//! The test follows "Grow from one node to three" in `docs/cluster.md`.
 
 use std::process::Command;
 
@@ -30,6 +32,8 @@ fn the_reported_commands_let_a_grown_cluster_survive_its_first_node() {
         format!("node.id={id} ensemble.voters={voters} min.insync.replicas=2")
     };
     let mut first = BrokerProcess::start(&format!("ensemble.voters={}", voters[0]));
+    first.run("topics create orders", "created");
+    first.run("produce orders before", "");
     first.restart(&grown(1));
     let [second, third] = [2, 3].map(|id| BrokerProcess::start(&grown(id)));
 
@@ -61,7 +65,18 @@ fn the_reported_commands_let_a_grown_cluster_survive_its_first_node() {
     }
     wait::soon("no findings", || Ok(remedies(&third).is_empty())).unwrap();
 
+    second.run("reassign move orders --to 1,2,3", "");
+    wait::eventually("three replicas in sync", || {
+        let arguments = ["topics", "describe", "orders", "--json", "-b", &third.kafka];
+        let text = printed(Command::new(BINARY).args(arguments));
+        ensure!(text.contains(r#""in_sync":[1,2,3]"#), "{text}");
+        Ok(())
+    })
+    .unwrap();
+
     drop(first);
     third.wait_for("/ensemble", r#""fenced":true"#);
     third.run("topics create survivor", "created");
+    third.run("produce orders after", "");
+    third.run("consume orders --raw", "before\nafter\n");
 }
