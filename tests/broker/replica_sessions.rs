@@ -1,4 +1,5 @@
-//! A follower that gains a partition changes its fetch session on the connection that it has, and does not wait for its fetch to time out.
+//! A follower that gains a partition changes its fetch session on the connection that it has, and does not wait for its fetch to time out. A follower
+//! whose log is detached continues to replicate its other partitions.
 
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,7 @@ use dohle_broker::Broker;
 use dohle_controller::command::CreatableTopic;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
+use tokio::time::timeout;
 
 use crate::http_rights::ask;
 
@@ -66,4 +68,55 @@ async fn a_follower_keeps_its_connection_when_it_gains_partitions() {
     // The controller connects once, for load reports. Followers that reconnect would add ten connections.
     let added = accepted_connections(brokers[0]).await - before;
     assert!(added <= 1, "{added} new connections");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_detached_log_on_a_follower_delays_only_its_own_partition() {
+    const PARTITIONS: i32 = 24;
+    let cluster = Embedded::builder()
+        .brokers(2)
+        .set("num.partitions", PARTITIONS)
+        .set("default.replication.factor", 2)
+        .set("replica.lag.time.max.ms", 120_000)
+        .set("broker.session.timeout.ms", 120_000)
+        .start()
+        .unwrap();
+    let [first, second] = [1, 2].map(|id| cluster.broker(id).unwrap());
+    crate::create_topics(first, vec![CreatableTopic::with_defaults("t")]).await;
+    let (leader, follower) = (&first.node, &second.node);
+    for node in [leader, follower] {
+        let has_topic = node.current_metadata_with(|image| image.topic("t").is_some(), FETCH_WAIT);
+        has_topic.await.unwrap();
+    }
+    let is_led =
+        |index: &PartitionId| leader.metadata().partition("t", *index).unwrap().leader.0 == 1;
+    let led: Vec<_> = (0..PARTITIONS).map(PartitionId).filter(is_led).collect();
+    let write = |index: &PartitionId| {
+        let mut batch = BatchBuilder::new(Offset::ZERO, Compression::None);
+        batch.append(leader.now(), None, Some(b"value"), &[]);
+        let partition = leader.partition_by_name("t", *index).unwrap();
+        let appended = partition.append(&batch.build(), AppendOrigin::Client, true, leader.now());
+        let commit = timeout(FETCH_WAIT, appended.unwrap().commit.unwrap());
+        async {
+            commit
+                .await
+                .expect("the write is committed")
+                .unwrap()
+                .unwrap()
+        }
+    };
+    for index in &led {
+        write(index).await;
+    }
+
+    let replica = follower.partition_by_name("t", led[0]).unwrap();
+    let (detached, receiver) = std::sync::mpsc::sync_channel(0);
+    std::thread::spawn(move || replica.with_log(|_| receiver.iter().count()));
+    detached.send(()).unwrap();
+    let delayed = write(&led[0]);
+    for index in &led[1..] {
+        write(index).await;
+    }
+    drop(detached);
+    delayed.await;
 }

@@ -19,6 +19,7 @@ pub mod log_dir_storage;
 pub mod memory;
 pub mod open_files;
 pub mod private;
+pub mod short_lock;
 pub mod storage;
 
 pub use free_space::{FreeSpace, MinFree, Refused};

@@ -7,8 +7,9 @@
 //! Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then reads once more. A `read_committed`
 //! fetch repeats this for as long as it finds too little.
 //!
-//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. While the replication quota
-//! is exceeded, an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
+//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. A partition whose log is
+//! detached is skipped, so that it does not delay the others. While the replication quota is exceeded,
+//! an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 use super::fetch_acks::MissedAcks;
 use super::fetch_waiter::FetchWaiter;
-use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest};
+use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest, Visit};
 use super::replication_quotas::ReplicationQuotas;
 use crate::storage::cold_reads::ColdReads;
 use dohle_base::disk::open_files::max_held_files;
@@ -84,6 +85,30 @@ pub(super) type Unflushed = HashMap<FollowedPartition, Durable>;
 /// are evicted as fast as they are read.
 const MISSES: usize = 64;
 
+/// How long a consumer waits for the records of a detached log if it has found no others, even if it has asked not to wait.
+const DETACHED_LOG_WAIT: Duration = Duration::from_millis(500);
+
+/// One read of a fetch's partitions.
+#[derive(Debug)]
+pub(super) struct Pass {
+    pub(super) results: Vec<FetchResult>,
+    /// The indexes of the partitions whose logs were detached, in order. Their results have no records.
+    pub(super) skipped: Vec<usize>,
+}
+
+impl Pass {
+    /// Whether all readable records are in skipped partitions.
+    fn has_only_skipped_records(&self, targets: &[FetchTarget], isolation: Isolation) -> bool {
+        let has_records = |at: &usize| match (targets.get(*at), self.results.get(*at)) {
+            (Some(target), Some(Ok(outcome))) => {
+                target.request.fetch_offset < outcome.bound(isolation)
+            }
+            _ => false,
+        };
+        self.skipped.iter().any(has_records) && found_bytes(&self.results) == 0
+    }
+}
+
 /// `unflushed` lists the partitions that a follower has not flushed up to their fetch offsets.
 pub async fn fetch(
     cold: &ColdReads,
@@ -121,34 +146,48 @@ async fn wait_and_read(
     params: FetchParams<'_>,
     unflushed: &Unflushed,
 ) -> Vec<FetchResult> {
-    let mut results = read_all(cold, targets, params, unflushed).await;
+    // A follower could mistake a skipped partition for the end of the leader's log. Only a session can omit it from the response.
+    let read = || read_all(cold, targets, params, unflushed, params.follower.is_none());
+    let mut pass = read().await;
     let started = Instant::now();
-    let mut acks = MissedAcks::of(targets, &results, params.isolation);
-    while acks.wait(targets, &results).await {
-        results.clear();
-        results = read_all(cold, targets, params, unflushed).await;
+    let mut acks = MissedAcks::of(targets, &pass.results, params.isolation);
+    while acks.wait(targets, &pass.results).await {
+        pass.results.clear();
+        pass = read().await;
     }
-    let is_downloading =
-        params.follower.is_none() && results.iter().flatten().any(|outcome| outcome.held_back);
-    if targets.iter().all(FetchTarget::is_left_out) || params.max_wait.is_zero() && !is_downloading
-    {
-        return require_certain_leadership(results);
+    let is_downloading = params.follower.is_none()
+        && pass
+            .results
+            .iter()
+            .flatten()
+            .any(|outcome| outcome.held_back);
+    let awaits_log = pass.has_only_skipped_records(targets, params.isolation);
+    let max_wait = match awaits_log {
+        true => params.max_wait.max(DETACHED_LOG_WAIT),
+        false => params.max_wait,
+    };
+    if targets.iter().all(FetchTarget::is_left_out) || max_wait.is_zero() && !is_downloading {
+        return require_certain_leadership(pass.results);
     }
-    let min_bytes = params.min_bytes.max(usize::from(is_downloading));
+    let min_bytes = params
+        .min_bytes
+        .max(usize::from(is_downloading || awaits_log));
     loop {
-        let found = found_bytes(&results);
-        if found >= min_bytes || must_not_wait(targets, &results, params.isolation) {
-            return results;
+        let found = found_bytes(&pass.results);
+        if found >= min_bytes || must_not_wait(targets, &pass.results, params.isolation) {
+            return pass.results;
         }
-        let standing = RegisteredWaiter::new(targets, &results, params, min_bytes - found);
-        let deadline = started + params.max_wait.max(standing.download_wait);
+        let standing = RegisteredWaiter::new(targets, &pass, params, min_bytes - found);
+        let deadline = started + max_wait.max(standing.download_wait);
         let woken = tokio::time::timeout_at(deadline, standing.waiter.wait()).await;
         drop(standing);
-        drop(results);
-        results = read_all(cold, targets, params, unflushed).await;
+        drop(pass);
+        pass = read().await;
         // The waiter counted uncommitted bytes too, so a `read_committed` fetch has to recount.
-        if woken.is_err() || params.isolation != Isolation::ReadCommitted {
-            return require_certain_leadership(results);
+        let reads_again = params.isolation == Isolation::ReadCommitted
+            || pass.has_only_skipped_records(targets, params.isolation);
+        if woken.is_err() || !reads_again {
+            return require_certain_leadership(pass.results);
         }
     }
 }
@@ -162,12 +201,14 @@ pub(super) fn require_certain_leadership(results: Vec<FetchResult>) -> Vec<Fetch
     sure.collect()
 }
 
+/// Without `may_skip`, the read waits for detached logs.
 pub(super) async fn read_all(
     cold: &ColdReads,
     targets: &[FetchTarget],
     params: FetchParams<'_>,
     unflushed: &Unflushed,
-) -> Vec<FetchResult> {
+    may_skip: bool,
+) -> Pass {
     let exceeded = params
         .follower
         .map(|replica| replica.quotas.exceeded(Side::Leader));
@@ -176,7 +217,7 @@ pub(super) async fn read_all(
     let mut found_any = false;
     // Each range keeps its file open until the client has received it.
     let mut files_left = max_held_files();
-    let mut results = Vec::with_capacity(targets.len());
+    let (mut results, mut skipped) = (Vec::with_capacity(targets.len()), Vec::new());
     for target in targets {
         let partition = match &target.partition {
             Ok(partition) => partition,
@@ -195,7 +236,20 @@ pub(super) async fn read_all(
             last_fetched_epoch: target.request.last_fetched_epoch,
             any_replica: params.any_replica,
         };
-        let mut result = read_one(cold, partition, request).await;
+        let mut result = match read_one(cold, partition, request, may_skip).await {
+            Ok(Visit::Read(outcome)) => Ok(outcome),
+            Ok(Visit::Skipped(outcome)) => {
+                // A follower's progress is not recorded, because the log may be losing the records that it reports.
+                let preferred = target.preferred;
+                skipped.push(results.len());
+                results.push(Ok(ReadOutcome {
+                    preferred,
+                    ..outcome
+                }));
+                continue;
+            }
+            Err(code) => Err(code),
+        };
         if let (Ok(outcome), Some(preferred)) = (&mut result, target.preferred) {
             outcome.preferred = Some(preferred);
             outcome.slice = None;
@@ -223,7 +277,7 @@ pub(super) async fn read_all(
         }
         results.push(result);
     }
-    results
+    Pass { results, skipped }
 }
 
 /// Records a follower's progress, and removes the records that it must not get yet.
@@ -279,11 +333,20 @@ fn check_truncation(
     Ok(outcome)
 }
 
-async fn read_one(cold: &ColdReads, partition: &Partition, request: ReadRequest) -> FetchResult {
+async fn read_one(
+    cold: &ColdReads,
+    partition: &Partition,
+    request: ReadRequest,
+    may_skip: bool,
+) -> Result<Visit, ErrorCode> {
     let mut reads = Reads::Cached;
     for _ in 0..MISSES {
-        match partition.read_as(reads, request) {
-            Ok(outcome) => return Ok(outcome),
+        let visit = match may_skip {
+            true => partition.read_or_skip(reads, request),
+            false => partition.read_as(reads, request).map(Visit::Read),
+        };
+        match visit {
+            Ok(visit) => return Ok(visit),
             Err(NotRead::Refused(code)) => return Err(code),
             Err(NotRead::NotCached(missing)) => {
                 reads = missing.next_reads(reads);
@@ -291,7 +354,7 @@ async fn read_one(cold: &ColdReads, partition: &Partition, request: ReadRequest)
             }
         }
     }
-    partition.read(request)
+    partition.read(request).map(Visit::Read)
 }
 
 pub(super) fn found_bytes(results: &[FetchResult]) -> usize {
@@ -335,7 +398,7 @@ struct RegisteredWaiter<'a> {
 impl<'a> RegisteredWaiter<'a> {
     fn new(
         targets: &'a [FetchTarget],
-        results: &[FetchResult],
+        Pass { results, skipped }: &Pass,
         params: FetchParams<'_>,
         missing: usize,
     ) -> Self {
@@ -349,6 +412,11 @@ impl<'a> RegisteredWaiter<'a> {
                 partition.watch(&waiter, outcome);
             } else if params.follower.is_none() {
                 download_wait = partition.watch_download(&waiter, target.request.fetch_offset);
+            }
+        }
+        for target in skipped.iter().filter_map(|at| targets.get(*at)) {
+            if let Ok(partition) = &target.partition {
+                partition.watch_return(&waiter);
             }
         }
         Self {

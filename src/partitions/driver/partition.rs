@@ -1,6 +1,6 @@
 //! One partition on this node: its log behind a briefly held lock, its leadership, the offsets up to which it may be read, and its waiting requests.
 //!
-//! Invariants: the lock is never held across an await or a flush; log_start ≤ high_watermark ≤ log_end whenever the lock is free; only a
+//! Invariants: the lock is never held across an await or disk I/O; log_start ≤ high_watermark ≤ log_end whenever the lock is free; only a
 //! truncation lowers the high watermark; a waiter for an offset is completed exactly once. Leadership is not decided here; it comes from committed
 //! metadata.
 
@@ -15,6 +15,7 @@ mod lagging;
 mod leadership;
 pub mod leading;
 pub(crate) mod load;
+mod log_slot;
 mod log_start;
 mod losses;
 mod maintenance;
@@ -23,6 +24,7 @@ pub mod moving;
 mod produce_error;
 mod quorum;
 mod reading;
+mod state_lock;
 mod statistics;
 mod subscribers;
 pub mod table;
@@ -41,11 +43,14 @@ pub(crate) use self::flush::{FileFlush, FlushStep};
 
 use self::following::TruncationState;
 use self::leading::Leading;
+use self::log_slot::LogSlot;
 use self::log_start::StoredStart;
 use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
-pub use self::statistics::{PartitionOffsets, TopicCounters};
-use self::subscribers::{StateLock, Subscribers};
+pub(crate) use self::reading::Visit;
+use self::state_lock::{StateGuard, StateLock};
+pub use self::statistics::{LeaderOffsets, PartitionOffsets, TopicCounters};
+use self::subscribers::Subscribers;
 use self::tier::Tiering;
 use self::waiters::Waiters;
 
@@ -83,8 +88,8 @@ pub type CommitOutcome = Result<(), ErrorCode>;
 
 #[derive(Debug)]
 struct State {
-    log: PartitionLog,
-    /// An append has released the lock to write files.
+    log: LogSlot,
+    /// A thread has released the lock to work on the log's files.
     is_writing: bool,
     place: Place,
     config: Arc<TopicConfig>,
@@ -155,7 +160,7 @@ impl Partition {
             _memory: budget().charge(Purpose::Partitions, size_of::<Self>() + REPLICATION_BYTES),
             state: StateLock::new(State {
                 stored_start: StoredStart::new(log.log_start_offset()),
-                log,
+                log: LogSlot::Attached(log),
                 is_writing: false,
                 place,
                 config,
@@ -192,7 +197,7 @@ impl Partition {
             // Waiting producers are about to be acknowledged without a flush.
             if !config.durable_acks
                 && state.usable().is_ok()
-                && let Err(error) = state.log.write_tail()
+                && let Err(error) = state.detached(|log| log.write_tail())
             {
                 state.on_failed_write(self, &error);
                 state.fail_waiters(ErrorCode::KafkaStorageError);
@@ -206,7 +211,7 @@ impl Partition {
     }
 
     pub fn config(&self) -> Arc<TopicConfig> {
-        Arc::clone(&self.state.lock_during_write().config)
+        Arc::clone(&self.state.lock_while_detached().config)
     }
 
     /// Called before a producer writes a transactional batch. Returns `None` if it may write, or a guard if the transaction must first be
@@ -261,12 +266,14 @@ impl Partition {
             state.last_stable_offset(),
             state.role.inherited_end(),
         );
-        let seen = read(LogView {
-            log: &mut state.log,
-            leader_epoch,
-            leading_from,
-            high_watermark,
-            last_stable_offset,
+        let seen = state.detached(|log| {
+            read(LogView {
+                log,
+                leader_epoch,
+                leading_from,
+                high_watermark,
+                last_stable_offset,
+            })
         });
         if certain != Some(leader_epoch) {
             state.is_sole_leader()?;
@@ -298,12 +305,9 @@ impl Partition {
         (lag > 0).then_some((producer, lag))
     }
 
-    /// Runs a short closure on the log, whether or not this node leads.
+    /// Runs a short closure on the log, whether or not this node leads. The log is detached meanwhile, so the closure may use the disk.
     pub fn with_log<T>(&self, read: impl FnOnce(&mut PartitionLog) -> T) -> T {
-        let mut state = self.state.lock();
-        let result = read(&mut state.log);
-        state.clamp_high_watermark();
-        result
+        self.state.lock().detached(read)
     }
 
     pub fn count_failed_produce(&self) {
@@ -313,17 +317,17 @@ impl Partition {
     }
 
     pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        self.state.lock_during_write().leading_epoch()
+        self.state.lock_while_detached().leading_epoch()
     }
 
     /// The epoch in which this node's leadership term began. Fails unless this node is the leader.
     pub fn reign(&self) -> Result<LeaderEpoch, ErrorCode> {
-        let state = self.state.lock();
+        let state = self.state.lock_while_detached();
         state.leading_epoch().map(|_| state.assignment.term)
     }
 
     pub fn offsets(&self) -> PartitionOffsets {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         PartitionOffsets {
             log_start: state.log_start(),
             high_watermark: state.high_watermark,
@@ -347,11 +351,11 @@ impl Partition {
     }
 
     pub fn dir(&self) -> Arc<LogDir> {
-        Arc::clone(&self.state.lock_during_write().place.dir)
+        Arc::clone(&self.state.lock_while_detached().place.dir)
     }
 
     pub fn is_online(&self) -> bool {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         state.role.closed() != Some(ErrorCode::KafkaStorageError) && state.place.dir.is_online()
     }
 
@@ -361,7 +365,7 @@ impl Partition {
     }
 }
 
-/// A locked log, with the offsets that limit what clients may see.
+/// A detached log, with the offsets that limit what clients may see.
 pub struct LogView<'a> {
     pub log: &'a mut PartitionLog,
     pub leader_epoch: LeaderEpoch,
@@ -461,25 +465,6 @@ impl State {
         }
     }
 
-    /// Handles a failed write, which has left the log unchanged. After a full disk or a process limit, the next write may succeed. Other errors take
-    /// the log offline.
-    fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
-        if is_disk_full(error) {
-            self.place.flusher.monitor().on_no_space();
-            dohle_base::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
-        } else if error.kind() == io::ErrorKind::NotFound
-            && self.role.closed().is_none()
-            && self.log.restore_folder().unwrap_or(false)
-        {
-            partition.note_damage(self);
-        } else if !warn_if_limit(error) {
-            if self.place.dir.is_online() {
-                dohle_base::error!(%partition, %error, "failed to write to the log; taking the partition offline");
-            }
-            self.close(ErrorCode::KafkaStorageError);
-        }
-    }
-
     fn flush_failed(&mut self, error: &io::Error) {
         if self.role.closed().is_none() {
             self.place.dir.fail("a flush failed", error);
@@ -491,6 +476,27 @@ impl State {
         self.role = Role::Closed(code);
         self.log.abort_cleaning();
         self.fail_waiters(code);
+    }
+}
+
+impl StateGuard<'_> {
+    /// Handles a failed write, which has left the log unchanged. After a full disk or a process limit, the next write may succeed. Other errors take
+    /// the log offline.
+    fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
+        if is_disk_full(error) {
+            self.place.flusher.monitor().on_no_space();
+            dohle_base::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
+        } else if error.kind() == io::ErrorKind::NotFound
+            && self.role.closed().is_none()
+            && self.detached(PartitionLog::restore_folder).unwrap_or(false)
+        {
+            partition.note_damage(self);
+        } else if !warn_if_limit(error) {
+            if self.place.dir.is_online() {
+                dohle_base::error!(%partition, %error, "failed to write to the log; taking the partition offline");
+            }
+            self.close(ErrorCode::KafkaStorageError);
+        }
     }
 }
 

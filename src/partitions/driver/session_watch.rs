@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::change_inbox::OwnedInbox;
-use super::fetch::{self, FetchParams, FetchResult, FetchTarget, found_bytes, must_not_wait};
+use super::fetch::{
+    self, FetchParams, FetchResult, FetchTarget, Unflushed, found_bytes, must_not_wait,
+};
 use super::fetch_acks::{MissedAcks, misses_acks};
 use super::fetch_waiter::FetchWaiter;
 use super::partition::{Isolation, ReadOutcome};
@@ -102,14 +104,14 @@ impl SessionWatch {
         let (started, mut interrupted) = (step_clock::recent_for_timer(), pin!(interrupted));
         let (mut has_waited, mut is_last) = (false, false);
         loop {
-            let mut targets = self.subscribe_active(fetch, &locate);
-            let mut results = fetch::read_all(fetch.cold, &targets, params, &unflushed).await;
+            let active = self.subscribe_active(fetch, &locate);
+            let (mut targets, mut results) = read_attached(fetch, active, &unflushed).await;
             if !has_waited {
                 let mut acks = MissedAcks::of(&targets, &results, params.isolation);
                 while acks.wait(&targets, &results).await {
                     results.clear();
-                    targets = self.subscribe_active(fetch, &locate);
-                    results = fetch::read_all(fetch.cold, &targets, params, &unflushed).await;
+                    let active = self.subscribe_active(fetch, &locate);
+                    (targets, results) = read_attached(fetch, active, &unflushed).await;
                 }
             }
             self.on_read(fetch, &targets, &results);
@@ -260,6 +262,20 @@ impl SessionWatch {
             partition.unsubscribe(&self.inbox);
         }
     }
+}
+
+/// Omits the partitions whose logs are detached. They stay active, and the return of a log notifies its subscription.
+async fn read_attached(
+    fetch: SessionFetch<'_>,
+    mut targets: Vec<FetchTarget>,
+    unflushed: &Unflushed,
+) -> Read {
+    let mut pass = fetch::read_all(fetch.cold, &targets, fetch.params, unflushed, true).await;
+    for &at in pass.skipped.iter().rev() {
+        targets.remove(at);
+        drop(pass.results.remove(at));
+    }
+    (targets, pass.results)
 }
 
 /// Lets the produce requests that have already arrived append first, so that they share one response to a busy follower. The scheduler would

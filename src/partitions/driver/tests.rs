@@ -1,5 +1,6 @@
 //! Tests that span several modules.
 
+mod detached_log;
 mod fetch;
 mod lease;
 pub mod read_committed;

@@ -35,8 +35,7 @@ pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem
 pub use partition::append_as_follower::LeaderBatches;
 pub use partition::appender::{Appender, LockedLog};
 pub use partition::deletion::Deletion;
-pub use partition::epoch_file::EpochWrite;
-pub use partition::flush::{FlushPoint, FlushWork, JournalPart};
+pub use partition::flush::{FlushPoint, FlushPreparation, FlushWork, JournalPart};
 pub use partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};
 pub use partition::leader_epoch_cache::LeaderEpochCache;

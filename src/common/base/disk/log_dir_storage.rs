@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 
 use super::log_dir::{LogDir, LogDirOffline, META_PROPERTIES};
 use super::open_files::OpenFiles;
+use super::short_lock;
 use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
 use crate::types::TimestampMs;
 
@@ -188,6 +189,18 @@ impl LogDirStorage {
         broken: fn(&io::Error) -> bool,
         act: impl FnOnce(&dyn Storage) -> io::Result<T>,
     ) -> io::Result<T> {
+        short_lock::assert_none_held();
+        self.watch_cached(path, what, broken, act)
+    }
+
+    /// For calls that need not wait for the disk.
+    fn watch_cached<T>(
+        &self,
+        path: &Path,
+        what: &str,
+        broken: fn(&io::Error) -> bool,
+        act: impl FnOnce(&dyn Storage) -> io::Result<T>,
+    ) -> io::Result<T> {
         let Some(dir) = self.dir_of(path) else {
             return act(&*self.inner);
         };
@@ -212,7 +225,7 @@ impl Storage for LogDirStorage {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let inner = self.watch(path, "cannot open a file", is_broken_disk, |s| {
+        let inner = self.watch_cached(path, "cannot open a file", is_broken_disk, |s| {
             self.with_room(|| s.open(path, mode))
         })?;
         Ok(self.watched(path, inner))
@@ -271,6 +284,7 @@ impl Storage for LogDirStorage {
     }
 
     fn exists(&self, path: &Path) -> bool {
+        short_lock::assert_none_held();
         self.inner.exists(path)
     }
 
@@ -353,6 +367,17 @@ impl LogDirFile {
         broken: fn(&io::Error) -> bool,
         act: impl FnOnce(&dyn File) -> io::Result<T>,
     ) -> io::Result<T> {
+        short_lock::assert_none_held();
+        self.watch_cached(what, broken, act)
+    }
+
+    /// For calls that do not wait for the disk.
+    fn watch_cached<T>(
+        &self,
+        what: &str,
+        broken: fn(&io::Error) -> bool,
+        act: impl FnOnce(&dyn File) -> io::Result<T>,
+    ) -> io::Result<T> {
         if !self.dir.is_online() {
             return Err(LogDirOffline::error());
         }
@@ -366,7 +391,7 @@ impl LogDirFile {
 
 impl File for LogDirFile {
     fn len(&self) -> io::Result<u64> {
-        self.watch("cannot read a file", is_broken_disk, |f| f.len())
+        self.watch_cached("cannot read a file", is_broken_disk, |f| f.len())
     }
 
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
@@ -376,7 +401,7 @@ impl File for LogDirFile {
     }
 
     fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        self.watch("cannot read a file", is_failed_read, |f| {
+        self.watch_cached("cannot read a file", is_failed_read, |f| {
             f.read_cached_at(buf, position)
         })
     }
@@ -438,7 +463,7 @@ impl File for LogDirFile {
     }
 
     fn modified(&self) -> io::Result<Option<TimestampMs>> {
-        self.watch("cannot read a file", is_broken_disk, |f| f.modified())
+        self.watch_cached("cannot read a file", is_broken_disk, |f| f.modified())
     }
 
     fn set_modified(&self, at: TimestampMs) -> io::Result<()> {

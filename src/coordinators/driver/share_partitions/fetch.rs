@@ -138,11 +138,16 @@ impl Reader<'_> {
             let share = share.as_ref().map_err(|code| *code).and_then(|share| {
                 let partition = &share.partition;
                 let epoch = certain.epoch_of(&partition.topic, partition.index);
-                partition.with_certain_log(LeaderEpoch::UNKNOWN, epoch, |_| share)
+                partition
+                    .leader_offsets(LeaderEpoch::UNKNOWN, epoch)
+                    .map(|_| share)
             });
             let taken = match share {
                 Err(code) => Err(code),
                 Ok(_) if request.records <= 0 || left == 0 => Ok(Fetched::default()),
+                Ok(share) if share.partition.watch_if_detached(self.waiter) => {
+                    Ok(Fetched::default())
+                }
                 Ok(share) => self.take(share, &request, left).await,
             };
             if let Ok(fetched) = &taken {
@@ -296,6 +301,7 @@ impl Reader<'_> {
         let shares = targets
             .iter()
             .filter_map(|target| target.share.as_ref().ok());
+        let shares = shares.filter(|share| !share.partition.watch_if_detached(self.waiter));
         let sizes = shares.map(|share| {
             let from = share.with(|machine| {
                 let can = machine.can_acquire(&self.limits);

@@ -7,8 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::oneshot;
 
-use super::subscribers::StateGuard;
-use super::{CommitOutcome, Partition, ProduceError, State, TopicCounters};
+use super::{CommitOutcome, Partition, ProduceError, State, StateGuard, TopicCounters};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
 use dohle_log::{AppendError, AppendInfo, AppendSource, Appender, Validated, validate};

@@ -1,12 +1,12 @@
 //! A partition's part in finding and repairing damage in its log. `dohle_partition_logic::repair` decides, and `storage::repairs` drives it.
 //!
-//! Owned by the partition, under its lock. The lock is not held while a segment is rewritten.
+//! Owned by the partition, under its lock. The log stays in use while a segment is rewritten.
 
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Partition, ReadOutcome, ReadRequest, State};
+use super::{Partition, ReadOutcome, ReadRequest, State, StateGuard};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::repair_signals::{RepairSignals, SUSPECTED_GAP};
 use dohle_base::error::ErrorCode;
@@ -167,7 +167,7 @@ impl Partition {
     }
 
     pub fn damage_report(&self) -> Option<DamageReport> {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         let damage = state
             .health
             .damage
@@ -203,7 +203,7 @@ impl Partition {
     /// damage is reported in the diverging epoch field, with the offset at which the damage ends.
     pub(super) fn read_for_repair(
         &self,
-        state: &mut State,
+        state: &mut StateGuard<'_>,
         reads: Reads,
         request: &ReadRequest,
         outcome: &mut ReadOutcome,
@@ -278,14 +278,13 @@ impl Partition {
         }
         dohle_base::warn!(partition = %self, file = %range.file.display(), offset = range.first.0, "damaged records were never replicated or committed; truncating the log");
         // The high watermark may come from a stale checkpoint, so save the intact records after the damage in a stray directory.
-        if let Ok(Some(_)) = state
-            .log
-            .copy_to_stray(range.end..state.role.inherited_end())
-        {
+        let intact = range.end..state.role.inherited_end();
+        if let Ok(Some(_)) = state.detached(|log| log.copy_to_stray(intact)) {
             state.place.dir.strays_added(1);
         }
-        let truncated =
-            self.truncate_locked(&mut state, |state| Ok(state.log.cut_to(range.first)?));
+        let truncated = self.truncate_locked(&mut state, |state| {
+            Ok(state.detached(|log| log.cut_to(range.first))?)
+        });
         let end = state.log.log_end_offset();
         state.restart_term_at(epoch, end);
         truncated.is_ok()
@@ -340,7 +339,7 @@ impl Partition {
         let prepared = {
             let mut state = self.state.lock();
             is_usable(&state)
-                .then(|| state.log.prepare_repair(base_offset))
+                .then(|| state.detached(|log| log.prepare_repair(base_offset)))
                 .transpose()?
         };
         self.flush();
@@ -350,7 +349,7 @@ impl Partition {
             prepared
                 .filter(|()| is_usable(&state))
                 .map_or(Ok(None), |()| {
-                    state.log.begin_repair(base_offset, high_watermark, skip)
+                    state.detached(|log| log.begin_repair(base_offset, high_watermark, skip))
                 })?
         };
         let Some(plan) = plan else {
@@ -400,14 +399,10 @@ impl Partition {
     }
 
     fn swap_repaired(&self, logs: &LogManager, new: Rewritten) -> Result<(), CleanError> {
-        let (segment, update) = {
-            let mut state = self.state.lock();
-            let segment = state.log.prepare_swap(new);
-            state.clamp_high_watermark();
-            let segment = segment?;
-            let update = state.log.announce_swap(&segment)?;
-            (segment, update)
-        };
+        let (segment, update) = self.with_log(|log| {
+            let segment = log.prepare_swap(new)?;
+            log.announce_swap(&segment).map(|update| (segment, update))
+        })?;
         update.run()?;
         let (pending_deletions, dir) = self.with_log(|log| {
             (
@@ -463,9 +458,8 @@ impl Partition {
             };
             leading.replicas.heirs().any(|node| !no_better(&node))
         });
-        state
-            .log
-            .restore_producers(is_forced || is_hopeless && !has_other_leader)?;
+        let despite_damage = is_forced || is_hopeless && !has_other_leader;
+        state.detached(|log| log.restore_producers(despite_damage))?;
         let high_watermark = state.high_watermark;
         state.log.on_high_watermark_updated(high_watermark);
         self.advance_high_watermark(&mut state);

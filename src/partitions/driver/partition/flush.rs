@@ -6,17 +6,17 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Partition, State};
+use super::{Partition, State, StateGuard};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::flusher::JOURNAL_PART_BYTES;
 use crate::storage::write_window::{WritePermit, WriteWindow};
 use dohle_base::disk::storage::File;
-use dohle_base::disk::{is_disk_full, is_process_limit};
+use dohle_base::disk::{LogDir, is_disk_full, is_process_limit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
 use dohle_log::{
-    CheckpointDraft, EpochWrite, FlushPoint, FlushWork, Journal, JournalPart, PartitionLog,
-    ResumePointUpdate, TailWrite,
+    CheckpointDraft, FlushPoint, FlushPreparation, FlushWork, Journal, JournalPart, PartitionLog,
+    Reads, ResumePointUpdate, TailWrite,
 };
 
 /// The retry delay for a flush that could not start for lack of resources.
@@ -31,7 +31,7 @@ pub(crate) enum FlushStep {
     Journal(JournalPart),
     /// The caller must call `begin_file_flush` and `end_file_flush`. Rounds skip the partition until then.
     Files(FileFlush),
-    /// Another thread holds the lock. The caller must call `rejoin_rounds`.
+    /// Another thread holds the lock or has detached the log. The caller must call `rejoin_rounds`.
     Locked,
 }
 
@@ -95,6 +95,11 @@ impl State {
         }
     }
 
+    /// Whether no move is swapping the log, or has swapped it. An error of the old directory must not fail the new one.
+    fn stays_in(&self, dir: &Arc<LogDir>) -> bool {
+        !self.flush.is_held() && Arc::ptr_eq(&self.place.dir, dir)
+    }
+
     /// Handles an error that occurred before any sync. Returns whether a retry may succeed.
     fn on_flush_not_started(&mut self, partition: &Partition, error: &io::Error) -> bool {
         if !is_disk_full(error) && !is_process_limit(error) {
@@ -132,7 +137,7 @@ impl State {
 impl Partition {
     /// Returns `None` if acknowledgments do not wait for the disk.
     pub fn write_window(&self) -> Option<Arc<WriteWindow>> {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         let window = &state.place.flusher.write_window;
         state.config.durable_acks.then(|| Arc::clone(window))
     }
@@ -184,18 +189,46 @@ impl Partition {
 
     /// Writes the tail and the leader epochs without the lock, and collects the files to sync. Later appends wait for the next flush.
     pub(crate) fn begin_file_flush(self: &Arc<Self>) -> Option<FlushWork> {
-        let tail = self.begin(|state| {
-            state
+        let (dir, tail) = self.begin(|state| {
+            let tail = state
                 .dequeue()
                 .then(|| state.log.begin_tail_write())
-                .transpose()
+                .transpose()?;
+            Ok(tail.map(|tail| (Arc::clone(&state.place.dir), tail)))
         })?;
-        let written = tail.map_or(Ok(()), TailWrite::run);
-        let written = written.and_then(|()| self.write_epochs());
-        self.begin(|state| match state.flush.is_held() {
-            true => Ok(None),
-            false => written.and_then(|_epochs| state.log.begin_flush_of_written(Offset(i64::MAX))),
+        let is_due = |state: &State| Ok(state.usable().is_ok() && !state.flush.is_held());
+        let begun = tail
+            .map_or(Ok(()), TailWrite::run)
+            .and_then(|()| self.prepare_flush())
+            .and_then(|_epochs| self.begin_flush_below(|_| Offset(i64::MAX), is_due));
+        begun.unwrap_or_else(|error| {
+            self.begin(|state| match state.stays_in(&dir) {
+                true => Err(error),
+                false => Ok(None),
+            })
         })
+    }
+
+    /// Collects the files of a flush, if `is_due`. The log is detached only if that needs the disk, because detaching waits for an append's write.
+    fn begin_flush_below(
+        &self,
+        limit: impl Fn(&PartitionLog) -> Offset,
+        is_due: impl Fn(&State) -> io::Result<bool>,
+    ) -> io::Result<Option<FlushWork>> {
+        let mut state = self.state.lock_during_write();
+        if !is_due(&state)? {
+            return Ok(None);
+        }
+        let offset = limit(&state.log);
+        match state.log.begin_flush_of_written(offset, Reads::Cached) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => drop(state),
+            begun => return begun,
+        }
+        let mut state = self.state.lock();
+        match is_due(&state)? {
+            true => state.detached(|log| log.begin_flush_of_written(limit(log), Reads::Blocking)),
+            false => Ok(None),
+        }
     }
 
     pub(crate) fn end_file_flush(self: &Arc<Self>) {
@@ -217,41 +250,48 @@ impl Partition {
         written.inspect_err(|error| _ = self.state.lock().on_flush_not_started(self, error))
     }
 
-    /// See `EpochWrite::run`.
-    fn write_epochs(&self) -> io::Result<Option<Arc<dyn File>>> {
-        let write = {
+    /// See `FlushPreparation::run`.
+    fn prepare_flush(&self) -> io::Result<Option<Arc<dyn File>>> {
+        let preparation = {
             let state = self.state.lock_during_write();
             let is_flushable = state.usable().is_ok() && !state.flush.is_held();
-            is_flushable.then(|| state.log.begin_epoch_write())
+            is_flushable.then(|| state.log.prepare_flush())
         };
-        write.flatten().map_or(Ok(None), EpochWrite::run)
+        preparation.map_or(Ok(None), FlushPreparation::run)
     }
 
     /// Prepares the flush after which the log no longer needs its current journal entries. After an error, the journal must keep them.
     pub(crate) fn begin_release(&self) -> io::Result<Option<FlushWork>> {
         self.write_tail()?;
-        let written = self.write_epochs();
-        let mut state = self.state.lock_during_write();
         // Until a move's swap is durable, a crash restores the old log, which needs its entries even though the new log is flushed.
-        if state.flush.is_held() && state.is_kept() {
-            return Err(io::ErrorKind::ResourceBusy.into());
-        }
-        state.unless_removed(self, |log| {
-            written.and_then(|_epochs| log.begin_flush_of_written(log.durable_offset()))
+        let is_due = |state: &State| match state.is_kept() && state.flush.is_held() {
+            true => Err(io::ErrorKind::ResourceBusy.into()),
+            false => Ok(state.is_kept()),
+        };
+        let dir = self.dir();
+        let begun = self
+            .prepare_flush()
+            .and_then(|_epochs| self.begin_flush_below(PartitionLog::durable_offset, is_due));
+        begun.or_else(|error| {
+            let mut state = self.state.lock_during_write();
+            match state.stays_in(&dir) && error.kind() != io::ErrorKind::ResourceBusy {
+                true => state.unless_removed(self, |_| Err(error)),
+                false => Err(error),
+            }
         })
     }
 
     fn begin<T>(
         self: &Arc<Self>,
-        gather: impl FnOnce(&mut State) -> io::Result<Option<T>>,
+        gather: impl FnOnce(&mut StateGuard<'_>) -> io::Result<Option<T>>,
     ) -> Option<T> {
         self.begin_with(&mut self.state.lock_during_write(), gather)
     }
 
     fn begin_with<T>(
         self: &Arc<Self>,
-        state: &mut State,
-        gather: impl FnOnce(&mut State) -> io::Result<Option<T>>,
+        state: &mut StateGuard<'_>,
+        gather: impl FnOnce(&mut StateGuard<'_>) -> io::Result<Option<T>>,
     ) -> Option<T> {
         if state.role.closed().is_some() || !state.place.dir.is_online() {
             return None;
@@ -305,7 +345,7 @@ impl Partition {
 
     /// Whether the records below `end` need nothing more from this node, and wait only for other replicas.
     pub fn waits_for_replicas(&self, end: Offset) -> bool {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         let here = !state.config.durable_acks || state.log.durable_offset() >= end;
         here && state.high_watermark < end
     }
@@ -324,13 +364,13 @@ impl Partition {
         let is_wanted = state.config.durable_acks
             && state.usable().is_ok()
             && !state.place.dir.space().is_near_floor();
-        is_wanted.then(|| state.log.resume_point_update())?
+        is_wanted.then(|| state.detached(PartitionLog::resume_point_update))?
     }
 
     /// The usual duration of a small flush in the log's directory.
     pub(crate) fn flush_time(&self) -> Duration {
         self.state
-            .lock_during_write()
+            .lock_while_detached()
             .place
             .flusher
             .monitor()
@@ -347,7 +387,9 @@ impl Partition {
     }
 
     pub(crate) fn begin_last_flush(self: &Arc<Self>) -> Option<FlushWork> {
-        self.begin_with(&mut self.state.lock(), |state| state.log.begin_last_flush())
+        self.begin_with(&mut self.state.lock(), |state| {
+            state.detached(PartitionLog::begin_last_flush)
+        })
     }
 
     /// Flushes everything, and records a clean shutdown in the directory.
@@ -363,7 +405,7 @@ impl Partition {
         let future = {
             let mut state = self.state.lock();
             state.close(ErrorCode::NotLeaderOrFollower);
-            close(&mut state.log)?;
+            state.detached(close)?;
             state.future.take()
         };
         future.map_or(Ok(()), |future| future.close_clean())

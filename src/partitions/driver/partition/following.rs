@@ -5,10 +5,11 @@
 //! earlier leadership term has no effect.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 
-use super::{CommitOutcome, Partition, State};
+use super::{CommitOutcome, Partition, State, StateGuard};
 use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
@@ -21,6 +22,9 @@ use dohle_partition_logic::observer_copy::{Fetched, compacted_range};
 use dohle_partition_logic::quota::Throttled;
 use dohle_partition_logic::repair::FollowerAlert;
 use dohle_partition_logic::role::Role;
+
+/// A fetcher waits this long for another writer. Skipping the partition would cost it a backoff of twice this time.
+const WRITER_WAIT: Duration = Duration::from_millis(5);
 
 /// Resolves when the appended data is durable.
 pub type OnDisk = oneshot::Receiver<CommitOutcome>;
@@ -96,9 +100,11 @@ impl State {
         let is_empty = self.log.log_start_offset() == end;
         batch < end && (is_empty || end <= leaders_start)
     }
+}
 
-    /// Adopts the leader's high watermark and log start offset, as far as this log reaches.
-    fn take_marks(&mut self, high_watermark: Offset, log_start: Offset) -> std::io::Result<()> {
+impl StateGuard<'_> {
+    /// Adopts the leader's high watermark and log start offset, as far as this log reaches. May release the lock to write the tail.
+    fn take_marks(&mut self, high_watermark: Offset, log_start: Offset) {
         let reached = high_watermark.min(self.log.log_end_offset());
         if reached > self.high_watermark {
             self.high_watermark = reached;
@@ -111,9 +117,8 @@ impl State {
                 // The leader may have applied the tier head from the metadata before this broker has.
                 self.log.set_tiered(true);
             }
-            self.log.delete_records_before(log_start)?;
+            Appender::new(self).delete_records_before(log_start);
         }
-        Ok(())
     }
 }
 
@@ -153,13 +158,18 @@ impl Partition {
 
     /// The fetch position, or `None` if the replica is not following.
     pub fn position(&self) -> Option<Position> {
-        let state = self.state.lock();
+        let state = self.state.lock_while_detached();
         state.role.follows().then(|| state.position())
+    }
+
+    /// Whether an append would have to wait long for another thread's work on the log's files.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.state.try_lock_for(WRITER_WAIT).is_none()
     }
 
     /// Why replication to this replica is throttled, if it is.
     pub fn throttled(&self) -> Throttled {
-        let state = self.state.lock();
+        let state = self.state.lock_while_detached();
         let listed = &state.config.follower_replication_throttled_replicas;
         Throttled {
             by_topic: listed.has(self.index, state.assignment.me),
@@ -193,7 +203,7 @@ impl Partition {
         epoch: LeaderEpoch,
         listener: &Arc<Notify>,
     ) -> Option<FlushProgress> {
-        let mut state = self.state.lock();
+        let mut state = self.state.lock_while_detached();
         if state.follows(epoch).is_err() || state.role.leads() || state.usable().is_err() {
             return None;
         }
@@ -254,7 +264,7 @@ impl Partition {
         self.detect_loss(&mut state, sent.high_watermark)?;
         if !sent.records.is_empty() && self.lacks_space_to_replicate(&state) {
             // Still apply the leader's log start offset, because doing so frees space.
-            state.take_marks(sent.high_watermark, sent.log_start)?;
+            state.take_marks(sent.high_watermark, sent.log_start);
             return Err(FollowError::Stale);
         }
         if !sent.records.is_empty() {
@@ -279,7 +289,8 @@ impl Partition {
             // A flush may have failed during the write.
             state.follows(sent.leader_epoch)?;
         }
-        state.take_marks(sent.high_watermark, sent.log_start)?;
+        state.take_marks(sent.high_watermark, sent.log_start);
+        state.follows(sent.leader_epoch)?;
         state.health.forget_refusal();
         let (end, has_got) = (state.log.log_end_offset(), !sent.records.is_empty());
         match state.assignment.is_unconfirmed() {
@@ -308,7 +319,7 @@ impl Partition {
             if is_damaged {
                 state.record_loss(Loss::Certain(end))?;
             }
-            let cut = state.log.cut_to(end)?;
+            let cut = state.detached(|log| log.cut_to(end))?;
             if is_damaged && state.log.log_end_offset() < end {
                 state.trust.on_discarded(end);
             }
@@ -320,7 +331,11 @@ impl Partition {
     ///
     /// Only an unclean election justifies that, and it leaves no other replica in the ISR or ELR. A replica in either set therefore refuses the truncation. Any
     /// other replica cannot tell whether it is justified, and saves a copy of the records first.
-    fn before_losing_committed(&self, state: &mut State, end: Offset) -> Result<(), FollowError> {
+    fn before_losing_committed(
+        &self,
+        state: &mut StateGuard<'_>,
+        end: Offset,
+    ) -> Result<(), FollowError> {
         let (leader, high_watermark) = (state.assignment.leader.0, state.high_watermark);
         if state.assignment.is_electable() && !state.assignment.is_mirrored {
             if state.health.refuse_truncation() {
@@ -336,7 +351,7 @@ impl Partition {
             || !state.config.durable_acks
             || state.config.unclean_leader_election_enable;
         if !is_expected {
-            match state.log.copy_to_stray(end..high_watermark) {
+            match state.detached(|log| log.copy_to_stray(end..high_watermark)) {
                 Ok(None) => {}
                 Ok(Some(folder)) => {
                     state.place.dir.strays_added(1);
@@ -353,7 +368,7 @@ impl Partition {
     /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
     pub fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
         let epoch = self.state.lock().assignment.leader_epoch;
-        let discard = |state: &mut State| {
+        let discard = |state: &mut StateGuard<'_>| {
             let first = state
                 .first_damaged_records()
                 .filter(|_| !state.role.leads() && !state.assignment.is_in_sync());
@@ -368,7 +383,7 @@ impl Partition {
             } else {
                 range.first
             };
-            Ok(state.log.cut_to(from)?)
+            Ok(state.detached(|log| log.cut_to(from))?)
         };
         self.rewriting_from(Offset::ZERO, || self.cut(epoch, discard))
     }
@@ -379,13 +394,15 @@ impl Partition {
         leader_epoch: LeaderEpoch,
         offset: Offset,
     ) -> Result<Position, FollowError> {
-        self.cut(leader_epoch, |state| Ok(state.log.begin_anew_at(offset)?))
+        self.cut(leader_epoch, |state| {
+            Ok(state.detached(|log| log.begin_anew_at(offset))?)
+        })
     }
 
     pub(super) fn cut(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,
-        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
+        cut: impl FnOnce(&mut StateGuard<'_>) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
         let mut state = self.state.lock();
         state.follows(leader_epoch)?;
@@ -394,13 +411,10 @@ impl Partition {
 
     pub(super) fn truncate_locked(
         self: &Arc<Self>,
-        state: &mut State,
-        cut: impl FnOnce(&mut State) -> Result<Option<CutLog>, FollowError>,
+        state: &mut StateGuard<'_>,
+        cut: impl FnOnce(&mut StateGuard<'_>) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
-        let truncated = cut(state);
-        // A truncation that fails may still have shortened the log.
-        state.clamp_high_watermark();
-        match truncated {
+        match cut(state) {
             Ok(Some(cut)) => state.cut = TruncationState::NeedsSync(cut),
             Ok(None) => {}
             Err(FollowError::Disk(error)) => {
@@ -413,9 +427,8 @@ impl Partition {
         self.note_damage(state);
         self.schedule_report(state);
         state.waiters.fail_commits(ErrorCode::NotLeaderOrFollower);
-        state
-            .stored_start
-            .on_truncated(state.log.log_start_offset());
+        let log_start = state.log.log_start_offset();
+        state.stored_start.on_truncated(log_start);
         Ok(state.position())
     }
 }

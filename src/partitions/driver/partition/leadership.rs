@@ -126,9 +126,7 @@ impl Partition {
         if reached > own_progress.durable {
             state.release_write_permits();
         }
-        if let Err(error) = state.begin_with_source() {
-            state.on_failed_write(self, &error);
-        }
+        state.begin_with_source();
         let readable = match state.role.followers_mut() {
             Some(leading) => {
                 leading.notify_high_watermark();

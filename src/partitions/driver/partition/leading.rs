@@ -283,7 +283,7 @@ impl Partition {
 
     /// This node's leader epoch, and the replicas that may have taken over. `None` if none can have, or if this node is not the leader.
     pub fn heirs(&self) -> Option<(LeaderEpoch, Vec<NodeId>)> {
-        let state = self.state.lock();
+        let state = self.state.lock_while_detached();
         let epoch = state.leading_epoch().ok()?;
         let leading = state.role.followers()?;
         let is_unsure = leading.sole_leader_duration().is_none();
@@ -356,12 +356,15 @@ impl Partition {
 
     /// Applies one entry of a follower's flush report.
     pub fn on_flush_report(self: &Arc<Self>, node: NodeId, durable: Durable) {
-        let mut state = self.state.lock_during_write();
+        let mut state = self.state.lock_for_reader();
         if state.replicating_epoch().is_ok()
             && let Some(leading) = state.role.followers_mut()
         {
             leading.replicas.on_flush_report(node, durable);
-            self.on_follower_progress(&mut state, node);
+            // The return of a detached log repeats the follower's fetch, which applies the progress.
+            if !state.log.await_if_detached() {
+                self.on_follower_progress(&mut state, node);
+            }
         }
     }
 
@@ -467,7 +470,7 @@ impl Partition {
     }
 
     pub(crate) fn has_reading_followers(&self) -> bool {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         let leading = state.role.followers();
         leading.is_some_and(|leading| leading.has_reading_followers())
     }
@@ -504,7 +507,7 @@ impl Partition {
         offset: Offset,
         is_near: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         let replicas = &state.role.followers()?.replicas;
         let now = monotonic_clock();
         replicas.nearest(offset, |node| {
@@ -518,7 +521,7 @@ impl Partition {
     /// Returns whether the partition is under-replicated, and whether it is under the minimum ISR for `acks=all`. Both are false on a follower.
     /// The ISR cannot shrink while this node is cut off from the ensemble, so then only replicas that still fetch are counted.
     pub fn under_replicated(&self) -> (bool, bool) {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         let Some(leading) = state.role.followers() else {
             return (false, state.is_under_min_isr());
         };

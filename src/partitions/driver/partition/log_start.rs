@@ -8,6 +8,7 @@ use super::Partition;
 use dohle_base::types::Offset;
 use dohle_controller::deleted_records::DeletedRecords;
 use dohle_controller::{MetadataImage, PartitionState};
+use dohle_log::Appender;
 
 /// A log start offset that is on disk, or is being written.
 #[derive(Debug, Clone, Copy)]
@@ -34,7 +35,7 @@ impl StoredStart {
 impl Partition {
     /// Whether this is a follower that cannot report its log start offset before `Partitions::store_log_starts`.
     pub(crate) fn has_unstored_start(&self) -> bool {
-        let state = self.state.lock();
+        let state = self.state.lock_while_detached();
         state.stored_start.offset < state.log.log_start_offset()
             && !state.role.leads()
             && state.usable().is_ok()
@@ -82,8 +83,7 @@ impl Partition {
             state.log.leader_epochs().entries(),
             state.log.log_end_offset(),
         );
-        // This changes only memory, and cannot fail.
-        let _ = state.log.delete_records_before(start);
+        Appender::new(&mut state).delete_records_before(start);
         state.clamp_high_watermark();
     }
 }

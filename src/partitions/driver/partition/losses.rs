@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::leading::WantedIsr;
-use super::{Partition, State};
+use super::{Partition, State, StateGuard};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 
@@ -58,13 +58,6 @@ impl State {
         })
     }
 
-    /// Call this before the evidence of the loss is overwritten. Blocks on the disk.
-    pub(super) fn record_loss(&self, loss: Loss) -> io::Result<()> {
-        let key = (self.log.topic_id(), self.log.topic_partition().partition);
-        let losses = self.losses.as_ref();
-        losses.map_or(Ok(()), |losses| losses.record([(Some(key), loss)]))
-    }
-
     pub(super) fn note_flushed_recovery(&mut self) {
         let end = self.log.log_end_offset();
         let durable = match self.config.durable_acks {
@@ -72,6 +65,19 @@ impl State {
             false => end,
         };
         self.trust.on_flushed(durable, end);
+    }
+}
+
+impl StateGuard<'_> {
+    /// Call this before the evidence of the loss is overwritten. Blocks on the disk.
+    pub(super) fn record_loss(&mut self, loss: Loss) -> io::Result<()> {
+        let Some(losses) = self.losses.clone() else {
+            return Ok(());
+        };
+        self.detached(|log| {
+            let key = (log.topic_id(), log.topic_partition().partition);
+            losses.record([(Some(key), loss)])
+        })
     }
 }
 
@@ -90,11 +96,14 @@ impl Partition {
     /// Compares a follower's log with the high watermark in a fetch response, before the append.
     pub(super) fn detect_loss(
         self: &Arc<Self>,
-        state: &mut State,
+        state: &mut StateGuard<'_>,
         committed: Offset,
     ) -> io::Result<()> {
         let end = state.log.log_end_offset();
-        if !state.trust.detect_loss(&state.assignment, end, committed) {
+        let State {
+            trust, assignment, ..
+        } = &mut **state;
+        if !trust.detect_loss(assignment, end, committed) {
             return Ok(());
         }
         dohle_base::info!(partition = %self, end = end.0, committed = committed.0, "restarted replica is behind the high watermark; leaving the ISR until it has caught up");

@@ -1,10 +1,10 @@
-//! The partition's side of retention and compaction, and the limit on producer state. Each step holds the partition's lock briefly.
+//! The partition's side of retention and compaction, and the limit on producer state. Each step is short, because appends wait for it.
 
 use std::io;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use super::{Partition, ProduceError, State};
+use super::{Partition, ProduceError, State, StateGuard};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
 use dohle_host::log_limit::LogLimit;
@@ -17,12 +17,13 @@ impl Partition {
     pub fn delete_old_segments(&self, now: TimestampMs) -> io::Result<Option<FilesToDelete>> {
         let mut next = Some(0);
         while let Some(from) = next {
-            next = self.with_open_log(|state| state.log.load_segment_age(from, now))?;
+            next =
+                self.with_open_log(|state| state.detached(|log| log.load_segment_age(from, now)))?;
         }
         let Some(mut deletion) = self.with_open_log(|state| state.begin_deletion(now))? else {
             return Ok(None);
         };
-        while self.with_open_log(|state| state.log.continue_deletion(&mut deletion))? {
+        while self.with_open_log(|state| Appender::new(state).continue_deletion(&mut deletion))? {
             deletion.sync()?;
         }
         Ok(Some(deletion.into_files()))
@@ -31,7 +32,7 @@ impl Partition {
     /// Skips the step if the partition is closed.
     fn with_open_log<T: Default>(
         &self,
-        step: impl FnOnce(&mut State) -> io::Result<T>,
+        step: impl FnOnce(&mut StateGuard<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.state.lock();
         match state.role.closed() {
@@ -44,7 +45,7 @@ impl Partition {
     pub(crate) fn review_compaction(&self, now: TimestampMs) -> io::Result<Option<Cleanable>> {
         self.with_open_log(|state| {
             let bound = state.compaction_bound(now);
-            let found = state.log.review_compaction(bound, now);
+            let found = state.detached(|log| log.review_compaction(bound, now));
             if bound < state.high_watermark {
                 // The wait for the table or the backup can end without a change to the log.
                 state.log.reschedule(LogTask::Compaction);
@@ -106,10 +107,10 @@ impl Partition {
     }
 }
 
-impl State {
+impl StateGuard<'_> {
     fn begin_cleaning(&mut self, now: TimestampMs) -> io::Result<Option<CleaningPlan>> {
         let bound = self.compaction_bound(now);
-        let mut plan = self.log.begin_cleaning(bound, now)?;
+        let mut plan = self.detached(|log| log.begin_cleaning(bound, now))?;
         if let Some(plan) = &mut plan {
             // An out-of-sync replica or observer may have a record without its tombstone or transaction marker, and must still be able to fetch those.
             if self.assignment.is_under_replicated
@@ -132,18 +133,21 @@ impl State {
     }
 
     fn begin_deletion(&mut self, now: TimestampMs) -> io::Result<Option<Deletion>> {
-        self.log.release_unwanted_reserve()?;
         let is_tiered = self.tier_head().is_some();
-        if is_tiered && self.usable().and(self.check_settled()).is_ok() {
-            self.log.roll_if_all_deleted()?;
-        }
+        let may_roll = is_tiered && self.usable().and(self.check_settled()).is_ok();
         // The retention of a tiered partition is decided in the metadata.
         let applies_retention = self.applies_retention() && !is_tiered;
         // The wait for a table does not keep segments that DeleteRecords or the tier has released.
         let released = self.log.log_start_offset().min(self.high_watermark);
         let bound = self.cleanup_bound(now).max(released);
-        let deletion = self.log.begin_deletion(bound, now, applies_retention)?;
-        self.log.reschedule(LogTask::Retention);
-        Ok(deletion)
+        self.detached(|log| {
+            log.release_unwanted_reserve()?;
+            if may_roll {
+                log.roll_if_all_deleted()?;
+            }
+            let deletion = log.begin_deletion(bound, now, applies_retention)?;
+            log.reschedule(LogTask::Retention);
+            Ok(deletion)
+        })
     }
 }

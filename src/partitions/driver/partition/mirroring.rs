@@ -67,11 +67,10 @@ impl State {
     /// Advances a mirror's log start offset toward the source's, up to the high watermark. A fetched batch may contain records that are already
     /// deleted at the source. They are deleted here as soon as they commit, before any consumer can read them, and without waiting for another
     /// response from the source.
-    pub(super) fn begin_with_source(&mut self) -> std::io::Result<()> {
-        let start = self.source_start.min(self.high_watermark);
-        match self.assignment.is_mirrored {
-            true => self.log.delete_records_before(start),
-            false => Ok(()),
+    pub(super) fn begin_with_source(&mut self) {
+        if self.assignment.is_mirrored {
+            let start = self.source_start.min(self.high_watermark);
+            self.log.advance_log_start(start);
         }
     }
 }
@@ -147,7 +146,7 @@ impl Partition {
 
     /// Whether a restore has closed the topic. No append is in progress once this is true.
     pub fn is_closed_to_clients(&self) -> bool {
-        self.state.lock_during_write().is_closed_to_clients
+        self.state.lock_while_detached().is_closed_to_clients
     }
 
     /// The position to fetch from the source, or `None` if this node is not mirroring the partition.
@@ -202,8 +201,9 @@ impl Partition {
                 }
             }
         }
+        Appender::new(&mut state).write_tail_below(sent.log_start);
         state.source_start = sent.log_start;
-        state.begin_with_source().map_err(AppendError::Disk)?;
+        state.begin_with_source();
         Appender::new(&mut state).write_full_indexes();
         Ok(state.position())
     }

@@ -1,8 +1,8 @@
 //! Moves a partition's log to another log directory while it is being served: builds a copy, then swaps it in.
 //!
 //! The copy has its own lock, acquired before the partition's, so no request waits for the destination disk. Flushes are paused during the
-//! swap. The durable offset therefore stays fixed, all durable records are flushed to the copy, and the remainder is copied under the
-//! partition's lock. Flushes resume only after the copy's new name is durable and the old log is out of the way.
+//! swap. The durable offset therefore stays fixed, all durable records are flushed to the copy, and the remainder is copied while the
+//! log is detached. Flushes resume only after the copy's new name is durable and the old log is out of the way.
 
 mod pace;
 
@@ -22,9 +22,9 @@ use dohle_base::types::{Offset, TimestampMs};
 use dohle_log::integrity::DamagedRange;
 use dohle_log::{AppendError, FetchedSlice, LogConfig, LogManager, PartitionLog, ReadError, Reads};
 
-/// The most bytes that are copied while the partition is locked.
+/// The most bytes that are copied while the log is detached.
 const LAST_PIECE_BYTES: u64 = 256 << 10;
-/// After this many cache misses, a piece is read under the lock.
+/// After this many cache misses, a piece is read from the detached log.
 const MAX_MISSES: usize = 8;
 
 /// The destination copy of a log that is being moved.
@@ -111,7 +111,7 @@ impl Partition {
             state.log.abort_cleaning();
         }
         let store = logs.store_of(place.dir.path())?;
-        let log = store.create_future(&mut state.log)?;
+        let log = state.detached(|log| store.create_future(log))?;
         state.future = Some(Arc::new(FutureLog {
             log: Mutex::new(log),
             pace: Mutex::default(),
@@ -134,7 +134,7 @@ impl Partition {
 
     /// Like `continue_move`, but starts again if compaction or a repair has changed records that the copy already has.
     pub(crate) fn continue_or_restart_move(self: &Arc<Self>, log: PartitionLog, place: Place) {
-        let is_stale = self.state.lock().log.has_rewritten(&log);
+        let is_stale = self.with_log(|own| own.has_rewritten(&log));
         self.continue_move(log, place);
         if is_stale {
             self.rewriting_from(Offset::ZERO, || ());
@@ -188,7 +188,7 @@ impl Partition {
         rewrite()
     }
 
-    /// Reads and verifies the next piece without the partition's lock. `copy_piece` reports any error.
+    /// Reads and verifies the next piece while the log stays in use. `copy_piece` reports any error.
     fn load_piece(&self, max_bytes: usize) {
         let Some(future) = self.future().filter(|_| !self.is_swap_pending()) else {
             return;
@@ -210,14 +210,14 @@ impl Partition {
         let mut copy = future.log.lock();
         let (end, epoch) = (copy.log_end_offset(), copy.latest_epoch());
         let (bounds, producers, slice) = {
-            let state = self.state.lock();
+            let mut state = self.state.lock();
             if state.unmovable(&future) {
                 return Err(MoveError::Over);
             }
             let bounds = state.log.copy_bounds(end, epoch);
             let from = bounds.valid_end.max(bounds.log_start);
             let log_end = state.log.log_end_offset();
-            let slice = state.log.read(from, max_bytes, log_end, true)?;
+            let slice = state.detached(|log| log.read(from, max_bytes, log_end, true))?;
             (bounds, state.log.producers_for_copy(bounds), slice)
         };
         copy.align_copy(bounds, producers.as_deref())?;
@@ -325,14 +325,20 @@ impl Partition {
             if !state.flush.is_held() || state.log.is_flushing() || state.check_settled().is_err() {
                 return Ok(Swap::InUse);
             }
-            if !state.copy_last_piece(&mut copy, durable, now)? {
+            let is_swapped = state.detached(|log| {
+                if !copy_last_piece(log, &mut copy, durable, now)? {
+                    return Ok::<_, MoveError>(false);
+                }
+                if copy.log_start_offset() != stored_start {
+                    copy.store_start_in_manifest()?;
+                }
+                to.promote(&mut copy)?;
+                std::mem::swap(log, &mut *copy);
+                Ok(true)
+            })?;
+            if !is_swapped {
                 return Ok(Swap::Behind);
             }
-            if copy.log_start_offset() != stored_start {
-                copy.store_start_in_manifest()?;
-            }
-            to.promote(&mut copy)?;
-            std::mem::swap(&mut state.log, &mut *copy);
             state.place = future.place.clone();
             state.future = None;
             copy
@@ -364,42 +370,40 @@ impl State {
             || !self.place.dir.is_online()
             || !future.place.dir.is_online()
     }
+}
 
-    /// Copies the small remainder. Returns false if it is too large, or if the log's durable records are not durable in the copy.
-    fn copy_last_piece(
-        &mut self,
-        copy: &mut PartitionLog,
-        durable: Offset,
-        now: TimestampMs,
-    ) -> Result<bool, MoveError> {
-        let mut left = LAST_PIECE_BYTES;
-        loop {
-            let bounds = self
-                .log
-                .copy_bounds(copy.log_end_offset(), copy.latest_epoch());
-            copy.align_copy(bounds, self.log.producers_for_copy(bounds).as_deref())?;
-            if copy.log_end_offset() == self.log.log_end_offset() {
-                break;
-            }
-            let slice = self.log.read(
-                copy.log_end_offset(),
-                left as usize,
-                self.log.log_end_offset(),
-                false,
-            )?;
-            let Some(slice) = slice else {
-                return Ok(false);
-            };
-            match append_slice(copy, &slice, now) {
-                // `copy_to_future` locates the damage.
-                Err(MoveError::Io(error)) if is_damage(&error) => return Ok(false),
-                appended => appended?,
-            }
-            left = left.saturating_sub(u64::from(slice.len));
+/// Copies the small remainder. Returns false if it is too large, or if the log's durable records are not durable in the copy.
+fn copy_last_piece(
+    log: &PartitionLog,
+    copy: &mut PartitionLog,
+    durable: Offset,
+    now: TimestampMs,
+) -> Result<bool, MoveError> {
+    let mut left = LAST_PIECE_BYTES;
+    loop {
+        let bounds = log.copy_bounds(copy.log_end_offset(), copy.latest_epoch());
+        copy.align_copy(bounds, log.producers_for_copy(bounds).as_deref())?;
+        if copy.log_end_offset() == log.log_end_offset() {
+            break;
         }
-        copy.take_state_of(&self.log)?;
-        Ok(copy.recovery_point() >= durable.min(self.log.log_end_offset()))
+        let slice = log.read(
+            copy.log_end_offset(),
+            left as usize,
+            log.log_end_offset(),
+            false,
+        )?;
+        let Some(slice) = slice else {
+            return Ok(false);
+        };
+        match append_slice(copy, &slice, now) {
+            // `copy_to_future` locates the damage.
+            Err(MoveError::Io(error)) if is_damage(&error) => return Ok(false),
+            appended => appended?,
+        }
+        left = left.saturating_sub(u64::from(slice.len));
     }
+    copy.take_state_of(log)?;
+    Ok(copy.recovery_point() >= durable.min(log.log_end_offset()))
 }
 
 #[cfg(test)]

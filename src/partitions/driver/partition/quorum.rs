@@ -192,7 +192,7 @@ impl Partition {
 
     /// See `Replicas::could_replace_leader`.
     pub(crate) fn could_be_replaced_by(&self, successors: &[NodeId]) -> bool {
-        let state = self.state.lock();
+        let state = self.state.lock_while_detached();
         let leading = state.role.followers();
         leading.is_none_or(|leading| leading.replicas.could_replace_leader(successors))
     }

@@ -5,49 +5,68 @@
 use std::sync::Arc;
 
 use super::tier::TierRead;
-use super::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest, State};
+use super::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest, State, StateGuard};
 use crate::fetch_waiter::FetchWaiter;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId};
-use dohle_log::{ReadError, Reads};
+use dohle_log::{PartitionLog, ReadError, Reads};
 use dohle_partition_logic::quota::Throttled;
+
+/// After this many cache misses, a blocking read detaches the log.
+const MAX_MISSES: usize = 8;
+
+/// The result of `Partition::read_or_skip`.
+#[derive(Debug)]
+pub(crate) enum Visit {
+    Read(ReadOutcome),
+    /// The log is detached, so the outcome has no records. The log's return notifies the subscribers.
+    Skipped(ReadOutcome),
+}
 
 impl Partition {
     /// Reads with or without blocking on the disk; see `Reads`. Only `Reads::Blocking` always returns a result.
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
-        let mut state = self.state.lock_during_write();
-        state.check_epoch(request.current_leader_epoch)?;
-        if !request.is_repair() && (!request.any_replica || state.assignment.leader == NodeId::NONE)
-        {
-            match request.isolation {
-                Isolation::LogEnd => state.replicating_epoch()?,
-                _ => state.leading_epoch()?,
-            };
-        }
-        let is_unconfirmed_leader = state.role.is_unconfirmed_leader();
-        if (is_unconfirmed_leader || state.is_closed_to_clients)
-            && request.isolation != Isolation::LogEnd
-        {
-            return Err(ErrorCode::NotLeaderOrFollower.into());
-        }
-        state.usable()?;
-        let mut outcome = ReadOutcome {
-            high_watermark: state.high_watermark,
-            last_stable_offset: state.last_stable_offset(),
-            log_start_offset: match request.isolation {
-                Isolation::LogEnd => state.log.log_start_offset(),
-                _ => state.log_start(),
-            },
-            log_end_offset: state.log.log_end_offset(),
-            slice: None,
-            more_readable: false,
-            aborted: None,
-            diverging: None,
-            preferred: None,
-            throttled: Throttled::default(),
-            held_back: false,
-            is_unsure: false,
+        let state = match reads {
+            Reads::Blocking => self.state.lock(),
+            _ => self.state.lock_during_write(),
         };
+        self.read_locked(state, reads, request)
+    }
+
+    /// Like `read_as`, but does not wait for a detached log if its offsets show that the request is valid. `reads` must not be `Reads::Blocking`.
+    pub(crate) fn read_or_skip(
+        &self,
+        reads: Reads,
+        request: ReadRequest,
+    ) -> Result<Visit, NotRead> {
+        let mut state = self.state.lock_for_reader();
+        if !state.log.is_detached() {
+            return self.read_locked(state, reads, request).map(Visit::Read);
+        }
+        let outcome = state.empty_outcome(&request)?;
+        let first = state.log.log_start_offset().max(outcome.log_start_offset);
+        let epoch = request.last_fetched_epoch;
+        if (first..=outcome.log_end_offset).contains(&request.offset)
+            && (epoch == LeaderEpoch::UNKNOWN || Some(epoch) == state.log.latest_epoch())
+            && !request.is_repair()
+            && state.is_sole_leader().is_ok()
+        {
+            state.log.await_if_detached();
+            let aborted = (request.isolation == Isolation::ReadCommitted).then(Vec::new);
+            return Ok(Visit::Skipped(ReadOutcome { aborted, ..outcome }));
+        }
+        drop(state);
+        self.read_as(reads, request).map(Visit::Read)
+    }
+
+    fn read_locked(
+        &self,
+        mut state: StateGuard<'_>,
+        reads: Reads,
+        request: ReadRequest,
+    ) -> Result<ReadOutcome, NotRead> {
+        let mut outcome = state.empty_outcome(&request)?;
+        let is_unconfirmed_leader = state.role.is_unconfirmed_leader();
         let is_unconfirmed = |state: &State| {
             request.isolation != Isolation::LogEnd && state.is_log_end_unconfirmed()
         };
@@ -105,6 +124,17 @@ impl Partition {
 
     /// Reads, and blocks on the disk if necessary.
     pub fn read(&self, request: ReadRequest) -> Result<ReadOutcome, ErrorCode> {
+        let mut reads = Reads::Cached;
+        for _ in 0..MAX_MISSES {
+            match self.read_as(reads, request) {
+                Ok(outcome) => return Ok(outcome),
+                Err(NotRead::Refused(code)) => return Err(code),
+                Err(NotRead::NotCached(missing)) => {
+                    reads = missing.next_reads(reads);
+                    missing.read_in();
+                }
+            }
+        }
         match self.read_as(Reads::Blocking, request) {
             Ok(outcome) => Ok(outcome),
             Err(NotRead::Refused(code)) => Err(code),
@@ -114,7 +144,7 @@ impl Partition {
 
     /// Registers a waiting fetch, or wakes it immediately if the partition has changed since the read that returned `seen`.
     pub fn watch(&self, waiter: &Arc<FetchWaiter>, seen: &ReadOutcome) {
-        let mut state = self.state.lock_during_write();
+        let mut state = self.state.lock_while_detached();
         if waiter.isolation() == Isolation::LogEnd {
             let news = seen.log_end_offset != state.log.log_end_offset();
             let has_advanced = seen.high_watermark != state.high_watermark;
@@ -134,13 +164,31 @@ impl Partition {
         }
     }
 
+    /// For a reader that can continue with other partitions. If the log is detached, returns true, and wakes `waiter` when it is attached again.
+    pub fn watch_if_detached(&self, waiter: &Arc<FetchWaiter>) -> bool {
+        let mut state = self.state.lock_for_reader();
+        let is_detached = state.log.await_if_detached();
+        let readers = &mut state.quietly().waiters.readers;
+        if is_detached && !readers.iter().any(|known| Arc::ptr_eq(known, waiter)) {
+            readers.push(Arc::clone(waiter));
+        }
+        is_detached
+    }
+
+    /// Call this after `watch` if the read was skipped. Wakes the fetch when the log is attached again, or immediately if it already is.
+    pub(crate) fn watch_return(&self, waiter: &FetchWaiter) {
+        if !self.state.lock_while_detached().log.await_if_detached() {
+            waiter.wake();
+        }
+    }
+
     #[cfg(test)]
     pub(crate) fn waiting_readers(&self) -> usize {
         self.state.lock().waiters.readers.len()
     }
 
     pub fn unwatch(&self, waiter: &Arc<FetchWaiter>) {
-        let mut state = self.state.lock_during_write();
+        let mut state = self.state.lock_while_detached();
         if let Some(at) = state
             .waiters
             .readers
@@ -155,30 +203,79 @@ impl Partition {
 }
 
 impl State {
+    /// Checks that this replica may serve the request, and returns its offsets.
+    fn empty_outcome(&self, request: &ReadRequest) -> Result<ReadOutcome, ErrorCode> {
+        self.check_epoch(request.current_leader_epoch)?;
+        if !request.is_repair() && (!request.any_replica || self.assignment.leader == NodeId::NONE)
+        {
+            match request.isolation {
+                Isolation::LogEnd => self.replicating_epoch()?,
+                _ => self.leading_epoch()?,
+            };
+        }
+        if (self.role.is_unconfirmed_leader() || self.is_closed_to_clients)
+            && request.isolation != Isolation::LogEnd
+        {
+            return Err(ErrorCode::NotLeaderOrFollower);
+        }
+        self.usable()?;
+        Ok(ReadOutcome {
+            high_watermark: self.high_watermark,
+            last_stable_offset: self.last_stable_offset(),
+            log_start_offset: match request.isolation {
+                Isolation::LogEnd => self.log.log_start_offset(),
+                _ => self.log_start(),
+            },
+            log_end_offset: self.log.log_end_offset(),
+            slice: None,
+            more_readable: false,
+            aborted: None,
+            diverging: None,
+            preferred: None,
+            throttled: Throttled::default(),
+            held_back: false,
+            is_unsure: false,
+        })
+    }
+}
+
+impl StateGuard<'_> {
     /// Reads the available records into `outcome`.
     pub(super) fn read_log(
-        &self,
+        &mut self,
         reads: Reads,
         request: &ReadRequest,
         outcome: &mut ReadOutcome,
     ) -> Result<(), ReadError> {
-        let bound = outcome.bound(request.isolation);
-        let (offset, max_bytes) = (request.offset, request.max_bytes);
-        let log = &self.log;
-        outcome.slice = log.read_as(reads, offset, max_bytes, bound, request.min_one_batch)?;
+        match reads {
+            Reads::Blocking => self.detached(|log| read_into(outcome, log, reads, request))?,
+            _ => read_into(outcome, &self.log, reads, request)?,
+        }
         if let Some(slice) = &mut outcome.slice {
             slice.is_recent &= self.has_recent_append();
         }
-        let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
-        outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));
-        if request.isolation == Isolation::ReadCommitted
-            || request.is_repair() && log.may_be_compacted()
-        {
-            outcome.aborted = Some(match next {
-                Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound))?,
-                None => Vec::new(),
-            });
-        }
         Ok(())
     }
+}
+
+fn read_into(
+    outcome: &mut ReadOutcome,
+    log: &PartitionLog,
+    reads: Reads,
+    request: &ReadRequest,
+) -> Result<(), ReadError> {
+    let bound = outcome.bound(request.isolation);
+    let (offset, max_bytes) = (request.offset, request.max_bytes);
+    outcome.slice = log.read_as(reads, offset, max_bytes, bound, request.min_one_batch)?;
+    let next = outcome.slice.as_ref().map(|slice| slice.next_offset);
+    outcome.more_readable = next.is_some_and(|next| next.is_none_or(|next| next < bound));
+    if request.isolation == Isolation::ReadCommitted
+        || request.is_repair() && log.may_be_compacted()
+    {
+        outcome.aborted = Some(match next {
+            Some(next) => log.collect_aborted_as(reads, offset, next.unwrap_or(bound))?,
+            None => Vec::new(),
+        });
+    }
+    Ok(())
 }

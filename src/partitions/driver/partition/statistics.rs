@@ -2,8 +2,9 @@
 
 use std::sync::atomic::AtomicU64;
 
-use super::Partition;
-use dohle_base::types::Offset;
+use super::{LogView, Partition};
+use dohle_base::error::ErrorCode;
+use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_protocol::compression::Compression;
 
 /// A topic's traffic on this node since startup.
@@ -29,7 +30,56 @@ pub struct PartitionOffsets {
     pub segments: usize,
 }
 
+/// The offsets that a leader reports to clients. See `LogView` for the fields.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaderOffsets {
+    pub leader_epoch: LeaderEpoch,
+    pub local_start: Offset,
+    pub local_start_epoch: Option<LeaderEpoch>,
+    pub leading_from: Offset,
+    pub last_stable_offset: Offset,
+    pub high_watermark: Offset,
+    pub log_end: Offset,
+}
+
+impl LogView<'_> {
+    pub fn offsets(&self) -> LeaderOffsets {
+        LeaderOffsets {
+            leader_epoch: self.leader_epoch,
+            local_start: self.log.log_start_offset(),
+            local_start_epoch: self.log.log_start_epoch(),
+            leading_from: self.leading_from,
+            last_stable_offset: self.last_stable_offset,
+            high_watermark: self.high_watermark,
+            log_end: self.log.log_end_offset(),
+        }
+    }
+}
+
 impl Partition {
+    /// Like `with_certain_log`, but does not wait for the disk.
+    pub fn leader_offsets(
+        &self,
+        current_leader_epoch: LeaderEpoch,
+        certain: Option<LeaderEpoch>,
+    ) -> Result<LeaderOffsets, ErrorCode> {
+        let state = self.state.lock_while_detached();
+        state.check_epoch(current_leader_epoch)?;
+        let leader_epoch = state.leading_epoch()?;
+        if certain != Some(leader_epoch) {
+            state.is_sole_leader()?;
+        }
+        Ok(LeaderOffsets {
+            leader_epoch,
+            local_start: state.log.log_start_offset(),
+            local_start_epoch: state.log.log_start_epoch(),
+            leading_from: state.role.inherited_end(),
+            last_stable_offset: state.last_stable_offset(),
+            high_watermark: state.high_watermark,
+            log_end: state.log.log_end_offset(),
+        })
+    }
+
     /// Whether the topic stores a producer's batches of this codec in another one.
     pub fn recompresses(&self, codec: Compression) -> bool {
         let state = self.state.lock_during_write();
@@ -39,7 +89,7 @@ impl Partition {
 
     /// The number of committed records that an open transaction hides from `read_committed` consumers.
     pub fn last_stable_offset_lag(&self) -> i64 {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         state.high_watermark.0 - state.last_stable_offset().0
     }
 

@@ -15,7 +15,7 @@ use crate::remote_log::{RemoteLogSlot, RemoteRange, RemoteRead};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_controller::topics::is_internal;
-use dohle_log::{Appender, TimestampOffset};
+use dohle_log::{Appender, PartitionLog, TimestampOffset};
 use dohle_partition_logic::fetcher::Position;
 use dohle_tiered_logic::policy::{self, LeaderView, LocalSegment};
 use dohle_tiered_logic::{TierHead, TierKey};
@@ -94,8 +94,7 @@ impl State {
         if !term.is_behind_tier {
             // Raise the high watermark to the head's log start offset. That is safe, because a former leader's high watermark had reached it.
             self.high_watermark = self.high_watermark.max(head.start);
-            // This changes only memory, and cannot fail.
-            let _ = self.log.delete_records_before(head.start);
+            self.log.advance_log_start(head.start);
         }
     }
 
@@ -178,6 +177,21 @@ impl State {
     }
 }
 
+/// May block on the disk.
+fn local_segments(log: &mut PartitionLog, now: TimestampMs) -> io::Result<Vec<LocalSegment>> {
+    let mut segments = Vec::with_capacity(log.segment_count());
+    for at in 0..log.segment_count() {
+        let written = log.segment_write_time(at, now)?;
+        segments.extend(log.segment_extent(at).map(|(offsets, bytes)| LocalSegment {
+            start: offsets.start,
+            end: offsets.end,
+            bytes,
+            written,
+        }));
+    }
+    Ok(segments)
+}
+
 impl Partition {
     pub fn tier_key(&self) -> TierKey {
         (self.topic_id, self.index)
@@ -201,7 +215,7 @@ impl Partition {
 
     /// The head of the tier, unless there is none or it is retired.
     pub fn tier_head(&self) -> Option<Arc<TierHead>> {
-        self.state.lock().tier_head().cloned()
+        self.state.lock_while_detached().tier_head().cloned()
     }
 
     /// Returns `None` unless this broker leads the partition, and the partition has or needs a tier. A mirror topic is tiered only after its
@@ -218,22 +232,13 @@ impl Partition {
         {
             return Ok(None);
         }
-        let mut segments = Vec::with_capacity(state.log.segment_count());
-        for at in 0..state.log.segment_count() {
-            let written = state.log.segment_write_time(at, now)?;
-            let extent = state.log.segment_extent(at);
-            segments.extend(extent.map(|(offsets, bytes)| LocalSegment {
-                start: offsets.start,
-                end: offsets.end,
-                bytes,
-                written,
-            }));
-        }
         let held_from = state.held_from(now);
         let bound = state.cleanup_bound(now);
-        let (expired_below, oversized_below) = state.log.retention_offsets(bound, now)?;
+        let segments = state.detached(|log| local_segments(log, now))?;
+        let (expired_below, oversized_below) =
+            state.detached(|log| log.retention_offsets(bound, now))?;
         let first_modified = match expired_below > Offset::ZERO {
-            true => state.log.first_segment_modified()?,
+            true => state.detached(|log| log.first_segment_modified())?,
             false => None,
         };
         Ok(Some(LeaderView {
@@ -271,7 +276,7 @@ impl Partition {
             return Ok(());
         };
         let offset = offset.min(head.end()).min(state.high_watermark);
-        state.log.delete_records_before(offset)?;
+        state.log.advance_log_start(offset);
         if let Some(leading) = state.role.followers_mut() {
             leading.wake_followers();
         }
@@ -310,7 +315,7 @@ impl Partition {
 
     /// The log start offset, if all records of both tiers have a later epoch than `epoch`. The local log knows only its own epochs.
     pub fn tier_start_after(&self, epoch: LeaderEpoch) -> Option<Offset> {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         let head = state.tier_head()?;
         (epoch < head.live_list()?.first_epoch).then_some(head.start)
     }
@@ -336,13 +341,13 @@ impl Partition {
         );
         let log_end = state.log.log_end_offset();
         if end < log_end
-            && let Ok(Some(folder)) = state.log.copy_to_stray(end..log_end)
+            && let Ok(Some(folder)) = state.detached(|log| log.copy_to_stray(end..log_end))
         {
             state.place.dir.strays_added(1);
             dohle_base::warn!(partition = %self, folder = %folder.display(), "saved a copy of the diverged records before discarding them");
         }
         let restarted = self.truncate_locked(&mut state, |state| {
-            Ok(state.log.restart_with_producers(end, producers)?)
+            Ok(state.detached(|log| log.restart_with_producers(end, producers))?)
         });
         if let Err(error) = restarted {
             dohle_base::error!(partition = %self, %error, "failed to restart the local log");
@@ -368,13 +373,13 @@ impl Partition {
         producers: &[u8],
     ) -> Result<Position, FollowError> {
         self.cut(leader_epoch, |state| {
-            Ok(state.log.restart_with_producers(offset, producers)?)
+            Ok(state.detached(|log| log.restart_with_producers(offset, producers))?)
         })
     }
 
     /// Wakes `waiter` when the download for a held-back read has finished. Returns how long a fetch should wait for the download.
     pub fn watch_download(&self, waiter: &Arc<FetchWaiter>, offset: Offset) -> Duration {
-        let state = self.state.lock();
+        let state = self.state.lock_while_detached();
         let Some(remote) = state
             .tiering
             .tier

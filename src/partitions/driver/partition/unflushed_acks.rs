@@ -58,14 +58,14 @@ impl Partition {
     /// Whether a reader that has seen this high watermark has missed acknowledged records.
     pub(crate) fn has_acks_beyond(&self, high_watermark: Offset) -> bool {
         self.state
-            .lock_during_write()
+            .lock_while_detached()
             .acks_beyond(high_watermark)
             .is_some()
     }
 
     /// How long acknowledged records have waited without any progress of the high watermark.
     pub(crate) fn flush_delay(&self) -> Duration {
-        let state = self.state.lock_during_write();
+        let state = self.state.lock_while_detached();
         state
             .waiters
             .unflushed_acks
@@ -76,7 +76,7 @@ impl Partition {
     /// Returns a wait for the flush of the records that are acknowledged now, or `None` if they are readable. The wait returns false if the disk
     /// has stalled. It also ends with the leadership term.
     pub fn flush_of_acks(&self) -> Option<impl Future<Output = bool> + Send + use<>> {
-        let mut state = self.state.lock_during_write();
+        let mut state = self.state.lock_while_detached();
         let acks = state.acks_beyond(state.high_watermark)?;
         let since = match acks.high_watermark == state.high_watermark {
             true => acks.since,

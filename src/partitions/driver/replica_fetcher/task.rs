@@ -189,8 +189,17 @@ impl Task {
             }
             Change::Recopy(partition) => self.to_recopy.push(partition),
             Change::ReportAgain(key) => {
-                if let Some(partition) = self.partitions.get(&key).cloned() {
-                    self.take(Change::Follow(partition));
+                let Some(partition) = self.partitions.get(&key) else {
+                    return;
+                };
+                self.feed.subscribe(partition);
+                match partition.position() {
+                    Some(position) => {
+                        self.fetcher.follow(key, position);
+                        self.pipeline.track(key, position, 0);
+                        self.unstored_starts.check(partition);
+                    }
+                    None => self.fetcher.unfollow(key),
                 }
             }
             Change::Unfollow(key) => {
@@ -564,6 +573,11 @@ impl Task {
             };
             work.diverging
                 .push((partition, requested.leader_epoch, leaders));
+            return;
+        }
+        // Retention or a swap of one log must not delay the acknowledgments of the others.
+        if self.partitions.len() > 1 && partition.is_busy() {
+            self.fetcher.refused(key, monotonic_clock());
             return;
         }
         if let Some(resolver) = self.parts.partitions.stub_resolver().get() {

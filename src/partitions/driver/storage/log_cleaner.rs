@@ -501,7 +501,7 @@ impl CleaningHost for Run<'_> {
 
     fn swap(&self, cleaned: CleanedSegment) -> Result<(), CleanError> {
         let now = self.now;
-        // The swap holds the partition's lock, so it must not yield.
+        // Appends wait for the swap, so it must not yield.
         background::run_as(None, || {
             self.partition
                 .with_log(|log| log.announce_swap(&cleaned))?

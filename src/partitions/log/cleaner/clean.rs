@@ -75,7 +75,7 @@ pub struct CleanerStats {
 pub trait CleaningHost {
     /// Reports bytes read or written, and sleeps to throttle the cleaner. An error stops the cleaning.
     fn pace(&self, bytes: usize) -> Result<(), CleanError>;
-    /// Swaps in a cleaned segment, under the log's lock.
+    /// Swaps in a cleaned segment, with exclusive use of the log.
     fn swap(&self, cleaned: CleanedSegment) -> Result<(), CleanError>;
 }
 

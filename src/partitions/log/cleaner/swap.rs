@@ -1,6 +1,6 @@
 //! Replaces segments with their compacted copy, so that a crash leaves either the originals or the copy.
 //!
-//! The file names are Kafka's. The copy is written and flushed as `.cleaned`. Then, under the log's lock, its files are renamed to `.swap`
+//! The file names are Kafka's. The copy is written and flushed as `.cleaned`. Then, while the log is detached, its files are renamed to `.swap`
 //! (the `.log` file last, which commits the swap), the old files are renamed to `.deleted`, and the `.swap` suffix is removed, from the
 //! `.log` file first. A copy of several segments also has a `.replaces` file with the end offset of the last original. Kafka infers that
 //! offset from the copy's content and ignores the file.
@@ -83,8 +83,8 @@ fn rename_if_exists(storage: &dyn Storage, from: &Path, to: &Path) -> io::Result
 }
 
 impl PartitionLog {
-    /// Returns the manifest update that must be on disk before `swap_cleaned`. The caller can write it beforehand without holding the partition's
-    /// lock.
+    /// Returns the manifest update that must be on disk before `swap_cleaned`. The caller can write it beforehand, while the log stays in
+    /// use.
     pub fn announce_swap(
         &mut self,
         cleaned: &CleanedSegment,

@@ -410,8 +410,8 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Adds a segment that is about to be swapped in. If the caller runs the returned update, `require_replacement` does not have to write under the
-    /// partition's lock.
+    /// Adds a segment that is about to be swapped in. If the caller runs the returned update, `require_replacement` does not have to write while the
+    /// log is detached.
     pub(crate) fn announce_replacement(
         &mut self,
         segment: SegmentEntry,

@@ -11,14 +11,16 @@ use crate::segment::log_segment::LogSegment;
 
 impl PartitionLog {
     /// Call before a sync after which the journal may drop this log's entries. Fails with `InvalidData` if a write was lost.
-    pub(crate) fn read_back_journaled(&self) -> io::Result<()> {
+    /// Unless `may_block`, fails with `WouldBlock` if a segment must be read.
+    pub(crate) fn read_back_journaled(&self, may_block: bool) -> io::Result<()> {
         for (at, segment) in self.segments.iter().enumerate().rev() {
             if self.end_of(at) <= self.flushed {
                 break;
             }
             let is_journaled = self.flushed.max(segment.base_offset()) < self.durable;
             segment.check_if_evicted(|| match is_journaled {
-                true => self.read_back(segment),
+                true if may_block => self.read_back(segment),
+                true => Err(io::ErrorKind::WouldBlock.into()),
                 false => Ok(()),
             })?;
         }

@@ -231,7 +231,7 @@ impl SegmentState {
         readable
     }
 
-    /// Applies the results of finished verifications. Call this only under the partition's lock.
+    /// Applies the results of finished verifications. Call this only with exclusive use of the log.
     pub(crate) fn apply_findings(&mut self) {
         for finding in std::mem::take(&mut self.findings) {
             match finding {

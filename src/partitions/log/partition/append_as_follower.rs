@@ -181,13 +181,11 @@ impl Appender<'_> {
         if batch.last_offset().0.saturating_sub(self.log_end.0) <= LARGEST_RELATIVE_OFFSET {
             return self.roll();
         }
-        // This roll keeps the lock, because no other thread may see the provisional log end.
-        let (end, log) = (self.log_end, &mut **self);
-        log.log_end = batch.base_offset.max(end);
-        let rolled = log.roll();
-        if rolled.is_err() {
-            log.log_end = end;
-        }
-        rolled
+        // No other thread may see the provisional log end.
+        self.detached(|log| {
+            let end = log.log_end;
+            log.log_end = batch.base_offset.max(end);
+            log.roll().inspect_err(|_| log.log_end = end)
+        })
     }
 }

@@ -84,15 +84,6 @@ impl PartitionLog {
         self.verifications.check(batch, has_sequence, is_known)
     }
 
-    /// Truncates bytes after the last batch. This may fail as the write did, but the next append overwrites them, or recovery truncates them.
-    fn truncate_unrecorded(&self) {
-        if let Ok(active) = self.active() {
-            let end = u64::from(active.size());
-            let file = active.file(&*self.storage);
-            let _ = file.and_then(|file| file.truncate(end));
-        }
-    }
-
     /// Adds a written batch to the state in memory.
     fn add_written(
         &mut self,
@@ -226,6 +217,14 @@ impl Appender<'_> {
             self.active_mut()?.finish_abort_write(written);
         }
         self.add_written(batch, leader_epoch, now)
+    }
+
+    /// Truncates bytes after the last batch. This may fail as the write did, but the next append overwrites them, or recovery truncates them.
+    fn truncate_unrecorded(&mut self) {
+        let _ = self.detached(|log| {
+            let active = log.active()?;
+            active.file(&*log.storage)?.truncate(active.size().into())
+        });
     }
 
     /// Writes after the last batch. The data is not part of the log until `record` is called.

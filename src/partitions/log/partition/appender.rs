@@ -1,4 +1,4 @@
-//! The access of an append to its log. An append releases the log's lock while it writes files, so that readers and flushes do not wait for the disk.
+//! The access of a writer to its log. An append, a roll or a deletion releases the log's lock while it writes files, so that readers and flushes do not wait for the disk.
 //!
 //! Invariant: bytes that are being written lie beyond the log's end, and become part of the log only when the lock is held again. The owner of the lock
 //! admits no other change of the log's records meanwhile.
@@ -16,6 +16,8 @@ use crate::producers::producer_recovery::{
 use crate::producers::producer_snapshot::encode_parts;
 use crate::segment::log_segment::{IndexWrite, LogSegment};
 use dohle_base::disk::storage::{File, OpenMode};
+use dohle_base::types::{Offset, TimestampMs};
+use dohle_protocol::record_batch::BatchHeader;
 
 /// A log whose lock the caller holds.
 pub trait LockedLog {
@@ -23,6 +25,8 @@ pub trait LockedLog {
     fn log_mut(&mut self) -> &mut PartitionLog;
     /// Calls `io` once. Other threads may read and flush the log meanwhile, but must not append to it, truncate it or replace its segments.
     fn unlocked(&mut self, io: &mut dyn FnMut());
+    /// Calls `work` once, with exclusive use of the log and without the lock.
+    fn detach(&mut self, work: &mut dyn FnMut(&mut PartitionLog));
 }
 
 /// A log that no other thread can reach.
@@ -37,6 +41,10 @@ impl LockedLog for PartitionLog {
 
     fn unlocked(&mut self, io: &mut dyn FnMut()) {
         io();
+    }
+
+    fn detach(&mut self, work: &mut dyn FnMut(&mut PartitionLog)) {
+        work(self);
     }
 }
 
@@ -83,6 +91,36 @@ impl<'a> Appender<'a> {
             .unlocked(&mut || result = io.take().map(|io| io()));
         self.active()?.state().is_being_written = false;
         result.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
+    }
+
+    /// For rare disk I/O whose intermediate states no other thread may see.
+    pub(super) fn detached(
+        &mut self,
+        work: impl FnOnce(&mut PartitionLog) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (mut work, mut result) = (Some(work), None);
+        self.locked
+            .detach(&mut |log| result = work.take().map(|work| work(log)));
+        result.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
+    }
+
+    /// See `PartitionLog::must_roll`. The first call after a restart reads the age of the active segment.
+    pub(super) fn must_roll(
+        &mut self,
+        batch: &BatchHeader,
+        pending: u32,
+        last_offset: Offset,
+        now: TimestampMs,
+    ) -> io::Result<bool> {
+        if !self.active()?.knows_first_timestamp() {
+            self.detached(|log| {
+                let (active, storage) = log.active_with_storage()?;
+                active.first_timestamp(storage).map(drop)
+            })?;
+        }
+        self.locked
+            .log_mut()
+            .must_roll(batch, pending, last_offset, now)
     }
 
     /// Creates a new log's directory and its `partition.metadata`.
@@ -162,6 +200,9 @@ impl<'a> Appender<'a> {
             Some(write) => self.write_indexes(&write)?,
             None => Vec::new(),
         };
+        if self.active()?.has_aborted() && !self.active()?.is_aborted_open() {
+            self.detached(|log| log.active()?.aborted_file(&*storage).map(drop))?;
+        }
         files.extend(self.active()?.aborted_file(&*storage)?);
         self.write_producer_snapshot()?;
         self.create_first_manifest()?;
@@ -186,8 +227,10 @@ impl<'a> Appender<'a> {
         let (storage, dir) = (Arc::clone(&self.storage), Arc::clone(&self.dir));
         if self.is_tiered && end == self.first_base_offset() {
             // Replace the file atomically, because the existing snapshot is the only local record of these producers.
-            StagedSnapshot::write(&*storage, &dir, &self.producers)?
-                .install(&*storage, &dir, end)?;
+            self.detached(|log| {
+                StagedSnapshot::write(&*storage, &dir, &log.producers)?
+                    .install(&*storage, &dir, end)
+            })?;
         } else {
             let (paths, parts) = (
                 producer_snapshot_paths(&dir, end),

@@ -1,8 +1,8 @@
 //! Deletes a log's oldest segments in short steps, so that producers never wait for more than a few renames.
 //!
-//! 1. Under the lock, the log start offset moves past the segments. They remain in the log, as after DeleteRecords.
-//! 2. Without the lock, the directory is synced and the manifest records the new log start offset.
-//! 3. Under the lock, a few segments at a time leave the log, and their files are renamed.
+//! 1. The log start offset moves past the segments. They remain in the log, as after DeleteRecords.
+//! 2. While appends continue, the directory is synced and the manifest records the new log start offset.
+//! 3. A few segments at a time leave the log, and their files are renamed. Reads and flushes continue.
 //! 4. The directory is synced again, and the transaction indexes are renamed. A segment that reappeared after a crash without its transaction index
 //!    would expose aborted records.
 //!
@@ -13,12 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::appender::Appender;
 use super::partition_log::{PartitionLog, remove_files};
 use super::retention::{DELETED, FilesToDelete};
 use crate::integrity::ManifestUpdate;
 use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::producers::producer_recovery::sync_snapshot;
-use crate::segment::log_segment::file_name;
+use crate::segment::log_segment::{LogSegment, file_name};
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{Offset, TimestampMs};
 
@@ -28,14 +29,14 @@ const TRANSACTION_INDEX: &str = ".txnindex";
 #[derive(Debug)]
 enum Phase {
     WriteManifest(ManifestUpdate),
-    /// The manifest could not be written without the lock, for example because the disk is full.
+    /// The manifest could not be written, for example because the disk is full.
     RetractManifest,
     RenameSegments,
     SyncRenames,
     RenameTransactionIndexes,
 }
 
-/// A deletion in progress. Call `sync` and `PartitionLog::continue_deletion` in turn, and then `into_files`.
+/// A deletion in progress. Call `sync` and `Appender::continue_deletion` in turn, and then `into_files`.
 #[derive(Debug)]
 #[must_use]
 pub struct Deletion {
@@ -94,6 +95,22 @@ impl Deletion {
         self.files
     }
 
+    fn rename_all(&mut self, removed: Vec<LogSegment>) -> io::Result<()> {
+        for segment in removed {
+            for suffix in [".log", ".index", ".timeindex", ".snapshot"] {
+                self.rename(segment.base_offset(), suffix)?;
+            }
+            // Not renamed, because earlier releases would not recognize the new name.
+            let earlier = file_name(segment.base_offset(), EARLIER_BATCHES);
+            remove_files(&*self.storage, &[self.dir.join(earlier)])?;
+            match segment.has_aborted() {
+                true => self.with_aborts.push(segment.base_offset()),
+                false => self.rename(segment.base_offset(), TRANSACTION_INDEX)?,
+            }
+        }
+        Ok(())
+    }
+
     fn rename(&mut self, base_offset: Offset, suffix: &str) -> io::Result<()> {
         let name = file_name(base_offset, suffix);
         let (from, to) = (self.dir.join(&name), self.dir.join(name + DELETED));
@@ -140,63 +157,9 @@ impl PartitionLog {
         }))
     }
 
-    /// Takes one step. Returns whether more remain.
-    pub fn continue_deletion(&mut self, deletion: &mut Deletion) -> io::Result<bool> {
-        if deletion.is_stale.load(Ordering::Acquire) || !Arc::ptr_eq(&self.dir, &deletion.dir) {
-            // The manifest no longer lists the remaining segments.
-            self.manifest.is_stale = true;
-            return Ok(false);
-        }
-        match deletion.phase {
-            Phase::WriteManifest(_) | Phase::SyncRenames => {}
-            Phase::RetractManifest => {
-                self.record_log_start()?;
-                deletion.phase = Phase::RenameSegments;
-            }
-            Phase::RenameSegments => {
-                if self.cleaning.is_running() || !self.rename_segments(deletion)? {
-                    deletion.phase = Phase::SyncRenames;
-                    return Ok(!deletion.with_aborts.is_empty());
-                }
-            }
-            Phase::RenameTransactionIndexes => {
-                let remaining = deletion.with_aborts.len().saturating_sub(SEGMENTS_PER_STEP);
-                for base_offset in deletion.with_aborts.split_off(remaining) {
-                    deletion.rename(base_offset, TRANSACTION_INDEX)?;
-                }
-                return Ok(remaining > 0);
-            }
-        }
-        Ok(true)
-    }
-
-    /// Returns false if no segment remained to be renamed.
-    fn rename_segments(&mut self, deletion: &mut Deletion) -> io::Result<bool> {
-        let successors = self.segments.iter().skip(1).take(SEGMENTS_PER_STEP);
-        let count = successors
-            .take_while(|next| next.base_offset() <= deletion.until)
-            .count();
-        let removed: Vec<_> = self.segments.drain(..count).collect();
-        self.retired_bytes -= removed
-            .iter()
-            .map(|segment| u64::from(segment.size()))
-            .sum::<u64>();
-        self.segments
-            .shrink_to(self.segments.len().next_power_of_two());
-        self.on_changed();
-        for segment in removed {
-            for suffix in [".log", ".index", ".timeindex", ".snapshot"] {
-                deletion.rename(segment.base_offset(), suffix)?;
-            }
-            // Not renamed, because earlier releases would not recognize the new name.
-            let earlier = file_name(segment.base_offset(), EARLIER_BATCHES);
-            remove_files(&*self.storage, &[self.dir.join(earlier)])?;
-            match segment.has_aborted() {
-                true => deletion.with_aborts.push(segment.base_offset()),
-                false => deletion.rename(segment.base_offset(), TRANSACTION_INDEX)?,
-            }
-        }
-        Ok(count > 0)
+    /// See `Appender::continue_deletion`.
+    pub(crate) fn continue_deletion(&mut self, deletion: &mut Deletion) -> io::Result<bool> {
+        Appender::new(self).continue_deletion(deletion)
     }
 
     /// Runs a whole deletion, for callers with exclusive access to the log.
@@ -213,5 +176,59 @@ impl PartitionLog {
             deletion.sync()?;
         }
         Ok(Some(deletion.into_files()))
+    }
+}
+
+impl Appender<'_> {
+    /// Takes one step. Returns whether more remain.
+    pub fn continue_deletion(&mut self, deletion: &mut Deletion) -> io::Result<bool> {
+        if deletion.is_stale.load(Ordering::Acquire) || !Arc::ptr_eq(&self.dir, &deletion.dir) {
+            // The manifest no longer lists the remaining segments.
+            self.manifest.is_stale = true;
+            return Ok(false);
+        }
+        match deletion.phase {
+            Phase::WriteManifest(_) | Phase::SyncRenames => {}
+            Phase::RetractManifest => {
+                self.detached(PartitionLog::record_log_start)?;
+                deletion.phase = Phase::RenameSegments;
+            }
+            Phase::RenameSegments => {
+                if self.cleaning.is_running() || !self.rename_segments(deletion)? {
+                    deletion.phase = Phase::SyncRenames;
+                    return Ok(!deletion.with_aborts.is_empty());
+                }
+            }
+            Phase::RenameTransactionIndexes => {
+                let remaining = deletion.with_aborts.len().saturating_sub(SEGMENTS_PER_STEP);
+                let mut step = deletion.with_aborts.split_off(remaining).into_iter();
+                self.unlocked(|| {
+                    step.try_for_each(|base| deletion.rename(base, TRANSACTION_INDEX))
+                })?;
+                return Ok(remaining > 0);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns false if no segment remained to be renamed.
+    fn rename_segments(&mut self, deletion: &mut Deletion) -> io::Result<bool> {
+        let successors = self.segments.iter().skip(1).take(SEGMENTS_PER_STEP);
+        let count = successors
+            .take_while(|next| next.base_offset() <= deletion.until)
+            .count();
+        if count == 0 {
+            return Ok(false);
+        }
+        let removed: Vec<_> = self.segments.drain(..count).collect();
+        self.retired_bytes -= removed
+            .iter()
+            .map(|segment| u64::from(segment.size()))
+            .sum::<u64>();
+        let capacity = self.segments.len().next_power_of_two();
+        self.segments.shrink_to(capacity);
+        self.on_changed();
+        self.unlocked(|| deletion.rename_all(removed))?;
+        Ok(true)
     }
 }

@@ -26,6 +26,7 @@ struct InProgress {
     staged: Option<(String, Weak<dyn File>)>,
 }
 
+/// Its lock is held during disk I/O, so code that holds the partition's lock must not wait for it.
 #[derive(Debug, Default)]
 pub(crate) struct EpochFile(Arc<Mutex<InProgress>>);
 
@@ -39,7 +40,7 @@ pub(crate) struct NewEpochs {
 
 /// Writes the temporary file for the next flush, without the log's lock.
 #[derive(Debug)]
-pub struct EpochWrite {
+pub(crate) struct EpochWrite {
     after: u64,
     in_flight: Arc<Mutex<InProgress>>,
     storage: Arc<dyn Storage>,
@@ -48,8 +49,8 @@ pub struct EpochWrite {
 }
 
 impl EpochWrite {
-    /// Blocks on disk I/O. Keep the file until the flush has begun. If its text is outdated by then, the flush writes it again.
-    pub fn run(self) -> io::Result<Option<Arc<dyn File>>> {
+    /// Blocks on disk I/O. If the text is outdated when the flush begins, the flush writes it again.
+    pub(crate) fn run(self) -> io::Result<Option<Arc<dyn File>>> {
         let mut in_flight = self.in_flight.lock();
         if in_flight.last != self.after {
             return Ok(None);
@@ -80,7 +81,7 @@ impl EpochFile {
         dir: &Path,
         epochs: &[(LeaderEpoch, Offset)],
     ) -> Option<EpochWrite> {
-        let in_flight = self.0.lock();
+        let in_flight = self.0.try_lock()?;
         in_flight.waiting.is_none().then(|| EpochWrite {
             after: in_flight.last,
             in_flight: Arc::clone(&self.0),
@@ -90,9 +91,11 @@ impl EpochFile {
         })
     }
 
-    /// Whether a flush has a pending version that it has not renamed yet.
+    /// Whether another flush is writing a version, or has not renamed it yet.
     pub(crate) fn is_in_flight(&self) -> bool {
-        self.0.lock().waiting.is_some()
+        self.0
+            .try_lock()
+            .is_none_or(|in_flight| in_flight.waiting.is_some())
     }
 
     /// Cancels the pending rename, because the log has moved or another log has its directory. Returns whether a version was pending.
@@ -116,19 +119,25 @@ impl EpochFile {
         Ok(())
     }
 
-    /// Writes a pending version, which must be synced before it is renamed. If another version is pending, use `write` instead.
+    /// Writes a pending version, which must be synced before it is renamed. If another version is pending, use `write` instead. Unless `may_block`,
+    /// fails with `WouldBlock` if no `EpochWrite` has written these epochs.
     pub(crate) fn prepare(
         &self,
         storage: &dyn Storage,
         dir: &Path,
         epochs: &[(LeaderEpoch, Offset)],
+        may_block: bool,
     ) -> io::Result<(Arc<dyn File>, NewEpochs)> {
-        let mut in_flight = self.0.lock();
+        let mut in_flight = match may_block {
+            true => self.0.lock(),
+            false => self.0.try_lock().ok_or(io::ErrorKind::WouldBlock)?,
+        };
         let text = checkpoint::epochs_text(epochs);
         let staged = in_flight.staged.take().filter(|staged| staged.0 == text);
         let file = match staged.and_then(|(_, file)| file.upgrade()) {
             Some(file) => file,
-            None => write_temporary(storage, dir, &text)?,
+            None if may_block => write_temporary(storage, dir, &text)?,
+            None => return Err(io::ErrorKind::WouldBlock.into()),
         };
         in_flight.last += 1;
         in_flight.waiting = Some(in_flight.last);

@@ -12,11 +12,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::epoch_file::NewEpochs;
+use super::epoch_file::{EpochWrite, NewEpochs};
 use super::partition_log::PartitionLog;
 use crate::directory::checkpoint;
 use crate::integrity::ManifestUpdate;
 use crate::segment::log_segment::LogSegment;
+use crate::segment::segment_reader::Reads;
 use crate::segment::tail::{Tail, TailWrite};
 use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::{Offset, PartitionId, TopicId};
@@ -39,6 +40,25 @@ pub struct FlushPoint {
     /// The active segment and its size in bytes.
     pub segment: Offset,
     pub position: u32,
+}
+
+/// The disk I/O after which a flush can normally begin without any.
+#[derive(Debug)]
+#[must_use]
+pub struct FlushPreparation {
+    epochs: Option<EpochWrite>,
+    /// The flush opens this file, so its directory entry must be cached.
+    metadata: Option<(Arc<dyn Storage>, PathBuf)>,
+}
+
+impl FlushPreparation {
+    /// Blocks on disk I/O. Keep the result until the flush has begun.
+    pub fn run(self) -> io::Result<Option<Arc<dyn File>>> {
+        if let Some((storage, path)) = self.metadata {
+            storage.exists(&path);
+        }
+        self.epochs.map_or(Ok(None), EpochWrite::run)
+    }
 }
 
 /// The files that a flush must sync.
@@ -170,18 +190,36 @@ impl PartitionLog {
     /// Prepares a flush of the log's files. Returns `None` if they are already flushed.
     pub fn begin_flush(&mut self) -> io::Result<Option<FlushWork>> {
         self.write_tail()?;
-        self.begin_flush_of_written(self.log_end)
+        self.begin_flush_of_written(self.log_end, Reads::Blocking)
     }
 
-    /// Like `begin_flush`, but covers only the records that are below `limit` and not in the tail.
-    pub fn begin_flush_of_written(&mut self, limit: Offset) -> io::Result<Option<FlushWork>> {
+    pub fn prepare_flush(&self) -> FlushPreparation {
+        let metadata = || {
+            (
+                Arc::clone(&self.storage),
+                self.dir.join(checkpoint::PARTITION_METADATA),
+            )
+        };
+        FlushPreparation {
+            epochs: self.begin_epoch_write(),
+            metadata: (self.metadata_dirty && self.flushed < self.log_end).then(metadata),
+        }
+    }
+
+    /// Like `begin_flush`, but covers only the records that are below `limit` and not in the tail. Unless `reads` is `Reads::Blocking`, it fails with
+    /// `WouldBlock` instead of using the disk.
+    pub fn begin_flush_of_written(
+        &mut self,
+        limit: Offset,
+        reads: Reads,
+    ) -> io::Result<Option<FlushWork>> {
         let mut up_to = self.end_point()?;
         if let Some(start) = self.active()?.tail().and_then(Tail::start) {
             (up_to.offset, up_to.position) = start;
         }
         up_to.offset = up_to.offset.min(limit);
         (self.flushed < up_to.offset)
-            .then(|| self.gather(up_to))
+            .then(|| self.gather(up_to, reads == Reads::Blocking))
             .transpose()
     }
 
@@ -189,7 +227,7 @@ impl PartitionLog {
     pub fn begin_flush_of_all(&mut self) -> io::Result<FlushWork> {
         self.write_tail()?;
         let up_to = self.end_point()?;
-        self.gather(up_to)
+        self.gather(up_to, true)
     }
 
     /// Prepares the flush before a clean close, including the leader epochs, so that the close need not sync them.
@@ -241,7 +279,7 @@ impl PartitionLog {
     /// longer depends on the journal.
     pub fn begin_settling(&mut self) -> io::Result<Option<FlushWork>> {
         self.write_tail()?;
-        self.begin_flush_of_written(self.durable)
+        self.begin_flush_of_written(self.durable, Reads::Blocking)
     }
 
     fn end_point(&self) -> io::Result<FlushPoint> {
@@ -253,11 +291,14 @@ impl PartitionLog {
         })
     }
 
-    fn gather(&mut self, up_to: FlushPoint) -> io::Result<FlushWork> {
+    fn gather(&mut self, up_to: FlushPoint, may_block: bool) -> io::Result<FlushWork> {
+        if !may_block && !self.segments_to_flush().all(LogSegment::is_open) {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
         let segments = self.unflushed_segments()?;
-        self.read_back_journaled()?;
+        self.read_back_journaled(may_block)?;
         let mut rest = Vec::new();
-        let epochs = self.prepare_epochs()?.map(|(file, epochs)| {
+        let epochs = self.prepare_epochs(may_block)?.map(|(file, epochs)| {
             rest.push(file);
             epochs
         });
@@ -294,13 +335,15 @@ impl PartitionLog {
     }
 
     /// The segments with records at or above the recovery point.
-    pub(crate) fn unflushed_segments(&self) -> io::Result<Vec<Arc<dyn File>>> {
+    fn segments_to_flush(&self) -> impl Iterator<Item = &LogSegment> {
         let after = self
             .segments
             .partition_point(|segment| segment.base_offset() <= self.flushed);
-        self.segments
-            .iter()
-            .skip(after.saturating_sub(1))
+        self.segments.iter().skip(after.saturating_sub(1))
+    }
+
+    pub(crate) fn unflushed_segments(&self) -> io::Result<Vec<Arc<dyn File>>> {
+        self.segments_to_flush()
             .map(|segment| segment.file(&*self.storage))
             .collect()
     }

@@ -1,6 +1,6 @@
 //! One partition's log: its segments, leader epochs, producer state and boundary offsets.
 //!
-//! The partition owns it, under the partition's lock. The log does not store the high watermark: the caller passes it in and limits reads.
+//! The partition owns it, and either holds its lock or has detached the log. The log does not store the high watermark: the caller passes it in and limits reads.
 //!
 //! Invariants: log_start ≤ log_end; flushed ≤ durable ≤ log_end; segments are ordered and do not overlap, and the last one is active;
 //! a failed write has no visible effect.
@@ -377,6 +377,10 @@ impl PartitionLog {
         })
     }
 
+    pub fn log_start_epoch(&self) -> Option<LeaderEpoch> {
+        self.epoch_of(self.log_start)
+    }
+
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.epochs.latest()
     }
@@ -494,7 +498,7 @@ impl PartitionLog {
     }
 
     /// Returns `None` unless a flush that begins now would write the leader epochs to a temporary file.
-    pub fn begin_epoch_write(&self) -> Option<EpochWrite> {
+    pub(crate) fn begin_epoch_write(&self) -> Option<EpochWrite> {
         if !(self.epochs_dirty || self.epoch_began) || self.flushed >= self.log_end {
             return None;
         }
@@ -503,8 +507,14 @@ impl PartitionLog {
     }
 
     /// Like `write_epochs`, but the flush syncs the file along with the others. Returns `None` if the epochs are already durable.
-    pub(crate) fn prepare_epochs(&mut self) -> io::Result<Option<(Arc<dyn File>, NewEpochs)>> {
+    pub(crate) fn prepare_epochs(
+        &mut self,
+        may_block: bool,
+    ) -> io::Result<Option<(Arc<dyn File>, NewEpochs)>> {
         if self.epoch_file.is_in_flight() {
+            if !may_block {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
             // Write the file now, because this flush may finish before the flush that holds the pending version.
             self.write_epochs()?;
         }
@@ -512,7 +522,9 @@ impl PartitionLog {
             return Ok(None);
         }
         let epochs = self.epochs.entries();
-        let prepared = self.epoch_file.prepare(&*self.storage, &self.dir, epochs)?;
+        let prepared = self
+            .epoch_file
+            .prepare(&*self.storage, &self.dir, epochs, may_block)?;
         self.stored_epochs = Some(digest(epochs));
         self.epochs_dirty = false;
         self.epoch_began = false;

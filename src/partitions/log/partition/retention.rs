@@ -7,8 +7,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::appender::Appender;
 use super::partition_log::{PartitionLog, remove_files};
-
 use super::schedule::{AT_ONCE, NEVER};
 use crate::segment::log_segment::LogSegment;
 use crate::segment::tail::Tail;
@@ -24,25 +24,43 @@ pub struct FilesToDelete {
 
 pub(crate) const DELETED: &str = ".deleted";
 
+impl Appender<'_> {
+    /// Advances the log start. The caller must limit `offset` to the high watermark.
+    pub fn delete_records_before(&mut self, offset: Offset) {
+        self.write_tail_below(offset);
+        self.advance_log_start(offset);
+    }
+
+    /// Call this before the log start advances to `offset`. Recovery resets a log whose files end below its start, which loses the producer state.
+    pub fn write_tail_below(&mut self, offset: Offset) {
+        let tail = self.segments.last().and_then(LogSegment::tail);
+        let is_below = |(start, _)| start < offset;
+        if offset > self.log_start
+            && tail.and_then(Tail::start).is_some_and(is_below)
+            && let Ok(Some(write)) = self.begin_tail_write()
+        {
+            // Deleting must also work on a full disk.
+            let _ = self.unlocked(|| write.run());
+        }
+    }
+}
+
 impl PartitionLog {
     /// Advances the log start. The caller must limit `offset` to the high watermark.
     pub fn delete_records_before(&mut self, offset: Offset) -> io::Result<()> {
+        Appender::new(self).delete_records_before(offset);
+        Ok(())
+    }
+
+    /// Changes only memory. Call `Appender::write_tail_below` first, unless the log is tiered: such a log stores no start beyond its files.
+    pub fn advance_log_start(&mut self, offset: Offset) {
         if offset > self.log_start {
-            let tail = self.segments.last().and_then(LogSegment::tail);
-            if tail
-                .and_then(Tail::start)
-                .is_some_and(|(start, _)| start < offset)
-            {
-                // Recovery resets a log whose files end below its start, which loses the producer state. Deleting must also work on a full disk.
-                let _ = self.write_tail();
-            }
             self.log_start = offset.min(self.log_end);
             self.assert_offsets();
             self.producers.decided_below(self.log_start);
             self.epochs_dirty |= self.epochs.truncate_from_start(self.log_start);
             self.on_changed();
         }
-        Ok(())
     }
 
     /// The number of segments that `retention.ms`, `retention.bytes` or the log start have expired. Rolls the log if all have.

@@ -49,7 +49,7 @@ impl PartitionLog {
         }
         // The journal's entries will be voided, so the file must have all remaining records.
         self.write_tail()?;
-        self.read_back_journaled()?;
+        self.read_back_journaled(true)?;
         self.retract_manifest_from(offset)?;
         let storage = Arc::clone(&self.storage);
         let keep = self

@@ -22,7 +22,7 @@ use super::offset_index::{OffsetEntry, OffsetIndex};
 use super::segment_reader::{Reads, SegmentReader};
 use super::tail::Tail;
 use super::time_index::{self, TimeEntry, TimeIndex};
-use super::transaction_index::{AbortWrite, AbortedTxn, TransactionIndex, TxnIndexSearchResult};
+use super::transaction_index::{AbortWrite, AbortedTxn, TransactionIndex};
 use crate::integrity::blocks::Blocks;
 use crate::integrity::verify::{SegmentState, file_checksum};
 use crate::partition::partition_log::remove_files;
@@ -185,12 +185,16 @@ impl LogSegment {
         })
     }
 
+    pub(crate) fn knows_first_timestamp(&self) -> bool {
+        self.first_timestamp.is_some() || self.size == 0
+    }
+
     /// The largest timestamp of the first batch.
     pub(crate) fn first_timestamp(
         &mut self,
         storage: &dyn Storage,
     ) -> io::Result<Option<TimestampMs>> {
-        if self.first_timestamp.is_none() && self.size > 0 {
+        if !self.knows_first_timestamp() {
             self.first_timestamp = match self.scan(storage, 0)?.next().transpose() {
                 Err(error) if is_damage(&error) => Some(TimestampMs::NONE),
                 first => first?.map(|batch| batch.header.max_timestamp),
@@ -548,18 +552,8 @@ impl LogSegment {
         self.aborted.finish_append(written);
     }
 
-    /// The transactions that were aborted in this segment and overlap an offset range.
-    pub fn collect_aborted(
-        &self,
-        storage: &dyn Storage,
-        from: Offset,
-        to: Offset,
-    ) -> io::Result<TxnIndexSearchResult> {
-        if self.aborted.is_empty() {
-            return Ok(TxnIndexSearchResult::default());
-        }
-        let path = self.path(".txnindex");
-        self.aborted.collect_aborted(storage, &path, from, to)
+    pub(super) fn transaction_index(&self) -> &TransactionIndex {
+        &self.aborted
     }
 
     /// Every transaction that was aborted in this segment.

@@ -232,17 +232,18 @@ impl SegmentReader<'_> {
         from: Offset,
         to: Offset,
     ) -> io::Result<TxnIndexSearchResult> {
-        if self.reads != Reads::Blocking && self.segment.has_aborted() {
-            self.expect_open(|| self.segment.is_aborted_open())?;
-            // The file is small, so a miss prefetches all of it.
-            if let Some(file) = self.segment.aborted_file(self.storage)? {
-                let len = file.len()?;
-                if !is_cached(&*file, 0, len) {
-                    return Err(NotCached::range(file, 0, len).into());
-                }
-            }
+        if !self.segment.has_aborted() {
+            return Ok(TxnIndexSearchResult::default());
         }
-        self.segment.collect_aborted(self.storage, from, to)
+        self.expect_open(|| self.segment.is_aborted_open())?;
+        let Some(file) = self.segment.aborted_file(self.storage)? else {
+            return Ok(TxnIndexSearchResult::default());
+        };
+        // The file is small, so a miss prefetches all of it.
+        let file = self.through(file, None);
+        self.segment
+            .transaction_index()
+            .collect_aborted_in(&*file, from, to)
     }
 
     fn through(&self, inner: Arc<dyn File>, brings_in: Option<u64>) -> Arc<dyn File> {

@@ -1,7 +1,7 @@
 //! The tail of the active segment: batches that are in memory and not yet in the segment's file.
 //!
-//! `Tail::over` presents the file and its tail as one file, so readers need not know where the tail begins. Appends and truncations run under the
-//! partition's lock. `Tail::write_to` runs on any thread, and blocks neither appends nor reads.
+//! `Tail::over` presents the file and its tail as one file, so readers need not know where the tail begins. Only the log's one writer appends and
+//! truncates. `Tail::write_to` runs on any thread, and blocks neither appends nor reads.
 //!
 //! Invariants: the chunks are contiguous, and the file has every byte before the first one. A chunk is dropped only after it has been written.
 

@@ -242,7 +242,10 @@ impl TransactionIndex {
         path: &Path,
         offset: Offset,
     ) -> io::Result<()> {
-        let keep = self.first_ending_at(storage, path, offset)?;
+        let keep = match self.file(storage, path)? {
+            Some(file) => self.first_ending_at(&*file, offset)?,
+            None => 0,
+        };
         if keep < self.entries {
             let file = self.open(storage, path)?;
             file.truncate(keep * ENTRY_BYTES)?;
@@ -253,7 +256,8 @@ impl TransactionIndex {
         Ok(())
     }
 
-    /// The aborted transactions that a reader of `fetch_offset..upper_bound` needs.
+    /// Like `collect_aborted_in`, with the index's own file.
+    #[cfg(any(test, fuzzing, feature = "test-hooks"))]
     pub(crate) fn collect_aborted(
         &self,
         storage: &dyn Storage,
@@ -261,9 +265,22 @@ impl TransactionIndex {
         fetch_offset: Offset,
         upper_bound: Offset,
     ) -> io::Result<TxnIndexSearchResult> {
+        match self.file(storage, path)? {
+            Some(file) => self.collect_aborted_in(&*file, fetch_offset, upper_bound),
+            None => Ok(TxnIndexSearchResult::default()),
+        }
+    }
+
+    /// The aborted transactions that a reader of `fetch_offset..upper_bound` needs. `file` is a view of this index's file.
+    pub(crate) fn collect_aborted_in(
+        &self,
+        file: &dyn File,
+        fetch_offset: Offset,
+        upper_bound: Offset,
+    ) -> io::Result<TxnIndexSearchResult> {
         let mut result = TxnIndexSearchResult::default();
-        let from = self.first_ending_at(storage, path, fetch_offset)?;
-        self.walk(storage, path, from, |txn| {
+        let from = self.first_ending_at(file, fetch_offset)?;
+        self.walk_in(file, from, |txn| {
             if txn.first_offset < upper_bound {
                 result.aborted.push(txn);
             }
@@ -275,7 +292,7 @@ impl TransactionIndex {
 
     pub(crate) fn all(&self, storage: &dyn Storage, path: &Path) -> io::Result<Vec<AbortedTxn>> {
         let mut all = Vec::new();
-        self.walk(storage, path, 0, |txn| {
+        self.walk(storage, path, |txn| {
             all.push(txn);
             Ok(true)
         })?;
@@ -291,7 +308,7 @@ impl TransactionIndex {
         end: Offset,
     ) -> io::Result<()> {
         let mut last = base_offset.plus(-1);
-        self.walk(storage, path, 0, |txn| {
+        self.walk(storage, path, |txn| {
             let fits = txn.last_offset > last
                 && txn.last_offset < end
                 && txn.first_offset <= txn.last_offset
@@ -307,20 +324,12 @@ impl TransactionIndex {
     }
 
     /// The first entry whose marker is not before an offset.
-    fn first_ending_at(
-        &self,
-        storage: &dyn Storage,
-        path: &Path,
-        offset: Offset,
-    ) -> io::Result<u64> {
-        let Some(file) = self.file(storage, path)? else {
-            return Ok(0);
-        };
+    fn first_ending_at(&self, file: &dyn File, offset: Offset) -> io::Result<u64> {
         let (mut low, mut high) = (0, self.entries);
         while low < high {
             let middle = low + (high - low) / 2;
             let mut bytes = [0; ENTRY_BYTES as usize];
-            read_exact_at(&*file, &mut bytes, middle * ENTRY_BYTES)?;
+            read_exact_at(file, &mut bytes, middle * ENTRY_BYTES)?;
             if AbortedTxn::from_bytes(&bytes)?.last_offset < offset {
                 low = middle + 1;
             } else {
@@ -330,22 +339,29 @@ impl TransactionIndex {
         Ok(low)
     }
 
-    /// Visits the entries from a given one on, until `read` stops the walk.
+    /// Visits the entries until `read` stops the walk.
     fn walk(
         &self,
         storage: &dyn Storage,
         path: &Path,
+        read: impl FnMut(AbortedTxn) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let file = self.file(storage, path)?;
+        file.map_or(Ok(()), |file| self.walk_in(&*file, 0, read))
+    }
+
+    /// Like `walk`, from a given entry on.
+    fn walk_in(
+        &self,
+        file: &dyn File,
         from: u64,
         mut read: impl FnMut(AbortedTxn) -> io::Result<bool>,
     ) -> io::Result<()> {
-        let Some(file) = self.file(storage, path)? else {
-            return Ok(());
-        };
         let mut at = from;
         while at < self.entries {
             let count = CHUNK_ENTRIES.min(self.entries - at);
             let mut chunk = vec![0; usize::try_from(count * ENTRY_BYTES).unwrap_or(0)];
-            read_exact_at(&*file, &mut chunk, at * ENTRY_BYTES)?;
+            read_exact_at(file, &mut chunk, at * ENTRY_BYTES)?;
             let (entries, _) = chunk.as_chunks::<{ ENTRY_BYTES as usize }>();
             for entry in entries {
                 if !read(AbortedTxn::from_bytes(entry)?)? {

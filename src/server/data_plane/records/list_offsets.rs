@@ -22,7 +22,7 @@ use dohle_host::long_work;
 use dohle_log::{PartitionLog, TimeSearch};
 use dohle_node::hooks::leaders::{Exchange, ProxyContext};
 use dohle_partition_driver::leadership_check::Certain;
-use dohle_partition_driver::partition::{LogView, Partition};
+use dohle_partition_driver::partition::{LeaderOffsets, Partition};
 use dohle_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use dohle_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
@@ -230,19 +230,17 @@ fn find(
         true => partition.leader_epoch().ok(),
         false => certain,
     };
-    partition.with_certain_log(epoch, certain, |view| {
-        let readable = Readable::of(&view, bound);
-        match requested.timestamp {
-            LATEST if readable.may_regress => Err(ErrorCode::OffsetNotAvailable),
-            LATEST => Ok((TimestampMs::NONE, readable.end, view.leader_epoch)),
-            EARLIEST | EARLIEST_LOCAL => {
-                let start = view.log.log_start_offset();
-                let epoch = view.log.epoch_of(start).unwrap_or(LeaderEpoch::UNKNOWN);
-                Ok((TimestampMs::NONE, start, epoch))
-            }
-            _ => Ok(NOT_FOUND),
+    let offsets = partition.leader_offsets(epoch, certain)?;
+    let readable = Readable::of(&offsets, bound);
+    match requested.timestamp {
+        LATEST if readable.may_regress => Err(ErrorCode::OffsetNotAvailable),
+        LATEST => Ok((TimestampMs::NONE, readable.end, offsets.leader_epoch)),
+        EARLIEST | EARLIEST_LOCAL => {
+            let epoch = offsets.local_start_epoch.unwrap_or(LeaderEpoch::UNKNOWN);
+            Ok((TimestampMs::NONE, offsets.local_start, epoch))
         }
-    })?
+        _ => Ok(NOT_FOUND),
+    }
 }
 
 fn is_beginning(timestamp: i64) -> bool {
@@ -263,12 +261,12 @@ struct Readable {
 }
 
 impl Readable {
-    fn of(view: &LogView<'_>, bound: Bound) -> Self {
+    fn of(view: &LeaderOffsets, bound: Bound) -> Self {
         let end = match bound {
             Bound {
                 for_consumer: false,
                 ..
-            } => view.log.log_end_offset(),
+            } => view.log_end,
             Bound {
                 read_committed: true,
                 ..
@@ -291,7 +289,7 @@ fn search(
     let epoch = LeaderEpoch(requested.current_leader_epoch);
     run_search(partition, requested.timestamp, |from| {
         partition.with_certain_log(epoch, certain, |view| {
-            let readable = Readable::of(&view, bound);
+            let readable = Readable::of(&view.offsets(), bound);
             (next_range(view.log, requested.timestamp, from), readable)
         })
     })

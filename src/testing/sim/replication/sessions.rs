@@ -174,6 +174,20 @@ impl World {
         std::mem::take(&mut self.counts)
     }
 
+    /// Lets a partition's leader serve its followers' waiting fetches while the partition's log is detached.
+    fn serve_while_detached(&mut self, key: FollowedPartition) {
+        let runtime = Rc::clone(&self.runtime);
+        let _context = runtime.enter();
+        let node = self.state(key).leader;
+        self.replica(node, key).with_log(|_| {
+            for ((_, leader), connection) in &mut self.connections {
+                if *leader == node {
+                    connection.step_leader(self.now, &mut self.counts);
+                }
+            }
+        });
+    }
+
     fn change_isrs(&mut self, broker: NodeId, partitions: &Partitions) {
         for partition in partitions.isr_changes().take_due(self.now) {
             self.counts.reviews += 1;

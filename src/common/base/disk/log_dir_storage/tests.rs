@@ -338,3 +338,14 @@ fn a_file_system_error_is_reported_to_every_later_caller() {
     assert!(file_system.sync().is_err() && file_system.sync().is_err());
     assert!(disk.dirs[0].is_online());
 }
+
+#[test]
+#[should_panic(expected = "disk I/O under a partition's lock")]
+fn a_write_under_a_short_lock_panics() {
+    let dir = Arc::new(LogDir::new("/a".into(), Arc::default()));
+    let storage = LogDirStorage::new(Arc::new(MemStorage::default()), vec![dir]);
+    storage.create_dir_all(Path::new("/a")).unwrap();
+    let file = storage.open(Path::new("/a/f"), OpenMode::Create).unwrap();
+    let _lock = short_lock::ShortLock::acquired();
+    let _ = file.write_at(&mut [IoSlice::new(b"x")], 0);
+}

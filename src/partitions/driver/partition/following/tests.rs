@@ -129,11 +129,7 @@ fn a_flush_wakes_its_waiters_after_it_releases_the_lock() {
     struct Probe(Arc<Partition>, parking_lot::Mutex<Vec<bool>>);
     impl Wake for Probe {
         fn wake(self: Arc<Self>) {
-            let is_free = self
-                .0
-                .state
-                .try_lock_for(std::time::Duration::ZERO)
-                .is_some();
+            let is_free = self.0.state.try_lock_for(Duration::ZERO).is_some();
             self.1.lock().push(is_free);
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The steps, in order:
 //!
-//! 1. Under the log's lock, truncate its files (`PartitionLog::cut_to`), or reset the log so that earlier checkpoints no longer apply
+//! 1. With the log detached, truncate its files (`PartitionLog::cut_to`), or reset the log so that earlier checkpoints no longer apply
 //!    (`begin_anew_at`). Appends are blocked from here on.
 //! 2. Sync the files of all logs that were truncated together, so that they contain all remaining records.
 //! 3. Void their journal entries, with one sync.

@@ -1,6 +1,6 @@
 //! The segment operations that depend on checksum blocks: iterating over verified batches, truncating, and rebuilding indexes around damage.
 //!
-//! Everything here runs under the partition's lock or before the log is shared, so detected damage takes effect immediately.
+//! Everything here runs with exclusive use of the log, so detected damage takes effect immediately.
 
 use std::io;
 use std::ops::Range;
@@ -29,7 +29,7 @@ pub(crate) enum WalkStep {
 }
 
 impl LogSegment {
-    /// Applies the results of finished verifications first, so the caller must hold the partition's lock.
+    /// Applies the results of finished verifications first, so the caller must have exclusive use of the log.
     pub fn state(&self) -> MutexGuard<'_, SegmentState> {
         let mut state = self.state.lock();
         state.apply_findings();

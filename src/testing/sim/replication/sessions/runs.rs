@@ -4,6 +4,7 @@ use super::{Counts, FETCH_WAIT_MS, LAG_MS, STEP_MS, World};
 use crate::chance::Chance;
 use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::types::NodeId;
+use dohle_partition_logic::fetcher::FollowedPartition;
 
 /// Long enough for the timers of new leadership terms to expire.
 const SETTLE_MS: u64 = LAG_MS + FETCH_WAIT_MS;
@@ -174,6 +175,7 @@ fn play(seed: u64) -> Result<(), String> {
     world.paused.clear();
     (1..=4).for_each(|node| world.set_fenced(NodeId(node), false));
     world.run(3 * SETTLE_MS);
+    commit_beside_detached_logs(&mut world, &keys, &mut chance)?;
     for key in keys {
         let (state, leader) = (
             world.state(key),
@@ -200,6 +202,34 @@ fn play(seed: u64) -> Result<(), String> {
         } => Ok(()),
         busy => Err(format!("the cluster does not become idle: {busy:?}")),
     }
+}
+
+/// A fetch skips a detached log, so only the notification at the log's return can commit a write in time.
+fn commit_beside_detached_logs(
+    world: &mut World,
+    keys: &[FollowedPartition],
+    chance: &mut Chance,
+) -> Result<(), String> {
+    // A follower that lacks the leader's epoch would wait for the log, and the simulation has only one thread.
+    keys.iter().for_each(|key| world.produce(*key));
+    world.run(SETTLE_MS);
+    for &key in keys {
+        let end = world.committed(key) + 1;
+        world.produce(key);
+        for _ in 0..WRITE_MS / STEP_MS {
+            if chance.permille(500) {
+                world.serve_while_detached(key);
+            }
+            world.run(STEP_MS);
+        }
+        if world.committed(key) != end {
+            return Err(format!(
+                "a write to {key:?} is late after its log was detached"
+            ));
+        }
+    }
+    world.run(SETTLE_MS);
+    Ok(())
 }
 
 #[test]

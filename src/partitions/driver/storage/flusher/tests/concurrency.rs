@@ -1,4 +1,4 @@
-//! Flushes and reads during an append's disk I/O, and rounds beside a partition whose lock is held.
+//! Flushes and reads during the disk I/O of appends and of retention, and rounds beside a partition whose log is detached.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -140,6 +140,66 @@ fn the_leader_epochs_and_a_roll_for_an_upload_do_not_delay_reads() {
 }
 
 #[test]
+fn the_renames_of_retention_and_the_roll_of_a_full_cleaning_delay_neither_reads_nor_flushes() {
+    let mut world = World::new(1, 1 << 20, &[("retention.bytes", "200")]);
+    for _ in 0..3 {
+        world.partitions[0].roll_for_upload().unwrap();
+        world.append_to_all(100);
+        world.manual.round();
+    }
+    world.append_to_all(10);
+    let work = |partition: &Arc<Partition>| {
+        assert!(
+            partition
+                .delete_old_segments(TimestampMs(1))
+                .unwrap()
+                .is_some()
+        );
+        assert!(partition.prepare_full_cleaning().unwrap());
+    };
+    let operations = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&operations);
+    let world = during_io(world, work, move |world, op, path| {
+        let is_segment = path
+            .extension()
+            .is_some_and(|kind| kind == "log" || kind == "snapshot");
+        if is_segment && matches!(op, Op::Rename | Op::Write) {
+            seen.lock().push(op);
+            world.manual.journal_round();
+            let last = ReadRequest::new(Offset(4), 1 << 20, Isolation::ReadUncommitted);
+            assert!(world.partitions[0].read(last).unwrap().slice.is_some());
+        }
+    });
+    assert!(
+        [Op::Rename, Op::Write]
+            .iter()
+            .all(|op| operations.lock().contains(op))
+    );
+    assert!(world.partitions[0].offsets().log_start > Offset::ZERO);
+    assert_eq!(world.ends_after(CrashOutcome::Nothing), [5]);
+}
+
+/// The second flush may finish first, so it must write the leader epochs itself.
+#[test]
+fn overlapping_flushes_write_the_leader_epochs_without_the_lock() {
+    let world = World::without_files(1, 1 << 20, &[]);
+    let partition = &world.partitions[0];
+    append(partition, 100).unwrap();
+    let first = partition.begin_file_flush().unwrap();
+    partition.become_led(ME, LeaderEpoch(1), ME);
+    append(partition, 100).unwrap();
+    partition.flush();
+    partition.finish_flush(first.up_to, first.run());
+    let (_, logs) = start(Arc::new(
+        world
+            .disk
+            .after_crash(world.disk.steps(), CrashOutcome::Nothing),
+    ));
+    let epochs = [(LeaderEpoch(0), Offset(0)), (LeaderEpoch(1), Offset(1))];
+    assert_eq!(logs[0].leader_epochs().entries(), epochs);
+}
+
+#[test]
 fn a_scrape_does_not_wait_for_the_write_in_progress() {
     let large = |partition: &Arc<Partition>| append(partition, 300_000).unwrap();
     let scrapes = Arc::new(AtomicUsize::new(0));
@@ -200,8 +260,8 @@ fn an_append_fails_if_a_flush_fails_during_its_write() {
     });
 }
 
-/// Holds a partition's lock on another thread, until the result is dropped.
-fn hold_lock(partition: &Arc<Partition>) -> std::sync::mpsc::SyncSender<()> {
+/// Detaches a partition's log on another thread, until the result is dropped.
+fn detach(partition: &Arc<Partition>) -> std::sync::mpsc::SyncSender<()> {
     let (partition, (sender, receiver)) = (Arc::clone(partition), std::sync::mpsc::sync_channel(0));
     thread::spawn(move || partition.with_log(|_| receiver.iter().count()));
     sender.send(()).unwrap();
@@ -216,10 +276,10 @@ fn a_locked_partition_joins_a_later_round() {
         let held = Arc::new(Mutex::new(None));
         let (place, partition) = (Arc::clone(&held), Arc::clone(&world.partitions[0]));
         match is_locked_during_sync {
-            false => *held.lock() = Some(hold_lock(&partition)),
+            false => *held.lock() = Some(detach(&partition)),
             true => world.faults.observe(Some(Arc::new(move |op, _| {
                 if op == Op::Sync {
-                    *place.lock() = Some(hold_lock(&partition));
+                    *place.lock() = Some(detach(&partition));
                 }
             }))),
         }
