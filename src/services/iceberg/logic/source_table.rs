@@ -159,14 +159,7 @@ impl SourceTable {
                 if stamp.timestamp_ms > current.since_ms {
                     self.note_dropped(current.layout.split_by(layout).1, stamp.timestamp_ms);
                 }
-                // A column whose removal is already known was not renamed to one that was added later.
-                let mut late = layout.clone();
-                late.columns.retain(|SourceColumn { name, .. }| {
-                    let is_dropped = self.dropped.iter().any(|(dropped, _)| dropped == name);
-                    !is_dropped || current.layout.column(name).is_some()
-                });
-                self.compare(&late, &current.layout, stamp.timestamp_ms, drifts);
-                self.note_dropped(layout.split_by(&current.layout).1, stamp.timestamp_ms);
+                self.compare(layout, &current.layout, stamp.timestamp_ms, drifts);
             }
             (false, false) => {
                 self.compare(&current.layout, layout, current.last.timestamp_ms, drifts);
@@ -314,7 +307,7 @@ mod tests {
         for (events, expected) in [
             (&[(1, "ad"), (2, "adb"), (3, "ab")][..], "[]"),
             (&[(1, "a"), (4, "a"), (2, "ab"), (3, "ab")], "[]"),
-            (&[(1, "ab"), (3, "a"), (4, "ac"), (2, "ab")], "[]"),
+            (&[(1, "ab"), (2, "a"), (5, "ac"), (3, "ab")], "c replaced b"),
             (&[(2, "ac"), (1, "ab")], "c replaced b"),
             (&[(1, "a"), (2, "ad")], "with a default"),
             (&[(2, "ad"), (1, "a")], "with a default"),
