@@ -242,12 +242,17 @@ impl Partition {
 
     /// Writes the log's tail to its segment, without holding the lock.
     pub fn write_tail(&self) -> io::Result<()> {
-        let tail = self
-            .state
-            .lock_during_write()
-            .unless_removed(self, |log| log.begin_tail_write())?;
-        let written = tail.map_or(Ok(()), TailWrite::run);
-        written.inspect_err(|error| _ = self.state.lock().on_flush_not_started(self, error))
+        let (dir, tail) = {
+            let mut state = self.state.lock_during_write();
+            let tail = state.unless_removed(self, |log| log.begin_tail_write())?;
+            (Arc::clone(&state.place.dir), tail)
+        };
+        tail.map_or(Ok(()), TailWrite::run).inspect_err(|error| {
+            let mut state = self.state.lock();
+            if state.stays_in(&dir) {
+                state.on_flush_not_started(self, error);
+            }
+        })
     }
 
     /// See `FlushPreparation::run`.

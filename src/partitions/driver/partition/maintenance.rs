@@ -2,7 +2,8 @@
 
 use std::io;
 use std::sync::LazyLock;
-use std::time::Instant;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use super::{Partition, ProduceError, State, StateGuard};
 use dohle_base::error::ErrorCode;
@@ -11,6 +12,11 @@ use dohle_host::log_limit::LogLimit;
 use dohle_host::monotonic_clock;
 use dohle_log::cleaner::{Cleanable, CleaningPlan};
 use dohle_log::{AppendSource, Appender, Deletion, FilesToDelete, LogTask};
+
+/// A deletion pauses after a step that took longer than this.
+const SHORT_STEP: Duration = Duration::from_millis(1);
+/// Longer than a replica fetcher's longest backoff.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 impl Partition {
     /// Renames expired segments for deletion, and releases unneeded reserved space. Blocks on the disk.
@@ -23,7 +29,16 @@ impl Partition {
         let Some(mut deletion) = self.with_open_log(|state| state.begin_deletion(now))? else {
             return Ok(None);
         };
-        while self.with_open_log(|state| Appender::new(state).continue_deletion(&mut deletion))? {
+        loop {
+            let started = Instant::now();
+            if !self.with_open_log(|state| Appender::new(state).continue_deletion(&mut deletion))? {
+                break;
+            }
+            // Appends get half of the time. A replica fetcher backs off instead of waiting for the lock, so it needs more than a moment.
+            let step = started.elapsed();
+            if step > SHORT_STEP {
+                thread::sleep(step.min(MAX_PAUSE));
+            }
             deletion.sync()?;
         }
         Ok(Some(deletion.into_files()))

@@ -179,6 +179,32 @@ fn the_renames_of_retention_and_the_roll_of_a_full_cleaning_delay_neither_reads_
     assert_eq!(world.ends_after(CrashOutcome::Nothing), [5]);
 }
 
+#[test]
+fn a_slow_deletion_lets_a_fetcher_append_between_its_steps() {
+    let mut world = World::new(1, 1 << 20, &[("retention.bytes", "200")]);
+    for _ in 0..18 {
+        world.partitions[0].roll_for_upload().unwrap();
+        world.append_to_all(100);
+        world.manual.round();
+    }
+    let (partition, renamed) = (&world.partitions[0], Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&renamed);
+    world.faults.observe(Some(Arc::new(move |op, path| {
+        if op == Op::Rename && path.extension() == Some("log".as_ref()) {
+            counted.fetch_add(1, Ordering::SeqCst);
+            thread::sleep(Duration::from_millis(60));
+        }
+    })));
+    let admitted_after = thread::scope(|scope| {
+        scope.spawn(|| partition.delete_old_segments(TimestampMs(1)).unwrap());
+        while renamed.load(Ordering::SeqCst) == 0 || partition.is_busy() {
+            thread::sleep(Duration::from_millis(50));
+        }
+        renamed.load(Ordering::SeqCst)
+    });
+    assert!(admitted_after < renamed.load(Ordering::SeqCst));
+}
+
 /// The second flush may finish first, so it must write the leader epochs itself.
 #[test]
 fn overlapping_flushes_write_the_leader_epochs_without_the_lock() {
