@@ -8,8 +8,8 @@
 //! fetch repeats this for as long as it finds too little.
 //!
 //! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. A partition whose log is
-//! detached is skipped, so that it does not delay the others. While the replication quota is exceeded,
-//! an out-of-sync follower gets no records from a throttled partition and is not woken by appends to it.
+//! detached is skipped, so that it does not delay the others. While the replication quota is exceeded, an out-of-sync follower gets no
+//! records from a throttled partition and is not woken by appends to it.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -95,7 +95,7 @@ impl State {
         }
     }
 
-    /// Whether no move is swapping the log, or has swapped it. An error of the old directory must not fail the new one.
+    /// Whether the log is still in `dir`, and no move is about to swap it. An error of the old directory must not fail the new one.
     fn stays_in(&self, dir: &Arc<LogDir>) -> bool {
         !self.flush.is_held() && Arc::ptr_eq(&self.place.dir, dir)
     }

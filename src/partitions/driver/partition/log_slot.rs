@@ -5,7 +5,8 @@ use std::ops::{Deref, DerefMut};
 use dohle_base::types::{LeaderEpoch, Offset};
 use dohle_log::PartitionLog;
 
-/// Only `StateLock::lock_while_detached` can return a state whose log is detached. Its callers must use the methods of this type, and no others of the log.
+/// Only `StateLock::lock_while_detached` and `lock_for_reader` can return a state whose log is detached. Their callers must use the methods of this
+/// type, and no others of the log.
 #[derive(Debug)]
 #[allow(
     clippy::large_enum_variant,
