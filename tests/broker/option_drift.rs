@@ -34,8 +34,14 @@ fn the_reported_commands_let_a_grown_cluster_survive_its_first_node() {
     let mut first = BrokerProcess::start(&format!("ensemble.voters={}", voters[0]));
     first.run("topics create orders", "created");
     first.run("produce orders before", "");
+    let [second, third] = [2, 3].map(|id| BrokerProcess::spawn(&grown(id)));
+    for node in [&second, &third] {
+        node.wait_for("/health/live", " 200 ");
+    }
     first.restart(&grown(1));
-    let [second, third] = [2, 3].map(|id| BrokerProcess::start(&grown(id)));
+    for node in [&first, &second, &third] {
+        node.wait_for("/health/ready", " 200 ");
+    }
 
     let warning = "nodes 2 and 3 cannot vote";
     let logged = || {

@@ -23,6 +23,13 @@ pub(crate) struct BrokerProcess {
 impl BrokerProcess {
     /// Returns when the broker is ready. `options` are separated by spaces.
     pub(crate) fn start(options: &str) -> Self {
+        let broker = Self::spawn(options);
+        broker.wait_for("/health/ready", " 200 ");
+        broker
+    }
+
+    /// Does not wait until the broker is ready.
+    pub(crate) fn spawn(options: &str) -> Self {
         let mut broker = Self {
             kafka: free_address(),
             http: free_address(),
@@ -30,7 +37,6 @@ impl BrokerProcess {
             dir: tempfile::tempdir().unwrap(),
         };
         broker.restart(options);
-        broker.wait_for("/health/ready", " 200 ");
         broker
     }
 
