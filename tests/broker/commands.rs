@@ -270,6 +270,22 @@ fn a_typed_password_is_not_echoed_and_the_terminal_is_restored() {
 }
 
 #[test]
+fn a_password_change_warns_about_the_other_mechanism() {
+    let user = User::new();
+    let warnings = |arguments: &str| {
+        let output = user.run(&format!("users set {arguments}"), b"secret\n");
+        assert!(output.status.success(), "{output:?}");
+        let text = String::from_utf8(output.stderr).unwrap();
+        let lines = text.lines().filter(|line| line.starts_with("warning: "));
+        lines.collect::<String>()
+    };
+    assert_eq!(warnings("alice --mechanism SCRAM-SHA-512"), "");
+    assert_eq!(warnings("alice --mechanism SCRAM-SHA-512"), "");
+    assert_eq!(warnings("bob"), "");
+    assert!(warnings("alice").contains("SCRAM-SHA-512 password of user alice is unchanged"));
+}
+
+#[test]
 fn the_file_of_another_node_does_not_select_the_local_one() {
     let user = User::new();
     let http = user.broker.broker(1).unwrap().http.unwrap();

@@ -5,7 +5,7 @@ use dohle_command::admin::text;
 use dohle_command::admin::users::{alter, credential, credentials};
 use dohle_command::connect::Cluster;
 use dohle_command::terminal::output::{OutputArgs, Rows};
-use dohle_command::terminal::{password, println_line};
+use dohle_command::terminal::{password, print_warning, println_line};
 use dohle_protocol::messages::AlterUserScramCredentialsRequest;
 use dohle_protocol::messages::alter_user_scram_credentials_request::ScramCredentialDeletion;
 use dohle_security::scram::{MAX_ITERATIONS, MIN_ITERATIONS, ScramMechanism};
@@ -89,9 +89,17 @@ pub fn run(users: Users, cluster: &Cluster) -> Result<(), String> {
             let request =
                 AlterUserScramCredentialsRequest::default().with_upsertions(vec![credential]);
             cluster.run(async |client| {
+                // After the change, this client's own password may be invalid. The list is only for a warning, so errors are ignored.
+                let known = credentials(client, Some(&user)).await.unwrap_or_default();
                 alter(client, &request).await?;
                 let mechanism = ScramMechanism::from(mechanism).name();
                 println_line(&format!("set the {mechanism} credential of user {user}"));
+                let known = known.iter().map(|(_, known, _)| known.name());
+                for other in known.filter(|known| *known != mechanism) {
+                    print_warning(&format!(
+                        "the {other} password of user {user} is unchanged; to change it, repeat the command with --mechanism {other}"
+                    ));
+                }
                 Ok(())
             })
         }
