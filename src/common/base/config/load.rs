@@ -13,6 +13,7 @@ use super::stray_secrets;
 use super::text::{self, Unmarked};
 use super::toml_file::{self, TomlError};
 use super::value::items;
+use super::value_warnings::ambiguous_duration;
 use super::{
     BrokerConfig, Origin, access_lists, environment, kafka_roles, listener_rules, properties,
     providers, security,
@@ -262,6 +263,7 @@ fn apply(config: &mut BrokerConfig, setting: &Setting, format: Format) -> Result
         let small = "listener and mechanism names must be lowercase in option names";
         return Err(refused(small.to_owned()));
     }
+    config.load_warnings.extend(ambiguous_duration(name, value));
     config
         .set_static(name, value, *origin)
         .map_err(|error| match error {

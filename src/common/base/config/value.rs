@@ -76,7 +76,7 @@ impl Unit {
         }
     }
 
-    fn ms(self) -> Option<i64> {
+    pub(super) fn ms(self) -> Option<i64> {
         match self {
             Unit::Ms => Some(1),
             Unit::Seconds => Some(1000),

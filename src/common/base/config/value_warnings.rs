@@ -1,10 +1,9 @@
 //! Warnings about single values that are probably mistakes. Like Kafka, dohle takes these values literally, so they do not mean what
 //! they appear to. `server/broker/access_warnings.rs` checks combinations of options.
 
-use super::broker_options;
 use super::security::own_option;
 use super::value::ConfigType;
-use super::{BrokerConfig, OptionSpec};
+use super::{BrokerConfig, OptionSpec, broker, broker_options, topic};
 use crate::url_credentials::hide_in_option;
 
 /// Options whose value is one or more paths.
@@ -78,6 +77,26 @@ fn value_warning(option: &str, value: &str) -> Option<&'static str> {
     } else {
         None
     }
+}
+
+/// Warns about a duration such as `6M`: if the user meant months, a retention time in minutes deletes records. Needs the value as written,
+/// because the config keeps only the number.
+pub(super) fn ambiguous_duration(name: &str, value: &str) -> Option<String> {
+    let is_ambiguous = |spec: Option<&OptionSpec>, value: &str| {
+        let mut bounds = value.split('|').flat_map(|range| range.split(".."));
+        spec.is_some_and(|spec| spec.unit.ms().is_some())
+            && bounds.any(|bound| bound.trim().ends_with('M'))
+    };
+    // Declared topics and the topic policy contain topic configs.
+    let mut topic_configs = value
+        .split([',', ':', ';', '\n', '\r'])
+        .filter_map(|field| field.split_once('='));
+    let spec = broker::spec(name).or_else(|| Some(own_option(name)?.spec));
+    let found = is_ambiguous(spec, value)
+        || topic_configs.any(|(key, value)| is_ambiguous(topic::spec(key.trim()), value));
+    found.then(|| {
+        format!("{name}: the unit M means minutes; write min for minutes, or 30d for a month")
+    })
 }
 
 /// A file with one item per line is read as a single item.
@@ -220,6 +239,25 @@ mod tests {
             for (line, expected) in lines.iter().zip(message) {
                 assert!(line.contains(expected), "{line}");
             }
+        }
+    }
+
+    #[test]
+    fn durations_that_may_mean_months_are_reported() {
+        for (option, count) in [
+            ("log.retention.ms=6M", 1),
+            ("offsets.retention.minutes=6 M", 1),
+            ("create.topics=a:1:1:retention.ms=6M:segment.ms=1h,b", 1),
+            ("topic.policy.configs=retention.ms=1M..30d", 1),
+            ("topic.policy.configs=retention.ms=6M|7d", 1),
+            ("listener.name.plaintext.connections.max.reauth.ms=6M", 1),
+            ("log.retention.ms=6m", 0),
+            ("log.retention.ms=6MS", 0),
+            ("log.retention.bytes=6M", 0),
+            ("create.topics=6M:1:1:retention.bytes=6M", 0),
+        ] {
+            let config = crate::config::load(None, &[option.to_owned()]).unwrap();
+            assert_eq!(warnings(&config).len(), count, "{option}");
         }
     }
 
