@@ -126,7 +126,7 @@ pub fn node_backup() -> Result<()> {
     table.write(10..20)?;
     table.wait_for_ownership_error()?;
     let take_over = section.find("dohle tables take-over")?;
-    confirm(&restored, &take_over.replace("TOPIC", "events"))?;
+    run(&restored, &take_over.replace("TOPIC", "events"))?;
     table.check_unordered()?;
     end_retention_hold(&restored)?;
     write(slice::from_ref(&restored), ORDERS, 10..12)?;
