@@ -31,7 +31,7 @@ pub fn explain(
     let leaderless = partitions.iter().filter(|facts| facts.leader.is_none());
     let refusing = partitions
         .iter()
-        .filter(|facts| facts.leader.is_some() && facts.in_sync.len() < facts.min_in_sync);
+        .filter(|facts| facts.leader.is_some() && facts.in_sync.len() < facts.required_in_sync());
     findings.extend(
         leaderless
             .chain(refusing)
@@ -91,5 +91,26 @@ mod tests {
             "{causes:?}"
         );
         assert_eq!(explain(&[BrokerFacts::default()], &[], Vec::new()), []);
+    }
+
+    #[test]
+    fn partitions_with_one_replica_do_not_hide_rejected_writes() {
+        let partition = |topic: &str, replicas: &[i32]| PartitionFacts {
+            partition: TopicPartition::new(topic, 0),
+            leader: Some(1),
+            replicas: replicas.to_vec(),
+            in_sync: vec![1],
+            eligible: Vec::new(),
+            offline: Vec::new(),
+            alive: vec![1],
+            min_in_sync: 2,
+            refusal: None,
+        };
+        let mut partitions = vec![partition("single", &[1]); PARTITIONS];
+        partitions.push(partition("orders", &[1, 2]));
+        let findings = explain(&[], &partitions, Vec::new());
+        assert_eq!(findings.len(), 1, "{findings:?}");
+        let cause = &findings[0].cause;
+        assert!(cause.starts_with("orders-0") && cause.contains("writes are rejected"));
     }
 }

@@ -127,10 +127,7 @@ fn unavailable(facts: &DeadLetterFacts, partitions: &[PartitionFacts]) -> Option
 
 /// Why a partition rejects a write with `acks=all`.
 fn problem(facts: &PartitionFacts) -> Option<String> {
-    let (in_sync, required) = (
-        facts.in_sync.len(),
-        facts.min_in_sync.min(facts.replicas.len()),
-    );
+    let (in_sync, required) = (facts.in_sync.len(), facts.required_in_sync());
     if facts.leader.is_none() {
         Some("no leader".to_owned())
     } else if in_sync < required {

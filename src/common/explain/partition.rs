@@ -24,6 +24,11 @@ impl PartitionFacts {
     fn is_broker_live(&self, broker: &i32) -> bool {
         self.alive.contains(broker) && !self.offline.contains(broker)
     }
+
+    /// The size of the ISR that `acks=all` needs. As in Kafka, it never exceeds the number of replicas.
+    pub(crate) fn required_in_sync(&self) -> usize {
+        self.min_in_sync.min(self.replicas.len())
+    }
 }
 
 pub(crate) fn brokers(ids: &[i32]) -> String {
@@ -159,7 +164,7 @@ pub fn explain(facts: &PartitionFacts) -> Vec<Finding> {
         .copied()
         .partition(|id| facts.is_broker_live(id));
     let mut findings = Vec::new();
-    let refuses = facts.in_sync.len() < facts.min_in_sync;
+    let refuses = facts.in_sync.len() < facts.required_in_sync();
     let consequence = match refuses {
         true => "; acks=all writes are rejected until the ISR reaches min.insync.replicas",
         false => "",
