@@ -29,7 +29,7 @@ pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
     warnings.extend(without_authorizer(config));
     warnings.extend(super_users_of_no_certificate(config));
     warnings.extend(open_pages(config));
-    warnings.extend(unused_console_password(config));
+    warnings.extend(console_password_warning(config));
     warnings.extend(unreadable_metrics(config));
     warnings.extend(exposed_metrics(config));
     warnings.extend(first_users_warning(config));
@@ -217,7 +217,8 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
     ))
 }
 
-fn unused_console_password(config: &BrokerConfig) -> Option<String> {
+/// Warns if `console.password` is unused, or if it is the only protection of a port that has a public URL.
+fn console_password_warning(config: &BrokerConfig) -> Option<String> {
     config.get("console.password")?;
     let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
         protocol.has_sasl()
@@ -226,7 +227,15 @@ fn unused_console_password(config: &BrokerConfig) -> Option<String> {
     };
     let has_users = config.authorizer_class_name != AuthorizerClass::None
         || listeners(config).any(authenticates);
-    has_users.then(|| "console.password: has no effect, because the console requires the login of one of the cluster's users: remove the option".to_owned())
+    if has_users {
+        return Some("console.password: has no effect, because the console requires the login of one of the cluster's users: remove the option".to_owned());
+    }
+    let needs_certificate =
+        config.http_tls && config.for_listener(PAGES, None).ssl_client_auth == ClientAuth::Required;
+    let is_public = !config.http_listen.is_empty() && !config.http_external_url.is_empty();
+    let warning = "console.password: protects only the console. Unless a proxy requires a login, anyone who can reach \
+        http.external.url can delete schemas and tables, drain brokers and create cluster links: set http.token or authorizer.class.name";
+    (is_public && !needs_certificate && Access::new(config).is_open()).then(|| warning.to_owned())
 }
 
 /// Warns if `/metrics` requires a login, but the node accepts no password, certificate or `http.token`.

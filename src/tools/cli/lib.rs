@@ -306,6 +306,8 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
         let recent = [
             "a line break does not separate",
             "backslashes in the environment variable",
+            "the unit M means minutes",
+            "protects only the console",
         ];
         match recent.iter().any(|text| warning.contains(text)) {
             true => terminal::print_warning(warning),

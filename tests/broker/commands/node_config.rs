@@ -33,19 +33,44 @@ fn the_image_passes_the_mounted_file_to_node_commands() {
 #[test]
 fn check_prints_new_warnings_to_standard_error() {
     let dir = tempfile::tempdir().unwrap();
-    let options =
-        "super.users=User:a\\nUser:b\nhttp.tls=true\nlistener.name.http.ssl.client.auth=required";
+    let options = "super.users=User:a\\nUser:b\nhttp.tls=true\nlistener.name.http.ssl.client.auth=required\nlog.retention.ms=6M";
     fs::write(dir.path().join("a.properties"), options).unwrap();
     let output = Command::new(DOHLE)
         .args(["check", "a.properties"])
         .current_dir(dir.path())
         .output()
         .unwrap();
-    for warning in ["a line break", "reverse proxy presents"] {
+    for warning in ["a line break", "reverse proxy presents", "M means minutes"] {
         let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(warning);
         assert!(
             warns(&output.stderr) && !warns(&output.stdout),
             "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn check_warns_if_only_the_console_password_protects_a_public_url() {
+    const PASSWORD: &str = "console.password=hush";
+    const URL: &str = "http.external.url=https://kafka.example";
+    let dir = tempfile::tempdir().unwrap();
+    for (options, expected) in [
+        (&[PASSWORD, URL][..], true),
+        (&[PASSWORD], false),
+        (&[URL], false),
+        (&[PASSWORD, URL, "http.token=t"], false),
+        (&[PASSWORD, URL, "http.listen="], false),
+    ] {
+        fs::write(dir.path().join("a.properties"), options.join("\n")).unwrap();
+        let output = Command::new(DOHLE)
+            .args(["check", "a.properties"])
+            .current_dir(dir.path())
+            .output()
+            .unwrap();
+        let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("only the console");
+        assert!(
+            output.status.success() && warns(&output.stderr) == expected && !warns(&output.stdout),
+            "{options:?}: {output:?}"
         );
     }
 }
