@@ -27,6 +27,10 @@ pub(crate) const LOGINS: [&str; 3] = [
 ];
 pub(crate) const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+const MIXED_LISTENERS: [&str; 2] = [
+    "listeners=SASL_PLAINTEXT://127.0.0.1:0,PLAINTEXT://localhost:0",
+    "inter.broker.listener.name=SASL_PLAINTEXT",
+];
 const MESSAGE: &str = r#"{"value":"v"}"#;
 
 /// A source cluster that never responds, and the request that creates a link to it.
@@ -259,11 +263,7 @@ async fn with_a_token_set_no_stranger_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_open_port_makes_no_link_for_strangers_and_nothing_for_other_sites() {
-    let some_log_in = [
-        "listeners=SASL_PLAINTEXT://127.0.0.1:0,PLAINTEXT://localhost:0",
-        "inter.broker.listener.name=SASL_PLAINTEXT",
-    ];
-    let broker = start(&[&LOGINS[..], &some_log_in].concat()).await;
+    let broker = start(&[&LOGINS[..], &MIXED_LISTENERS].concat()).await;
     let (_source, link) = silent_source();
     let pause = "PUT /balance?paused=true";
     for (request, head, status) in [
@@ -281,5 +281,22 @@ async fn an_open_port_makes_no_link_for_strangers_and_nothing_for_other_sites() 
     ] {
         let (found, response) = ask(&broker, request, head, "").await;
         assert_eq!(found, status, "{request} {head}: {response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_data_requires_a_login_if_reading_it_does() {
+    let broker = start(&[&LOGINS[..], &MIXED_LISTENERS].concat()).await;
+    // With a login, each request reaches its handler, which finds no table, bucket or damage.
+    for (request, with_login) in [
+        ("DELETE /tables?table=t", 404),
+        ("PUT /tables/owner?topic=t", 404),
+        ("PUT /bucket/owner", 503),
+        ("POST /logs/skip/0-1?topic=missing&partition=0", 404),
+    ] {
+        for (head, expected) in [("", 401), (&bob(), with_login)] {
+            let (status, response) = ask(&broker, request, head, "").await;
+            assert_eq!(status, expected, "{request} {head}: {response}");
+        }
     }
 }

@@ -20,7 +20,7 @@ const MAX_LOGGED_ERROR_BYTES: usize = 64 * 1024;
 pub enum Authorization {
     /// This operation on the cluster resource.
     Cluster(Operation),
-    /// `Alter` on the cluster resource, and permission to open the console. For changes that expose or import records.
+    /// `Alter` on the cluster resource, and permission to open the console. For changes that expose, import or delete records.
     ClusterData,
     /// No permission is checked in advance. The handler must authorize the request and reject cross-site requests.
     Handler,

@@ -24,7 +24,7 @@ use dohle_iceberg_logic::status::{TableStatus, duckdb};
 use dohle_net::http::HttpState;
 use dohle_net::http_access::{Access, Visitor};
 use dohle_net::http_caller::Caller;
-use dohle_net::http_routes::Routes;
+use dohle_net::http_routes::{Authorization, Routes};
 use dohle_net::same_site::is_own_name;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
@@ -44,6 +44,7 @@ pub fn routes(tables: &Tables) -> Routes {
         .route("/tables", get(show).delete(changes::drop_table))
         .route("/tables/owner", put(changes::take_over));
     Routes::filtered(router.route_layer(Extension(tables.clone())))
+        .authorize("/tables", Authorization::ClusterData)
 }
 
 /// The tables of one topic or of all, as far as the caller may see them.

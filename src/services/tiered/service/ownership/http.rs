@@ -21,7 +21,7 @@ use super::preparation::{Preparation, Work};
 use super::{Claimant, Gate};
 use crate::store::Store;
 use dohle_controller::tiers::cluster_directory;
-use dohle_net::http_routes::Routes;
+use dohle_net::http_routes::{Authorization, Routes};
 use dohle_node::Node;
 use dohle_tiered_logic::TierError;
 use dohle_tiered_logic::ownership::claims::{Owner, topics_of};
@@ -79,6 +79,7 @@ pub(crate) fn routes(slot: &Slot) -> Routes {
     };
     let router = Router::new().route("/bucket", get(show));
     Routes::new(router.route("/bucket/owner", put(change)))
+        .authorize("/bucket", Authorization::ClusterData)
 }
 
 type Rejection = (StatusCode, String);
