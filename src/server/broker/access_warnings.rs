@@ -207,8 +207,13 @@ fn open_pages(config: &BrokerConfig) -> Option<String> {
         protocol.has_sasl() || (protocol.has_tls() && needs_certificate(name))
     };
     let is_closed = (config.http_tls && needs_certificate(PAGES)) || !Access::new(config).is_open();
-    if is_local_machine(host) || is_closed || !listeners(config).any(authenticates) {
+    if is_closed || !listeners(config).any(authenticates) {
         return None;
+    }
+    if is_local_machine(host) {
+        let warning = "http.external.url: anyone who can reach this URL can drain this broker and change log levels without logging in: \
+            require a login at the proxy, or set http.token";
+        return (!config.http_external_url.is_empty()).then(|| warning.to_owned());
     }
     Some(format!(
         "http.listen: anyone who can reach {} can drain this broker and change log levels without logging in, although Kafka \
@@ -233,8 +238,8 @@ fn console_password_warning(config: &BrokerConfig) -> Option<String> {
     let needs_certificate =
         config.http_tls && config.for_listener(PAGES, None).ssl_client_auth == ClientAuth::Required;
     let is_public = !config.http_listen.is_empty() && !config.http_external_url.is_empty();
-    let warning = "console.password: protects only the console. Unless a proxy requires a login, anyone who can reach \
-        http.external.url can delete schemas and tables, drain brokers and create cluster links: set http.token or authorizer.class.name";
+    let warning = "console.password: protects only the console, so anyone who can reach http.external.url can delete schemas and tables, \
+        drain brokers and create cluster links: require a login at the proxy, or set http.token, which producers then need to register schemas";
     (is_public && !needs_certificate && Access::new(config).is_open()).then(|| warning.to_owned())
 }
 
@@ -538,6 +543,10 @@ mod tests {
                 &["http.listen: anyone"],
             ),
             (&["http.listen=[::1]:1", BOTH, BROKERS], &[]),
+            (
+                &["http.external.url=https://p", BOTH, BROKERS],
+                &["http.external.url: anyone"],
+            ),
             (&[ANYWHERE, BOTH, BROKERS, "http.token=t"], &[]),
             (
                 &[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM],

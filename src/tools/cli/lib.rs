@@ -307,7 +307,7 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
             "a line break does not separate",
             "backslashes in the environment variable",
             "the unit M means minutes",
-            "protects only the console",
+            "require a login at the proxy",
         ];
         match recent.iter().any(|text| warning.contains(text)) {
             true => terminal::print_warning(warning),
