@@ -13,7 +13,7 @@ pub enum Refused {
     NeedsToken,
     WrongToken,
     WrongPassword,
-    /// Every listener that accepts a password also requires a certificate.
+    /// No listener accepts a password, or each that does also requires a certificate.
     PasswordAlone,
     InTheClear,
     MayNot,
@@ -63,7 +63,7 @@ impl Refused {
             }
             Self::PasswordAlone => (
                 StatusCode::UNAUTHORIZED,
-                "password login is disabled because this broker's listeners also require a client certificate: use http.token\n",
+                "password login is disabled because no listener accepts a password without a client certificate: use http.token\n",
             ),
             Self::InTheClear => (
                 StatusCode::FORBIDDEN,
