@@ -71,7 +71,8 @@ pub enum OpenError {
     },
     #[error(
         "log.dirs: {} is not empty (found {found}) and is not a dohle log directory (no meta.properties). \
-         Specify an empty or new directory, or set log.dirs.allow.other.files=true to use this one \
+         If you copied a log directory into it, specify that subdirectory. \
+         Otherwise, specify an empty or new directory, or set log.dirs.allow.other.files=true to use this one \
          and leave the existing files untouched", .dir.display()
     )]
     Filled { dir: PathBuf, found: String },
