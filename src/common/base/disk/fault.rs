@@ -1,5 +1,5 @@
-//! A fault-injecting disk for tests: fails selected operations under a path with a given errno, or fills up in the middle of a write after
-//! a given number of bytes.
+//! A fault-injecting disk for tests: fails selected operations under a path with a given errno, fails the nth call, or fills up in the middle
+//! of a write after a given number of bytes.
 
 #![allow(
     clippy::unwrap_used,
@@ -64,18 +64,94 @@ impl Op {
     pub fn is_sync(self) -> bool {
         matches!(self, Op::Sync | Op::SyncDir | Op::SyncAll)
     }
+
+    /// Whether a file system can return `errno` for this operation.
+    fn can_return(self, errno: i32) -> bool {
+        use Op::{List, Lock, MakeDir, Open, Rename, SyncDir, Truncate, Write};
+        match errno {
+            EMFILE => matches!(self, Open | List | Lock | SyncDir),
+            ENOSPC => matches!(self, Open | MakeDir | Rename | Write | Truncate) || self.is_sync(),
+            _ => true,
+        }
+    }
+}
+
+/// One way in which an operation can fail. See `FaultStorage::fail_at`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FailurePoint {
+    /// The number of calls that succeed first. Only calls that can return `errno` count.
+    pub call: usize,
+    pub errno: i32,
+    /// All later calls that can return `errno` fail too.
+    pub is_persistent: bool,
+}
+
+impl FailurePoint {
+    /// The first call, with each error, once and persistently.
+    pub fn firsts() -> impl Iterator<Item = Self> {
+        [EMFILE, ENOSPC, EIO].into_iter().flat_map(|errno| {
+            [false, true].map(|is_persistent| Self {
+                call: 0,
+                errno,
+                is_persistent,
+            })
+        })
+    }
+
+    /// Calls `attempt` with every failure point of an operation, and returns their number. `attempt` repeats the operation from the same state,
+    /// and returns whether the operation has reached the point.
+    pub fn for_each(mut attempt: impl FnMut(Self) -> bool) -> usize {
+        let reached = |first: Self| {
+            (0..)
+                .take_while(|call| {
+                    attempt(Self {
+                        call: *call,
+                        ..first
+                    })
+                })
+                .count()
+        };
+        Self::firsts().map(reached).sum()
+    }
 }
 
 #[derive(Debug, Default)]
 struct Faults {
     /// The fault rules, each with its remaining count.
     rules: Vec<(PathBuf, Op, i32, usize)>,
+    /// Its `call` counts down.
+    point: Option<FailurePoint>,
+    failed: Vec<(Op, PathBuf)>,
     /// The number of bytes that can still be written. `None` means unlimited.
     room: Option<u64>,
     written: u64,
     space: Option<Space>,
     calls: Vec<(Op, PathBuf)>,
     observer: Option<Observed>,
+}
+
+impl Faults {
+    fn errno_at_point(&mut self, op: Op) -> Option<i32> {
+        let point = self
+            .point
+            .as_mut()
+            .filter(|point| op.can_return(point.errno))?;
+        if point.call > 0 {
+            point.call -= 1;
+            return None;
+        }
+        let errno = point.errno;
+        self.point.take_if(|point| !point.is_persistent);
+        Some(errno)
+    }
+
+    fn errno_by_rule(&mut self, op: Op, path: &Path) -> Option<i32> {
+        let (_, _, errno, left) = self.rules.iter_mut().find(|(below, failing, _, left)| {
+            *failing == op && *left > 0 && path.starts_with(below)
+        })?;
+        *left -= 1;
+        Some(*errno)
+    }
 }
 
 pub type Observer = Arc<dyn Fn(Op, &Path) + Send + Sync>;
@@ -114,10 +190,21 @@ impl FaultStorage {
         self.faults.lock().rules.push(rule);
     }
 
+    /// Fails one of the next calls, on any path. A write that fails there stores its first half.
+    pub fn fail_at(&self, point: FailurePoint) {
+        self.faults.lock().point = Some(point);
+    }
+
+    /// The calls that `fail_at` has failed since the last call.
+    pub fn take_failed(&self) -> Vec<(Op, PathBuf)> {
+        std::mem::take(&mut self.faults.lock().failed)
+    }
+
     /// Removes all faults.
     pub fn heal(&self) {
         let mut faults = self.faults.lock();
         faults.rules.clear();
+        faults.point = None;
         faults.room = None;
     }
 
@@ -147,6 +234,11 @@ impl FaultStorage {
     }
 
     fn check(&self, op: Op, path: &Path) -> io::Result<()> {
+        self.check_with(op, path, || ())
+    }
+
+    /// `partial_effect` runs if the call fails at the failure point.
+    fn check_with(&self, op: Op, path: &Path, partial_effect: impl FnOnce()) -> io::Result<()> {
         let observer =
             (self.faults.lock().observer.as_ref()).map(|observed| Arc::clone(&observed.0));
         if let Some(observer) = observer {
@@ -154,17 +246,14 @@ impl FaultStorage {
         }
         let mut faults = self.faults.lock();
         faults.calls.push((op, path.to_owned()));
-        let mut rules = faults.rules.iter_mut();
-        let found = rules.find(|(below, failing, _, left)| {
-            *failing == op && *left > 0 && path.starts_with(below)
-        });
-        match found {
-            Some((_, _, errno, left)) => {
-                *left -= 1;
-                Err(io::Error::from_raw_os_error(*errno))
-            }
-            None => Ok(()),
+        let mut errno = faults.errno_at_point(op);
+        if errno.is_some() {
+            faults.failed.push((op, path.to_owned()));
+            partial_effect();
+        } else {
+            errno = faults.errno_by_rule(op, path);
         }
+        errno.map_or(Ok(()), |errno| Err(io::Error::from_raw_os_error(errno)))
     }
 
     /// Returns how many of `bytes` fit on the disk.
@@ -267,8 +356,12 @@ impl File for FaultFile {
     }
 
     fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
-        self.storage.check(Op::Write, &self.path)?;
         let mut bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
+        self.storage.check_with(Op::Write, &self.path, || {
+            let half = &bytes[..bytes.len() / 2];
+            // The caller gets the injected error in either case.
+            let _ = self.inner.write_at(&mut [IoSlice::new(half)], position);
+        })?;
         let wanted = bytes.len();
         bytes.truncate(self.storage.reserve_space(wanted));
         self.inner.write_at(&mut [IoSlice::new(&bytes)], position)?;
@@ -311,6 +404,27 @@ impl FileSystem for FaultFileSystem {
 mod tests {
     use super::*;
     use crate::disk::memory::MemStorage;
+
+    #[test]
+    fn each_call_fails_with_each_error_that_it_can_return() {
+        let points = FailurePoint::for_each(|point| {
+            let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+            disk.create_dir_all(Path::new("/a")).unwrap();
+            let file = disk.open(Path::new("/a/f"), OpenMode::Create).unwrap();
+            disk.fail_at(point);
+            let results = [
+                disk.list(Path::new("/a")).map(drop),
+                file.write_at(&mut [IoSlice::new(b"abcd")], 0),
+            ];
+            let failed = disk.take_failed();
+            assert_eq!(results.iter().filter(|r| r.is_err()).count(), failed.len());
+            assert!(failed.len() <= 1 || point.is_persistent);
+            disk.heal();
+            assert_eq!(file.len().unwrap(), if results[1].is_ok() { 4 } else { 2 });
+            !failed.is_empty()
+        });
+        assert_eq!(points, 2 * (1 + 1 + 2));
+    }
 
     #[test]
     fn a_full_disk_takes_the_part_of_a_write_that_fits() {
