@@ -1,5 +1,6 @@
 # One binary in a small image: docker build -t dohle . && docker run -p 9092:9092 -v dohle:/data dohle
 # For another architecture, add --platform linux/arm64 or linux/amd64. The compiler still runs natively.
+# Needs BuildKit or Podman. Docker's legacy builder supports neither $BUILDPLATFORM nor cache mounts: install the buildx plug-in.
 FROM --platform=$BUILDPLATFORM rust:1.95-bookworm AS build
 ARG TARGETARCH
 RUN set -eu; if [ "$TARGETARCH" != "$(dpkg --print-architecture)" ]; then \
@@ -8,14 +9,34 @@ RUN set -eu; if [ "$TARGETARCH" != "$(dpkg --print-architecture)" ]; then \
         apt-get install --yes --no-install-recommends "gcc-$(echo $machine | tr _ -)-linux-gnu" "libc6-dev-$TARGETARCH-cross"; \
         rustup target add "$machine-unknown-linux-gnu"; \
     fi
-# Profile-guided optimization doubles the build time. To skip it, add --build-arg DOHLE_PGO=0.
+# --build-arg DOHLE_PROFILE=dist compiles the faster binary that a release has, which takes much more time and memory.
+ARG DOHLE_PROFILE=release
+# `dist` compiles twice, for profile-guided optimization. To compile it once, add --build-arg DOHLE_PGO=0.
 ARG DOHLE_PGO=1
-RUN if [ "$DOHLE_PGO" != 0 ]; then rustup component add llvm-tools; fi
+RUN if [ "$DOHLE_PROFILE" = dist ] && [ "$DOHLE_PGO" != 0 ]; then rustup component add llvm-tools; fi
+ENV CARGO_HOME=/cache/cargo CARGO_TARGET_DIR=/cache/target
 WORKDIR /build
-COPY . .
+# Copy only the compiler's inputs before it runs. Cargo rejects a workspace that lacks a member or a declared test or benchmark.
+COPY .cargo .cargo
+COPY benches/*.rs benches/
+COPY tests/broker/main.rs tests/broker/
+COPY compat-tests/Cargo.toml compat-tests/
+COPY compat-tests/src/lib.rs compat-tests/src/
+COPY compat-tests/src/bin compat-tests/src/bin
+COPY compat-tests/tests compat-tests/tests
+COPY conformance/Cargo.toml conformance/
+COPY conformance/src/lib.rs conformance/src/
+COPY packages/image-binary.sh packages/toolchain.sh packages/train.sh packages/
+COPY Cargo.toml Cargo.lock ./
+COPY src src
 # The context has no .git. For `dohle --version` to name the commit, add --build-arg DOHLE_COMMIT="$(git rev-parse HEAD)".
 ARG DOHLE_COMMIT
-RUN packages/image-files.sh "$TARGETARCH" /
+# Cargo runs one compiler per core. To use less memory, add --build-arg CARGO_BUILD_JOBS=2.
+ARG CARGO_BUILD_JOBS
+RUN --mount=type=cache,id=dohle,target=/cache,sharing=locked packages/image-binary.sh "$TARGETARCH" "$DOHLE_PROFILE" /dohle
+COPY Dockerfile LICENSE ./
+COPY packages/image-files.sh packages/dependencies.sh packages/licenses.sh packages/
+RUN --mount=type=cache,id=dohle,target=/cache,sharing=locked packages/image-files.sh "$TARGETARCH" / /dohle
 
 FROM busybox:1.37
 COPY --from=build /out/ /

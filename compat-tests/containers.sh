@@ -13,7 +13,8 @@
 #   helm             the commands of docs/kubernetes.md, with the chart's pods run as containers; needs helm
 #   testcontainers   the Kafka modules for Java, Go, Python and Node
 #
-# Any build will do as the BINARY. If it is not static, its libraries are copied into the base image.
+# Any build will do as the BINARY. If it is not static, its libraries are copied into the base image. If DOHLE_IMAGE names a local image, the script
+# tests that image instead of building one.
 # Needs root, curl, kcat, openssl, Java, Maven, Go, Python and Node, and from Debian podman, podman-compose, runc, iptables, containernetworking-plugins and
 # golang-github-containernetworking-plugin-dnsname. The base of the image is made from Debian's busybox-static, so that nothing is pulled. All of it
 # happens in a network of its own: the ports of this machine stay free.
@@ -54,11 +55,15 @@ fetch_testcontainers() {
 if [ "${1-}" != inside ]; then
     parts=${*:-run volumes bitnami compose kubernetes helm testcontainers}
     make_base
-    strip -o "$work/dohle" "$binary"
-    packages/image-files.sh "$(uname -m)" "$work/stage" "$work/dohle"
-    podman build --pull=never --build-arg "TARGETARCH=$(dpkg --print-architecture)" \
-        --build-context "build=$work/stage" --build-context "busybox:1.37=container-image://$base" \
-        --tag localhost/dohle --tag localhost/dohle:8.0.0 .
+    if [ -n "${DOHLE_IMAGE-}" ]; then
+        podman tag "$DOHLE_IMAGE" localhost/dohle localhost/dohle:8.0.0
+    else
+        strip -o "$work/dohle" "$binary"
+        packages/image-files.sh "$(uname -m)" "$work/stage" "$work/dohle"
+        podman build --pull=never --build-arg "TARGETARCH=$(dpkg --print-architecture)" \
+            --build-context "build=$work/stage" --build-context "busybox:1.37=container-image://$base" \
+            --tag localhost/dohle --tag localhost/dohle:8.0.0 .
+    fi
     for part in $parts; do
         [ "$(type -t "fetch_$part")" != function ] || "fetch_$part"
     done

@@ -2,17 +2,14 @@
 # Writes the generated files of the container image to DIR/out: the binary, its license, the list of dependencies with their licenses,
 # and the CA bundle. DIR can replace the Dockerfile's first stage: `docker build --build-context build=DIR`.
 #
-#   packages/image-files.sh ARCHITECTURE DIR [BINARY]
-#
-# Without a BINARY it compiles a static one, so that the image needs no libraries.
+#   packages/image-files.sh ARCHITECTURE DIR BINARY
 set -euo pipefail
-out=$(realpath --canonicalize-missing "${2:?usage: $0 ARCHITECTURE DIR [BINARY]}")/out
-binary=${3:+$(realpath "$3")}
+out=$(realpath --canonicalize-missing "${2:?usage: $0 ARCHITECTURE DIR BINARY}")/out
+binary=$(realpath "${3:?usage: $0 ARCHITECTURE DIR BINARY}")
 cd "$(dirname "$0")/.."
 # shellcheck source=packages/toolchain.sh
 . packages/toolchain.sh
 select_architecture "$1"
-[ -n "$binary" ] || build_static_binary
 
 install -D -m 755 "$binary" "$out/usr/local/bin/dohle"
 # BusyBox has no CA bundle. HTTPS requests need one, and so do cluster links to a source with a public certificate.

@@ -41,11 +41,11 @@ find_profdata() {
     [ -x "$tool" ] && echo "$tool"
 }
 
-# build_dist CODEGEN_OPTION [ARGUMENT...]: the option applies to all crates, and the arguments to the last one. Sets $binary.
-build_dist() {
-    cargo_for_target rustc --config "target.$target.rustflags=[${1:+"'-C$1'"}]" --profile dist --features jemalloc --package dohle --bin dohle \
-        -- -C target-feature=+crt-static "${@:2}"
-    binary=$(realpath "${CARGO_TARGET_DIR:-target}/$target/dist/dohle")
+# compile_static CARGO_PROFILE [CODEGEN_OPTION [ARGUMENT...]]: the option applies to all crates, and the arguments to the last one. Sets $binary.
+compile_static() {
+    cargo_for_target rustc --config "target.$target.rustflags=[${2:+"'-C$2'"}]" --profile "$1" --features jemalloc --package dohle --bin dohle \
+        -- -C target-feature=+crt-static "${@:3}"
+    binary=$(realpath "${CARGO_TARGET_DIR:-target}/$target/$1/dohle")
 }
 
 # Builds an instrumented binary, runs the training with it, and sets $profile if that succeeds.
@@ -57,7 +57,7 @@ record_profile() {
     fi
     profiles=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/$target/profiles")
     rm -rf "$profiles"
-    build_dist profile-generate -C lto=thin -C debuginfo=0
+    compile_static dist profile-generate -C lto=thin -C debuginfo=0
     # Without --sparse, the compiler would optimize for size whatever the training has not run.
     if packages/train.sh "$binary" "$profiles" </dev/null >&2 &&
         "$profdata" merge --sparse --output "$profiles/dohle.profdata" "$profiles"/*.profraw; then
@@ -65,7 +65,7 @@ record_profile() {
     fi
 }
 
-# Builds the statically linked binary that the packages and the image contain, and sets $binary. Profile-guided optimization needs a second build, and
+# Builds the statically linked `dist` binary of a release, and sets $binary. Profile-guided optimization needs a second build, and
 # a machine that can run it. DOHLE_PGO=0 turns it off.
 build_static_binary() {
     local profile=
@@ -73,7 +73,7 @@ build_static_binary() {
         record_profile
         [ -n "$profile" ] || echo "warning: building without profile-guided optimization" >&2
     fi
-    build_dist "${profile:+profile-use=$profile}"
+    compile_static dist "${profile:+profile-use=$profile}"
 }
 
 workspace_version() {
