@@ -1,4 +1,4 @@
-# Builds all artifacts of a tagged version, and stores them with the run. Nothing is published.
+# Builds all artifacts of a tagged version, pushes the image, and attaches the files to a new release. CONTRIBUTING.md lists the settings that this needs.
 name: Release
 
 on:
@@ -9,8 +9,25 @@ permissions:
   contents: read
 
 jobs:
-  artifacts:
+  # The build takes hours, so a missing setting must fail first.
+  settings:
     runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    env:
+      IMAGE: ${{ vars.IMAGE }}
+      REGISTRY_USERNAME: ${{ secrets.REGISTRY_USERNAME }}
+      REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+    steps:
+      - name: Log in to the image registry
+        run: |
+          for name in IMAGE REGISTRY_USERNAME REGISTRY_PASSWORD; do
+            [ -n "${!name}" ] || { echo "$name is not set; see the section Release in CONTRIBUTING.md" >&2 && exit 1; }
+          done
+          docker login --username "$REGISTRY_USERNAME" --password-stdin "${IMAGE%%/*}" <<<"$REGISTRY_PASSWORD"
+
+  artifacts:
+    needs: settings
+    runs-on: ${{ vars.RELEASE_RUNNER || 'ubuntu-24.04' }}
     timeout-minutes: 240
     env:
       RUSTUP_TOOLCHAIN: "1.95"
@@ -43,3 +60,42 @@ jobs:
           path: target/artifacts
           if-no-files-found: error
           compression-level: 0
+
+  # This job runs no code of the repository or of its dependencies, because it has the credentials.
+  publish:
+    needs: artifacts
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: dohle-${{ github.ref_name }}
+      - run: sha256sum --check SHA256SUMS
+      - name: Push the image
+        env:
+          IMAGE: ${{ vars.IMAGE }}
+          REGISTRY_USERNAME: ${{ secrets.REGISTRY_USERNAME }}
+          REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          docker login --username "$REGISTRY_USERNAME" --password-stdin "${IMAGE%%/*}" <<<"$REGISTRY_PASSWORD"
+          for architecture in amd64 arm64; do
+            docker load --input "dohle-$version-image-$architecture.tar.gz"
+            docker tag "dohle:$version-$architecture" "$IMAGE:$version-$architecture"
+            docker push "$IMAGE:$version-$architecture"
+          done
+          tags=(--tag "$IMAGE:$version")
+          [[ $version == *-* ]] || tags+=(--tag "$IMAGE:latest")
+          docker buildx imagetools create "${tags[@]}" "$IMAGE:$version-amd64" "$IMAGE:$version-arm64"
+      - name: Create the release
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          IMAGE: ${{ vars.IMAGE }}
+        run: |
+          version=${GITHUB_REF_NAME#v}
+          options=(--verify-tag --title "dohle $version" --notes "The container image is \`$IMAGE:$version\`. Before you upgrade, read docs/upgrading.md.")
+          [[ $version != *-* ]] || options+=(--prerelease)
+          gh release create "$GITHUB_REF_NAME" "${options[@]}" ./*
