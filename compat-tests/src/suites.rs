@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
+use crate::client::CLIENTS;
 use crate::paths;
 use crate::scenarios::Test;
 
@@ -33,6 +34,8 @@ const SLOW: &[&str] = &[
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Suite {
     Quick,
+    /// The part of the extended suite that CI runs: the tests that are named after a client.
+    Clients,
     Extended,
     All,
 }
@@ -43,16 +46,28 @@ impl Suite {
         match std::env::var("DOHLE_COMPAT").unwrap_or_default().as_str() {
             "" if has_filter => Ok(Self::All),
             "" | "quick" => Ok(Self::Quick),
+            "clients" => Ok(Self::Clients),
             "extended" => Ok(Self::Extended),
             "all" => Ok(Self::All),
-            other => bail!("DOHLE_COMPAT={other}: expected quick, extended or all"),
+            other => bail!("DOHLE_COMPAT={other}: expected quick, clients, extended or all"),
         }
     }
 
     pub fn contains(self, test: &Test) -> bool {
         let is_slow = SLOW.iter().any(|prefix| test.name.starts_with(prefix));
-        self == Self::All || (self == Self::Extended) == (test.is_extended || is_slow)
+        let is_extended = test.is_extended || is_slow;
+        match self {
+            Self::Quick => !is_extended,
+            Self::Clients => is_extended && is_named_after_client(&test.name),
+            Self::Extended => is_extended,
+            Self::All => true,
+        }
     }
+}
+
+fn is_named_after_client(test: &str) -> bool {
+    let prefix = test.split_once("::").map_or(test, |(prefix, _)| prefix);
+    prefix == "kcat" || CLIENTS.iter().any(|client| client.name == prefix)
 }
 
 static TIMES: Mutex<Vec<(Duration, String)>> = Mutex::new(Vec::new());

@@ -1,6 +1,6 @@
 //! Builds the list of tests at run time, with one test for each pair of client and scenario, and runs them.
 //!
-//! `DOHLE_COMPAT=extended` or `all` selects more than the quick suite.
+//! `DOHLE_COMPAT=clients`, `extended` or `all` selects other tests than the quick suite.
 //! `DOHLE_COMPAT_TARGET=host:port` runs them against an existing broker, such as Apache Kafka, to validate the scenarios themselves.
 //! `DOHLE_REQUIRE_ALL_CLIENTS=1` fails the tests that would otherwise be ignored because a toolchain is missing.
 

@@ -1,0 +1,63 @@
+# Runs each check of .ci/release-checks on its own machine, so that none waits for the others.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-latest
+    timeout-minutes: 5
+    outputs:
+      checks: ${{ steps.list.outputs.checks }}
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - id: list
+        shell: bash
+        run: .ci/release-checks --list | jq --raw-input --raw-output '"checks=\(split(" "))"' >>"$GITHUB_OUTPUT"
+
+  check:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        check: ${{ fromJSON(needs.list.outputs.checks) }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 240
+    # As in ci.yml. Podman's storage needs a volume, because it cannot use the container's overlay file system.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init --cgroupns host
+      volumes:
+        - /var/lib/containers
+    steps:
+      # The check `upgrade` builds the previous release from the history.
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - uses: actions/setup-go@v5
+        with:
+          go-version: "1.26"
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: "20"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run --install-only
+      - run: .ci/release-checks ${{ matrix.check }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.check }}
+          path: target/release-checks/*.log
