@@ -15,7 +15,6 @@ mod lagging;
 mod leadership;
 pub mod leading;
 pub(crate) mod load;
-mod log_slot;
 mod log_start;
 mod losses;
 mod maintenance;
@@ -43,12 +42,11 @@ pub(crate) use self::flush::{FileFlush, FlushStep};
 
 use self::following::TruncationState;
 use self::leading::Leading;
-use self::log_slot::LogSlot;
 use self::log_start::StoredStart;
 use self::moving::FutureLog;
 pub use self::produce_error::ProduceError;
 pub(crate) use self::reading::Visit;
-use self::state_lock::{StateGuard, StateLock};
+use self::state_lock::{FlushGuard, LogSlot, StateLock, WriteGuard};
 pub use self::statistics::{LeaderOffsets, PartitionOffsets, TopicCounters};
 use self::subscribers::Subscribers;
 use self::tier::Tiering;
@@ -160,7 +158,7 @@ impl Partition {
             _memory: budget().charge(Purpose::Partitions, size_of::<Self>() + REPLICATION_BYTES),
             state: StateLock::new(State {
                 stored_start: StoredStart::new(log.log_start_offset()),
-                log: LogSlot::Attached(log),
+                log: LogSlot::new(log),
                 is_writing: false,
                 place,
                 config,
@@ -192,7 +190,7 @@ impl Partition {
     pub fn configure(self: &Arc<Self>, config: Arc<TopicConfig>) {
         let future = {
             let mut state = self.state.lock();
-            state.log.set_config(LogConfig::from(&*config));
+            state.log_mut().set_config(LogConfig::from(&*config));
             state.config = Arc::clone(&config);
             // Waiting producers are about to be acknowledged without a flush.
             if !config.durable_acks
@@ -227,18 +225,24 @@ impl Partition {
             // Reject the transaction now, because its markers could not be written to a mirror partition either.
             return Err(ProduceError::Mirrored.code());
         }
-        let begun = state.log.begin_transaction(new, now);
+        let begun = state.log_mut().begin_transaction(new, now);
         begun.map_err(|error| AppendError::from(error).code())
     }
 
     /// Records that the coordinator has confirmed this partition as part of the transaction.
     pub fn verified(&self, producer: ProducerId, guard: VerificationGuard) {
-        self.state.lock().log.transaction_verified(producer, guard);
+        self.state
+            .lock()
+            .log_mut()
+            .transaction_verified(producer, guard);
     }
 
     /// Records that the coordinator has rejected the transaction.
     pub fn not_verified(&self, producer: ProducerId, guard: VerificationGuard) {
-        self.state.lock().log.transaction_rejected(producer, guard);
+        self.state
+            .lock()
+            .log_mut()
+            .transaction_rejected(producer, guard);
     }
 
     /// Runs a short closure on the log. Fails unless this node is the leader.
@@ -285,14 +289,14 @@ impl Partition {
     pub fn producers(&self) -> Result<Vec<(ProducerId, ProducerEntry)>, ErrorCode> {
         let state = self.state.lock();
         state.usable()?;
-        let entries = state.log.producers().entries().into_iter();
+        let entries = state.log().producers().entries().into_iter();
         Ok(entries.map(|(id, entry)| (id, entry.clone())).collect())
     }
 
     /// Whether this node leads the partition, and it has a transaction that is open long past the maximum timeout.
     pub fn has_late_transaction(&self, now: TimestampMs, max_timeout_ms: i64) -> bool {
         let state = self.state.lock_during_write();
-        let producers = state.log.producers();
+        let producers = state.log().producers();
         state.leading_epoch().is_ok() && producers.has_late_transaction(now, max_timeout_ms)
     }
 
@@ -300,7 +304,7 @@ impl Partition {
     pub fn held_back(&self) -> Option<(ProducerId, i64)> {
         let state = self.state.lock_during_write();
         state.leading_epoch().ok()?;
-        let producer = state.log.producers().first_undecided_producer()?;
+        let producer = state.log().producers().first_undecided_producer()?;
         let lag = state.high_watermark.0 - state.last_stable_offset().0;
         (lag > 0).then_some((producer, lag))
     }
@@ -431,16 +435,6 @@ impl State {
         self.high_watermark = self.high_watermark.clamp(start, end);
     }
 
-    fn assert_offsets(&self) {
-        let (start, end) = (self.log.log_start_offset(), self.log.log_end_offset());
-        assert!(
-            (start..=end).contains(&self.high_watermark) || self.role.closed().is_some(),
-            "{}: the high watermark {} is outside the log, which has offsets {start} to {end}",
-            self.log.topic_partition(),
-            self.high_watermark
-        );
-    }
-
     /// Whether the ISR is smaller than `min.insync.replicas`, in which case `acks=all` requests are rejected.
     fn is_under_min_isr(&self) -> bool {
         let min_insync = self.config.min_insync_replicas;
@@ -464,7 +458,9 @@ impl State {
             leading.wake_followers();
         }
     }
+}
 
+impl FlushGuard<'_> {
     fn flush_failed(&mut self, error: &io::Error) {
         if self.role.closed().is_none() {
             self.place.dir.fail("a flush failed", error);
@@ -474,12 +470,12 @@ impl State {
 
     fn close(&mut self, code: ErrorCode) {
         self.role = Role::Closed(code);
-        self.log.abort_cleaning();
+        self.abort_cleaning();
         self.fail_waiters(code);
     }
 }
 
-impl StateGuard<'_> {
+impl WriteGuard<'_> {
     /// Handles a failed write, which has left the log unchanged. After a full disk or a process limit, the next write may succeed. Other errors take
     /// the log offline.
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {

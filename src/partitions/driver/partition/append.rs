@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use tokio::sync::oneshot;
 
-use super::{CommitOutcome, Partition, ProduceError, State, StateGuard, TopicCounters};
+use super::{CommitOutcome, FlushGuard, Partition, ProduceError, State, TopicCounters, WriteGuard};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
 use dohle_log::{AppendError, AppendInfo, AppendSource, Appender, Validated, validate};
@@ -112,17 +112,18 @@ impl Partition {
             }
             state.check_writable(append)
         };
-        let mut state = self.state.lock_during_write();
+        let admit = |state: &mut FlushGuard<'_>| {
+            check(state).map(|_| (Arc::clone(&state.config), state.log().config().clone()))
+        };
+        let (mut config, mut log_config) = admit(&mut self.state.lock_during_write())?;
         // Repeats only if the topic's config changes meanwhile.
-        let batch = loop {
-            check(&mut state)?;
-            let (config, log_config) = (Arc::clone(&state.config), state.log.config().clone());
-            drop(state);
+        let (mut state, batch) = loop {
             let batch = validate(append.records, self, &log_config, append.source, append.now);
-            state = self.state.lock();
+            let mut state = self.state.lock();
             if Arc::ptr_eq(&state.config, &config) {
-                break batch;
+                break (state, batch);
             }
+            (config, log_config) = admit(&mut state)?;
         };
         let epoch = check(&mut state)?;
         self.check_producer_memory(&mut state, append.source, append.records, append.now)?;
@@ -141,7 +142,7 @@ impl Partition {
 
     fn append_admitted(
         self: &Arc<Self>,
-        state: &mut StateGuard<'_>,
+        state: &mut WriteGuard<'_>,
         batch: &Validated<'_>,
         epoch: LeaderEpoch,
         Append {
@@ -183,7 +184,7 @@ impl Partition {
     }
 
     /// Updates the counters after a leader append, and wakes waiters.
-    pub(super) fn appended(self: &Arc<Self>, state: &mut State, info: &AppendInfo) {
+    pub(super) fn appended(self: &Arc<Self>, state: &mut FlushGuard<'_>, info: &AppendInfo) {
         state.bytes.on_append(info.bytes as u64);
         state.appended_at = Some(dohle_host::step_clock::recent());
         let TopicCounters {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Partition, State};
+use super::{FlushGuard, Partition, State};
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_tiered_logic::backup::manifest::{BackupView, Bounds, SegmentShape};
 
@@ -49,11 +49,13 @@ impl State {
         let bound = self.cleanup_bound(now);
         self.cleaner_limit.map_or(bound, |limit| limit.min(bound))
     }
+}
 
+impl FlushGuard<'_> {
     /// A pin allows one cleaning, so that a slow store cannot stop compaction. A second one could remove the tombstone or the abort marker of a
     /// record that is already copied.
     pub(super) fn forbid_second_cleaning(&mut self) {
-        if self.log.is_being_cleaned() {
+        if self.log().is_being_cleaned() {
             self.cleaner_limit = self.cleaner_limit.and(Some(Offset::ZERO));
         }
     }
@@ -63,7 +65,7 @@ impl State {
         if self.check_settled().is_err() {
             return None;
         }
-        let (log, head) = (&self.log, self.tier_head());
+        let (log, head) = (self.log(), self.tier_head());
         let local_start = log.log_start_offset();
         let segments = (0..log.segment_count())
             .filter_map(|at| log.segment_extent(at))

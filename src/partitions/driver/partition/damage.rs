@@ -6,7 +6,8 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Partition, ReadOutcome, ReadRequest, State, StateGuard};
+use super::reading::LogReader;
+use super::{FlushGuard, Partition, ReadOutcome, ReadRequest, State};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::repair_signals::{RepairSignals, SUSPECTED_GAP};
 use dohle_base::error::ErrorCode;
@@ -17,7 +18,7 @@ use dohle_explain::damage::OBJECT_STORE;
 use dohle_host::{monotonic_clock, wall_clock};
 use dohle_log::cleaner::CleanError;
 use dohle_log::integrity::{DamagedRange, ReplicaSource, Rewritten, Skip, Skipped};
-use dohle_log::{LogManager, ReadError, Reads};
+use dohle_log::{LogManager, ReadError};
 use dohle_partition_logic::repair::{FollowerAlert, Repair, RepairActions, RepairStatus};
 
 /// The most ranges that are logged when damage is found.
@@ -75,10 +76,10 @@ struct Attempt {
     skipped: Skipped,
 }
 
-impl State {
+impl FlushGuard<'_> {
     pub(super) fn first_damaged_records(&self) -> Option<DamagedRange> {
         let mut ranges = self
-            .log
+            .log()
             .damage()
             .into_iter()
             .flat_map(|segment| segment.ranges);
@@ -101,21 +102,21 @@ impl Partition {
         state.health.damage.is_some()
     }
 
-    pub(super) fn note_damage(&self, state: &mut State) {
-        let damage = state.usable().map_or(Vec::new(), |()| state.log.damage());
+    pub(super) fn note_damage(&self, state: &mut FlushGuard<'_>) {
+        let damage = state.usable().map_or(Vec::new(), |()| state.log().damage());
         let ranges: Vec<DamagedRange> = damage
             .into_iter()
             .flat_map(|segment| segment.ranges)
             .collect();
-        let health = &mut state.health;
         if ranges.is_empty()
             && (!state.log.are_producers_unknown() || state.role.closed().is_some())
         {
-            if health.damage.take().is_some() {
-                state.log.resume_cleaning();
+            if state.health.damage.take().is_some() {
+                state.resume_cleaning();
             }
             return;
         }
+        let health = &mut state.health;
         let (now, is_first) = (monotonic_clock(), health.damage.is_none());
         let known = health.damage.get_or_insert_with(|| {
             Box::new(KnownDamage {
@@ -180,7 +181,7 @@ impl Partition {
     }
 
     /// The error code for a read that has failed.
-    pub(super) fn read_failed(&self, state: &mut State, error: &io::Error) -> ErrorCode {
+    pub(super) fn read_failed(&self, state: &mut FlushGuard<'_>, error: &io::Error) -> ErrorCode {
         if DamagedRange::of(error).is_some() {
             self.note_damage(state);
             // Return CORRUPT_MESSAGE only if the damage cannot be repaired. Clients report that error, whereas they silently retry
@@ -191,7 +192,7 @@ impl Partition {
             };
         }
         if !warn_if_limit(error) {
-            dohle_base::error!(partition = %self, dir = %state.log.directory().display(), %error, "the log cannot be read");
+            dohle_base::error!(partition = %self, dir = %state.log().directory().display(), %error, "the log cannot be read");
         }
         match error.kind() {
             io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => ErrorCode::CorruptMessage,
@@ -203,12 +204,11 @@ impl Partition {
     /// damage is reported in the diverging epoch field, with the offset at which the damage ends.
     pub(super) fn read_for_repair(
         &self,
-        state: &mut StateGuard<'_>,
-        reads: Reads,
+        reader: &mut LogReader<'_, '_>,
         request: &ReadRequest,
         outcome: &mut ReadOutcome,
     ) -> Result<(), ReadError> {
-        let error = match state.read_log(reads, request, outcome) {
+        let error = match reader.read(request, outcome) {
             Err(ReadError::OffsetOutOfRange { .. }) => return Ok(()),
             Err(ReadError::Io(error)) => error,
             read => return read,
@@ -216,8 +216,9 @@ impl Partition {
         let Some(range) = DamagedRange::of(&error).filter(|range| range.has_records()) else {
             return Err(error.into());
         };
+        let state = reader.state();
         let mut known = state
-            .log
+            .log()
             .damage()
             .into_iter()
             .flat_map(|segment| segment.ranges);
@@ -461,7 +462,7 @@ impl Partition {
         let despite_damage = is_forced || is_hopeless && !has_other_leader;
         state.detached(|log| log.restore_producers(despite_damage))?;
         let high_watermark = state.high_watermark;
-        state.log.on_high_watermark_updated(high_watermark);
+        state.on_high_watermark_updated(high_watermark);
         self.advance_high_watermark(&mut state);
         Ok(())
     }
@@ -506,7 +507,7 @@ impl Partition {
             state
                 .usable()
                 .ok()
-                .and_then(|()| state.log.manifest_update())
+                .and_then(|()| state.log_mut().manifest_update())
         };
         if let Some(Err(error)) = update.map(|update| update.run()) {
             dohle_base::warn!(partition = %self, %error, "cannot write the segment manifest");

@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Partition, State, StateGuard};
+use super::{FlushGuard, Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::flusher::JOURNAL_PART_BYTES;
 use crate::storage::write_window::{WritePermit, WriteWindow};
@@ -64,23 +64,6 @@ impl State {
         may_flush
     }
 
-    /// Returns `None` if a flush of the files is already in progress.
-    fn begin_files(&mut self) -> Option<FileFlush> {
-        self.flush
-            .begin_files()
-            .then(|| match self.log.needs_first_flush() {
-                false => FileFlush::Regular,
-                true if self.may_delay_flush() => FileFlush::First,
-                true => FileFlush::UrgentFirst,
-            })
-    }
-
-    fn may_delay_flush(&self) -> bool {
-        self.log.durable_offset() == Offset::ZERO
-            && self.waiters.write_permits.is_empty()
-            && dohle_base::internal_topics::find(&self.log.topic_partition().topic).is_none()
-    }
-
     /// A commit by a quorum counts as a flush, so that producers do not queue for a leader's slow disk.
     pub(super) fn release_write_permits(&mut self) {
         let (durable, log_end) = (self.log.durable_offset(), self.log.log_end_offset());
@@ -100,6 +83,38 @@ impl State {
         !self.flush.is_held() && Arc::ptr_eq(&self.place.dir, dir)
     }
 
+    fn is_open(&self) -> bool {
+        self.role.closed().is_none() && self.place.dir.is_online()
+    }
+
+    /// Whether the next startup needs this log's records. That includes a log that has gone offline on its own.
+    fn is_kept(&self) -> bool {
+        self.place.dir.is_online()
+            && self
+                .role
+                .closed()
+                .is_none_or(|code| code == ErrorCode::KafkaStorageError)
+    }
+}
+
+impl FlushGuard<'_> {
+    /// Returns `None` if a flush of the files is already in progress.
+    fn begin_files(&mut self) -> Option<FileFlush> {
+        self.flush
+            .begin_files()
+            .then(|| match self.log().needs_first_flush() {
+                false => FileFlush::Regular,
+                true if self.may_delay_flush() => FileFlush::First,
+                true => FileFlush::UrgentFirst,
+            })
+    }
+
+    fn may_delay_flush(&self) -> bool {
+        self.log.durable_offset() == Offset::ZERO
+            && self.waiters.write_permits.is_empty()
+            && dohle_base::internal_topics::find(&self.log().topic_partition().topic).is_none()
+    }
+
     /// Handles an error that occurred before any sync. Returns whether a retry may succeed.
     fn on_flush_not_started(&mut self, partition: &Partition, error: &io::Error) -> bool {
         if !is_disk_full(error) && !is_process_limit(error) {
@@ -116,21 +131,12 @@ impl State {
     fn unless_removed<T>(
         &mut self,
         partition: &Partition,
-        begin: impl FnOnce(&mut PartitionLog) -> io::Result<Option<T>>,
+        begin: impl FnOnce(&PartitionLog) -> io::Result<Option<T>>,
     ) -> io::Result<Option<T>> {
         if !self.is_kept() {
             return Ok(None);
         }
-        begin(&mut self.log).inspect_err(|error| _ = self.on_flush_not_started(partition, error))
-    }
-
-    /// Whether the next startup needs this log's records. That includes a log that has gone offline on its own.
-    fn is_kept(&self) -> bool {
-        self.place.dir.is_online()
-            && self
-                .role
-                .closed()
-                .is_none_or(|code| code == ErrorCode::KafkaStorageError)
+        begin(self.log()).inspect_err(|error| _ = self.on_flush_not_started(partition, error))
     }
 }
 
@@ -170,7 +176,7 @@ impl Partition {
                 return Ok(None);
             }
             if journal.map(Arc::as_ptr) == state.place.flusher.journal().map(Arc::as_ptr)
-                && let Some(part) = state.log.begin_journal(journal_bytes)?
+                && let Some(part) = state.begin_journal(journal_bytes)?
             {
                 return Ok(Some(FlushStep::Journal(part)));
             }
@@ -182,7 +188,7 @@ impl Partition {
     pub(crate) fn rejoin_rounds(self: &Arc<Self>, has_part: bool) {
         let mut state = self.state.lock_during_write();
         if has_part {
-            state.log.abandon_flush();
+            state.abandon_flush();
         }
         state.place.flusher.enqueue(Arc::clone(self));
     }
@@ -192,7 +198,7 @@ impl Partition {
         let (dir, tail) = self.begin(|state| {
             let tail = state
                 .dequeue()
-                .then(|| state.log.begin_tail_write())
+                .then(|| state.log().begin_tail_write())
                 .transpose()?;
             Ok(tail.map(|tail| (Arc::clone(&state.place.dir), tail)))
         })?;
@@ -219,8 +225,8 @@ impl Partition {
         if !is_due(&state)? {
             return Ok(None);
         }
-        let offset = limit(&state.log);
-        match state.log.begin_flush_of_written(offset, Reads::Cached) {
+        let offset = limit(state.log());
+        match state.begin_flush_of_written(offset, Reads::Cached) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => drop(state),
             begun => return begun,
         }
@@ -260,7 +266,7 @@ impl Partition {
         let preparation = {
             let state = self.state.lock_during_write();
             let is_flushable = state.usable().is_ok() && !state.flush.is_held();
-            is_flushable.then(|| state.log.prepare_flush())
+            is_flushable.then(|| state.log().prepare_flush())
         };
         preparation.map_or(Ok(None), FlushPreparation::run)
     }
@@ -288,28 +294,30 @@ impl Partition {
 
     fn begin<T>(
         self: &Arc<Self>,
-        gather: impl FnOnce(&mut StateGuard<'_>) -> io::Result<Option<T>>,
+        gather: impl FnOnce(&mut FlushGuard<'_>) -> io::Result<Option<T>>,
     ) -> Option<T> {
         self.begin_with(&mut self.state.lock_during_write(), gather)
     }
 
     fn begin_with<T>(
         self: &Arc<Self>,
-        state: &mut StateGuard<'_>,
-        gather: impl FnOnce(&mut StateGuard<'_>) -> io::Result<Option<T>>,
+        state: &mut FlushGuard<'_>,
+        gather: impl FnOnce(&mut FlushGuard<'_>) -> io::Result<Option<T>>,
     ) -> Option<T> {
-        if state.role.closed().is_some() || !state.place.dir.is_online() {
-            return None;
+        let begun = state.is_open().then(|| gather(state))?;
+        begun
+            .inspect_err(|error| self.retry_flush(state, error))
+            .ok()?
+    }
+
+    /// Handles a flush that could not start, and schedules another if that may succeed.
+    fn retry_flush(self: &Arc<Self>, state: &mut FlushGuard<'_>, error: &io::Error) {
+        if state.on_flush_not_started(self, error)
+            && let Some(due) = Instant::now().checked_add(FLUSH_RETRY)
+        {
+            state.flush.on_retry_queued();
+            state.place.flusher.enqueue_at(due, self);
         }
-        gather(state).unwrap_or_else(|error| {
-            if state.on_flush_not_started(self, &error)
-                && let Some(due) = Instant::now().checked_add(FLUSH_RETRY)
-            {
-                state.flush.on_retry_queued();
-                state.place.flusher.enqueue_at(due, self);
-            }
-            None
-        })
     }
 
     /// Called when a flush of the segment files has finished.
@@ -317,7 +325,7 @@ impl Partition {
         let mut state = self.state.lock_during_write();
         match result {
             Ok(()) => {
-                state.log.finish_flush(point);
+                state.finish_flush(point);
                 state.release_write_permits();
                 self.advance_high_watermark(&mut state);
             }
@@ -329,23 +337,23 @@ impl Partition {
     /// Returns the size of the log's tail, or `None` if another thread holds the lock. The caller must then call `rejoin_rounds`.
     pub(crate) fn finish_journal(self: &Arc<Self>, point: FlushPoint) -> Option<usize> {
         let mut state = self.state.try_lock_during_write(ROUND_LOCK_WAIT)?;
-        state.log.finish_journal(point);
+        state.finish_journal(point);
         state.release_write_permits();
         self.advance_high_watermark(&mut state);
-        Some(state.log.tail_bytes())
+        Some(state.log().tail_bytes())
     }
 
     /// Called when the journal did not accept the data. With a result, the caller must continue as for `FlushStep::Files`.
     pub(crate) fn abandon_journal(&self) -> Option<FileFlush> {
         let mut state = self.state.lock_during_write();
-        state.log.abandon_flush();
+        state.abandon_flush();
         state.begin_files()
     }
 
     /// Adds the partition's entry to its directory's checkpoint.
     pub fn add_to(&self, draft: &mut CheckpointDraft) {
         let state = self.state.lock();
-        draft.add(&state.log, state.flushed_high_watermark());
+        draft.add(state.log(), state.flushed_high_watermark());
     }
 
     /// Whether the records below `end` need nothing more from this node, and wait only for other replicas.
@@ -383,7 +391,7 @@ impl Partition {
     }
 
     pub(crate) fn pending_bytes(&self) -> u64 {
-        self.state.lock_during_write().log.pending_bytes().into()
+        self.state.lock_during_write().log().pending_bytes().into()
     }
 
     /// Whether the log is new, and no other partition's clients wait for it: they would for its write permits, and for an internal topic.
@@ -392,9 +400,13 @@ impl Partition {
     }
 
     pub(crate) fn begin_last_flush(self: &Arc<Self>) -> Option<FlushWork> {
-        self.begin_with(&mut self.state.lock(), |state| {
-            state.detached(PartitionLog::begin_last_flush)
-        })
+        let mut state = self.state.lock();
+        let begun = state
+            .is_open()
+            .then(|| state.detached(PartitionLog::begin_last_flush))?;
+        begun
+            .inspect_err(|error| self.retry_flush(&mut state, error))
+            .ok()?
     }
 
     /// Flushes everything, and records a clean shutdown in the directory.

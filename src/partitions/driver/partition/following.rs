@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 
-use super::{CommitOutcome, Partition, State, StateGuard};
+use super::{CommitOutcome, FlushGuard, Partition, State, WriteGuard};
 use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
@@ -102,20 +102,20 @@ impl State {
     }
 }
 
-impl StateGuard<'_> {
+impl WriteGuard<'_> {
     /// Adopts the leader's high watermark and log start offset, as far as this log reaches. May release the lock to write the tail.
     fn take_marks(&mut self, high_watermark: Offset, log_start: Offset) {
         let reached = high_watermark.min(self.log.log_end_offset());
         if reached > self.high_watermark {
             self.high_watermark = reached;
-            self.log.on_high_watermark_updated(reached);
+            self.on_high_watermark_updated(reached);
             // Wake the consumers that fetch from this follower.
             self.waiters.readers.iter().for_each(|reader| reader.wake());
         }
         if log_start > self.log.log_start_offset() {
             if !self.role.leads() && self.config.remote_storage_enable {
                 // The leader may have applied the tier head from the metadata before this broker has.
-                self.log.set_tiered(true);
+                self.log_mut().set_tiered(true);
             }
             Appender::new(self).delete_records_before(log_start);
         }
@@ -152,7 +152,7 @@ impl Partition {
         let mut state = self.state.lock();
         if matches!(state.cut, TruncationState::Settling) {
             state.cut = TruncationState::Settled;
-            state.log.cut_settled();
+            state.log_mut().cut_settled();
         }
     }
 
@@ -188,7 +188,7 @@ impl Partition {
     }
 
     /// Returns a receiver if the log must be flushed before its end offset may be reported to a leader.
-    fn request_flush(self: &Arc<Self>, state: &mut State) -> Option<OnDisk> {
+    fn request_flush(self: &Arc<Self>, state: &mut FlushGuard<'_>) -> Option<OnDisk> {
         let target = state.log.log_end_offset();
         let durable = state.config.durable_acks;
         self.queue_flush(state, durable);
@@ -213,9 +213,14 @@ impl Partition {
             false => log_end,
         };
         if durable < log_end {
-            self.queue_flush(&mut state, true);
+            if state.flush_mut().request() {
+                state.place.flusher.enqueue(Arc::clone(self));
+            }
             // After a move between directories, the previous fetcher may still be listening.
-            let other = state.waiters.flush_listener.replace(Arc::clone(listener));
+            let other = state
+                .waiters_mut()
+                .flush_listener
+                .replace(Arc::clone(listener));
             if let Some(other) = other.filter(|other| !Arc::ptr_eq(other, listener)) {
                 other.notify_one();
             }
@@ -227,7 +232,7 @@ impl Partition {
     pub(crate) fn is_stale_copy(&self, sent: FromLeader<'_>) -> bool {
         let mut state = self.state.lock();
         if sent.records.is_empty()
-            || !state.log.may_be_compacted()
+            || !state.log().may_be_compacted()
             || state.config.remote_storage_enable
             || state.follows(sent.leader_epoch).is_err()
         {
@@ -309,7 +314,7 @@ impl Partition {
         leaders: LeadersEpoch,
     ) -> Result<Position, FollowError> {
         self.cut(leader_epoch, |state| {
-            let own = state.log.end_offset_for_epoch(leaders.epoch);
+            let own = state.log().end_offset_for_epoch(leaders.epoch);
             let end = diverging::truncation(leaders, own, state.log.log_end_offset());
             if end < state.high_watermark {
                 self.before_losing_committed(state, end)?;
@@ -333,7 +338,7 @@ impl Partition {
     /// other replica cannot tell whether it is justified, and saves a copy of the records first.
     fn before_losing_committed(
         &self,
-        state: &mut StateGuard<'_>,
+        state: &mut WriteGuard<'_>,
         end: Offset,
     ) -> Result<(), FollowError> {
         let (leader, high_watermark) = (state.assignment.leader.0, state.high_watermark);
@@ -368,7 +373,7 @@ impl Partition {
     /// Truncates the log at its first damage, so that the rest is fetched again. Nothing is appended before `Partitions::settle_cuts`.
     pub fn discard_from_damage(self: &Arc<Self>) -> Result<Position, FollowError> {
         let epoch = self.state.lock().assignment.leader_epoch;
-        let discard = |state: &mut StateGuard<'_>| {
+        let discard = |state: &mut WriteGuard<'_>| {
             let first = state
                 .first_damaged_records()
                 .filter(|_| !state.role.leads() && !state.assignment.is_in_sync());
@@ -378,7 +383,7 @@ impl Partition {
             state.record_loss(Loss::Certain(end))?;
             state.trust.on_discarded(end);
             // Fetch a compacted log again from its start, because the leader may have removed tombstones for records that this log still has.
-            let from = if state.log.may_be_compacted() {
+            let from = if state.log().may_be_compacted() {
                 state.log.log_start_offset()
             } else {
                 range.first
@@ -402,7 +407,7 @@ impl Partition {
     pub(super) fn cut(
         self: &Arc<Self>,
         leader_epoch: LeaderEpoch,
-        cut: impl FnOnce(&mut StateGuard<'_>) -> Result<Option<CutLog>, FollowError>,
+        cut: impl FnOnce(&mut WriteGuard<'_>) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
         let mut state = self.state.lock();
         state.follows(leader_epoch)?;
@@ -411,8 +416,8 @@ impl Partition {
 
     pub(super) fn truncate_locked(
         self: &Arc<Self>,
-        state: &mut StateGuard<'_>,
-        cut: impl FnOnce(&mut StateGuard<'_>) -> Result<Option<CutLog>, FollowError>,
+        state: &mut WriteGuard<'_>,
+        cut: impl FnOnce(&mut WriteGuard<'_>) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
         match cut(state) {
             Ok(Some(cut)) => state.cut = TruncationState::NeedsSync(cut),

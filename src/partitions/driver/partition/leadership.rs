@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use super::{Partition, State};
+use super::{FlushGuard, Partition, State};
 use crate::isr_changes::IsrChanges;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
@@ -17,6 +17,12 @@ use dohle_partition_logic::high_watermark::{self, ReplicaProgress};
 use dohle_partition_logic::replicas::Replicas;
 use dohle_partition_logic::role::Transition;
 
+impl State {
+    fn notify_last_stable(&mut self) {
+        self.waiters.notify_last_stable(self.last_stable_offset());
+    }
+}
+
 impl Partition {
     /// Applies the committed leader, leader epoch and ISR.
     pub fn on_metadata(
@@ -25,12 +31,13 @@ impl Partition {
         me: NodeId,
         changes: &Arc<IsrChanges>,
     ) {
-        let state = &mut *self.state.lock();
+        let state = &mut self.state.lock();
         let old_alert = state.quorum_alert();
         let after = Assignment::of(committed, me);
         let before = std::mem::replace(&mut state.assignment, after);
         let end = state.log.log_end_offset();
         let transition = state.role.on_metadata(&before, &after, end);
+        let durable_acks = state.config.durable_acks;
         let is_new_epoch = transition != Transition::SameEpoch;
         state.changes = Some(Arc::clone(changes));
         state.subscribers.invalidate();
@@ -39,9 +46,7 @@ impl Partition {
                 // On a follower, the waiters are those that wait for a flush.
                 state.fail_waiters(ErrorCode::NotLeaderOrFollower);
                 state.waiters.unflushed_acks = None;
-                state
-                    .trust
-                    .begin_term(committed, me, state.config.durable_acks, end);
+                state.trust.begin_term(committed, me, durable_acks, end);
             }
             Transition::NewEpoch => state.wake_readers(),
             Transition::SameEpoch => {}
@@ -49,9 +54,7 @@ impl Partition {
         if is_new_epoch {
             state.health.forget_refusal();
         }
-        state
-            .trust
-            .on_metadata(committed, me, state.config.durable_acks);
+        state.trust.on_metadata(committed, me, durable_acks);
         state.quorum.has_stale_alert |= old_alert.is_some() && old_alert != state.quorum_alert();
         self.schedule_report(state);
         if !state.role.leads() {
@@ -62,7 +65,7 @@ impl Partition {
             && !after.is_mirrored
             && !after.is_unconfirmed()
         {
-            state.log.assign_epoch_start(after.leader_epoch, end);
+            state.log_mut().assign_epoch_start(after.leader_epoch, end);
         }
         state.check_tier();
         state.lead_replicas(committed, changes, is_new_epoch);
@@ -75,13 +78,13 @@ impl Partition {
         self.on_metadata(&PartitionState::alone(leader, epoch), me, &Arc::default());
     }
 
-    pub(super) fn advance_high_watermark(self: &Arc<Self>, state: &mut State) {
+    pub(super) fn advance_high_watermark(self: &Arc<Self>, state: &mut FlushGuard<'_>) {
         self.update_high_watermark(state);
         self.queue_quorum_change(state);
     }
 
     /// For a caller that proposes the resulting change itself.
-    pub(super) fn update_high_watermark(self: &Arc<Self>, state: &mut State) {
+    pub(super) fn update_high_watermark(self: &Arc<Self>, state: &mut FlushGuard<'_>) {
         // The offsets of a log in a failed directory cannot be trusted.
         if state.usable().is_err() {
             return;
@@ -116,23 +119,24 @@ impl Partition {
         self.assert_advance(state, reached, durable && by_quorum.is_none());
         Self::track_members(state, reached);
         if reached == state.high_watermark {
-            state.waiters.notify_last_stable(state.last_stable_offset());
+            state.notify_last_stable();
             return;
         }
         // The byte counters cover only what this node appended as the leader, not the records that it inherited from an earlier leader.
         let is_inherited = state.high_watermark < state.role.inherited_end();
         state.high_watermark = reached;
-        state.log.on_high_watermark_updated(reached);
+        state.on_high_watermark_updated(reached);
         if reached > own_progress.durable {
             state.release_write_permits();
         }
         state.begin_with_source();
+        let appended_bytes = state.bytes.appended();
         let readable = match state.role.followers_mut() {
             Some(leading) => {
                 leading.notify_high_watermark();
                 leading.bytes_below(reached)
             }
-            None if reached == own_progress.log_end => state.bytes.appended(),
+            None if reached == own_progress.log_end => appended_bytes,
             None => flushed_bytes,
         };
         let more = state.bytes.on_readable(readable);
@@ -143,7 +147,7 @@ impl Partition {
                 false => reader.bytes_readable(more),
             }
         }
-        state.waiters.notify_last_stable(state.last_stable_offset());
+        state.notify_last_stable();
         state.waiters.complete_commits(reached);
     }
 
@@ -160,11 +164,11 @@ impl Partition {
     }
 
     /// Queues a flush of unflushed data if one is required.
-    pub(super) fn queue_flush(self: &Arc<Self>, state: &mut State, durable: bool) {
+    pub(super) fn queue_flush(self: &Arc<Self>, state: &mut FlushGuard<'_>, durable: bool) {
         if state.log.durable_offset() >= state.log.log_end_offset() {
             return;
         }
-        if (durable || state.log.flush_is_due()) && state.flush.request() {
+        if (durable || state.log().flush_is_due()) && state.flush.request() {
             state.place.flusher.enqueue(Arc::clone(self));
         }
         if !durable {

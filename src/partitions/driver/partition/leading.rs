@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 use super::lagging::{MAX_READER_LAG_MS, review_time};
-use super::{CommitOutcome, Partition, State};
+use super::{CommitOutcome, FlushGuard, Partition, State, WriteGuard};
 use crate::fetch_waiter::FetchWaiter;
 use crate::isr_changes::IsrChanges;
 use dohle_base::error::ErrorCode;
@@ -194,14 +194,6 @@ impl State {
         self.leading_epoch().is_ok() && self.assignment.term == term_epoch
     }
 
-    /// Moves the start of the term to `end`, after the leader has truncated or restarted its own log.
-    pub(super) fn restart_term_at(&mut self, epoch: LeaderEpoch, end: Offset) {
-        self.log.assign_epoch_start(epoch, end);
-        if let Some(term) = self.role.term_mut() {
-            (term.start, term.is_behind_tier) = (end, false);
-        }
-    }
-
     /// Applies the committed replica set.
     pub(super) fn lead_replicas(
         &mut self,
@@ -271,6 +263,16 @@ impl State {
     }
 }
 
+impl WriteGuard<'_> {
+    /// Moves the start of the term to `end`, after the leader has truncated or restarted its own log.
+    pub(super) fn restart_term_at(&mut self, epoch: LeaderEpoch, end: Offset) {
+        self.log_mut().assign_epoch_start(epoch, end);
+        if let Some(term) = self.role.term_mut() {
+            (term.start, term.is_behind_tier) = (end, false);
+        }
+    }
+}
+
 impl Partition {
     /// How long this node has certainly been the only leader, without interruption. `None` if another may have taken over, or the leadership
     /// term `term_epoch` has ended.
@@ -333,7 +335,7 @@ impl Partition {
 
     fn take_progress(
         self: &Arc<Self>,
-        state: &mut State,
+        state: &mut FlushGuard<'_>,
         fetch: FollowerFetch,
         durable: Option<Durable>,
     ) {
@@ -358,17 +360,18 @@ impl Partition {
     pub fn on_flush_report(self: &Arc<Self>, node: NodeId, durable: Durable) {
         let mut state = self.state.lock_for_reader();
         if state.replicating_epoch().is_ok()
-            && let Some(leading) = state.role.followers_mut()
+            && let Some(leading) = state.followers_mut()
         {
             leading.replicas.on_flush_report(node, durable);
-            // The return of a detached log repeats the follower's fetch, which applies the progress.
-            if !state.log.await_if_detached() {
-                self.on_follower_progress(&mut state, node);
+            match state.upgrade() {
+                Some(state) => self.on_follower_progress(state, node),
+                // The return of the log repeats the follower's fetch, which applies the progress.
+                None => _ = state.await_if_detached(),
             }
         }
     }
 
-    fn on_follower_progress(self: &Arc<Self>, state: &mut State, node: NodeId) {
+    fn on_follower_progress(self: &Arc<Self>, state: &mut FlushGuard<'_>, node: NodeId) {
         let log = state.leader_log();
         if let Some(leading) = state.role.followers() {
             let replicas = &leading.replicas;

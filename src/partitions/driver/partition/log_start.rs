@@ -48,7 +48,7 @@ impl Partition {
         }
         let state = self.state.lock();
         StoredStart {
-            offset: state.log.log_start_for_checkpoint(),
+            offset: state.log().log_start_for_checkpoint(),
             ..state.stored_start
         }
     }
@@ -80,7 +80,7 @@ impl Partition {
         };
         let mut state = self.state.lock();
         let start = deleted.log_start(
-            state.log.leader_epochs().entries(),
+            state.log().leader_epochs().entries(),
             state.log.log_end_offset(),
         );
         Appender::new(&mut state).delete_records_before(start);

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::leading::WantedIsr;
-use super::{Partition, State, StateGuard};
+use super::{Partition, State, WriteGuard};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 
@@ -68,7 +68,7 @@ impl State {
     }
 }
 
-impl StateGuard<'_> {
+impl WriteGuard<'_> {
     /// Call this before the evidence of the loss is overwritten. Blocks on the disk.
     pub(super) fn record_loss(&mut self, loss: Loss) -> io::Result<()> {
         let Some(losses) = self.losses.clone() else {
@@ -96,13 +96,13 @@ impl Partition {
     /// Compares a follower's log with the high watermark in a fetch response, before the append.
     pub(super) fn detect_loss(
         self: &Arc<Self>,
-        state: &mut StateGuard<'_>,
+        state: &mut WriteGuard<'_>,
         committed: Offset,
     ) -> io::Result<()> {
         let end = state.log.log_end_offset();
         let State {
             trust, assignment, ..
-        } = &mut **state;
+        } = &mut ***state;
         if !trust.detect_loss(assignment, end, committed) {
             return Ok(());
         }
@@ -124,7 +124,7 @@ impl Partition {
         }
         let epoch = state.replicating_epoch()?;
         let end = state.role.inherited_end();
-        let last = state.log.epoch_of(end.plus(-1));
+        let last = state.log().epoch_of(end.plus(-1));
         let leader = LeaderView {
             inherited: (last.unwrap_or(LeaderEpoch::UNKNOWN), end),
             leader_epoch: (!state.assignment.is_mirrored).then_some(epoch),

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::{Partition, ProduceError, State, StateGuard};
+use super::{Partition, ProduceError, WriteGuard};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
 use dohle_host::log_limit::LogLimit;
@@ -47,7 +47,7 @@ impl Partition {
     /// Skips the step if the partition is closed.
     fn with_open_log<T: Default>(
         &self,
-        step: impl FnOnce(&mut StateGuard<'_>) -> io::Result<T>,
+        step: impl FnOnce(&mut WriteGuard<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.state.lock();
         match state.role.closed() {
@@ -63,7 +63,7 @@ impl Partition {
             let found = state.detached(|log| log.review_compaction(bound, now));
             if bound < state.high_watermark {
                 // The wait for the table or the backup can end without a change to the log.
-                state.log.reschedule(LogTask::Compaction);
+                state.log_mut().reschedule(LogTask::Compaction);
             }
             found
         })
@@ -80,13 +80,13 @@ impl Partition {
         now: TimestampMs,
     ) -> io::Result<Option<CleaningPlan>> {
         self.with_open_log(|state| {
-            let configured = state.log.config().clone();
+            let configured = state.log().config().clone();
             let mut forced = configured.clone();
             forced.compaction.min_dirty_ratio = 0.0;
             forced.compaction.min_lag_ms = 0;
-            state.log.set_config(forced);
+            state.log_mut().set_config(forced);
             let plan = state.begin_cleaning(now);
-            state.log.set_config(configured);
+            state.log_mut().set_config(configured);
             plan
         })
     }
@@ -95,24 +95,24 @@ impl Partition {
     /// being cleaned or truncated. Blocks on the disk.
     pub fn prepare_full_cleaning(&self) -> io::Result<bool> {
         let mut state = self.state.lock();
-        if state.log.is_being_cleaned() || state.usable().and(state.check_settled()).is_err() {
+        if state.log().is_being_cleaned() || state.usable().and(state.check_settled()).is_err() {
             return Ok(false);
         }
         Appender::new(&mut state).roll()?;
-        state.log.set_cleaner_checkpoint(None);
+        state.log_mut().set_cleaner_checkpoint(None);
         Ok(true)
     }
 
     /// Rejects a new producer with a retriable error while its client may not use more memory. Forgetting an active producer instead could store its retry twice.
     pub(super) fn check_producer_memory(
         &self,
-        state: &mut State,
+        state: &mut WriteGuard<'_>,
         AppendSource { origin, client, .. }: AppendSource<'_>,
         records: &[u8],
         now: TimestampMs,
     ) -> Result<(), ProduceError> {
         static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
-        if origin != AppendOrigin::Client || state.log.admit_producer(records, client, now) {
+        if origin != AppendOrigin::Client || state.log_mut().admit_producer(records, client, now) {
             return Ok(());
         }
         if let Some(unlogged) = LINES.admit(Instant::now()) {
@@ -122,7 +122,7 @@ impl Partition {
     }
 }
 
-impl StateGuard<'_> {
+impl WriteGuard<'_> {
     fn begin_cleaning(&mut self, now: TimestampMs) -> io::Result<Option<CleaningPlan>> {
         let bound = self.compaction_bound(now);
         let mut plan = self.detached(|log| log.begin_cleaning(bound, now))?;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Partition, State};
+use super::{FlushGuard, Partition, State};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId, TimestampMs};
 use dohle_log::{AppendError, Appender, Checked, LeaderBatches, ProducerEntry};
 use dohle_partition_logic::copied_producers::{LogCheck, StoredProducer};
@@ -63,14 +63,16 @@ impl State {
             && self.leading_epoch().is_ok()
             && self.check_settled().is_ok()
     }
+}
 
+impl FlushGuard<'_> {
     /// Advances a mirror's log start offset toward the source's, up to the high watermark. A fetched batch may contain records that are already
     /// deleted at the source. They are deleted here as soon as they commit, before any consumer can read them, and without waiting for another
     /// response from the source.
     pub(super) fn begin_with_source(&mut self) {
         if self.assignment.is_mirrored {
             let start = self.source_start.min(self.high_watermark);
-            self.log.advance_log_start(start);
+            self.advance_log_start(start);
         }
     }
 }
@@ -86,7 +88,7 @@ fn summarize(entry: &ProducerEntry) -> StoredProducer {
 impl Partition {
     pub fn stored_producer(&self, producer: ProducerId) -> Option<StoredProducer> {
         let state = self.state.lock();
-        state.log.producers().entry(producer).map(summarize)
+        state.log().producers().entry(producer).map(summarize)
     }
 
     /// Checks a client's batch against the producer state, without appending it. On a replica that is not the leader, every batch passes.
@@ -95,9 +97,9 @@ impl Partition {
         let Ok(epoch) = state.leading_epoch() else {
             return LogCheck::Accepted;
         };
-        let producers = state.log.producers();
+        let producers = state.log().producers();
         match state
-            .log
+            .log()
             .check_producer(batch, None, AppendOrigin::Client, epoch)
         {
             Ok(Checked::Fresh) => LogCheck::Accepted,
@@ -115,9 +117,9 @@ impl Partition {
     /// Whether the log would accept `batch` without knowing the batch before it.
     pub fn lacks_predecessor(&self, batch: &BatchHeader) -> bool {
         let state = self.state.lock();
-        state.log.producers().entry(batch.producer_id).is_none()
+        state.log().producers().entry(batch.producer_id).is_none()
             || state
-                .log
+                .log()
                 .follows_lost_batches(batch, state.assignment.leader_epoch)
     }
 
@@ -224,7 +226,7 @@ impl Partition {
             {
                 return None;
             }
-            let log = &state.log;
+            let log = state.log();
             let mut epochs = log.leader_epochs().entries().iter();
             let own = epochs.find(|(epoch, _)| *epoch > last_epoch);
             let is_copied = |first: Offset| {

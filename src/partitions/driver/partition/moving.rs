@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use self::pace::Pace;
-use super::{Partition, State};
+use super::{FlushGuard, Partition, State};
 use crate::storage::log_dirs::Place;
 use dohle_base::disk::LogDir;
 use dohle_base::disk::background::{self, Work};
@@ -107,8 +107,8 @@ impl Partition {
     pub fn begin_move(&self, logs: &LogManager, place: Place) -> io::Result<()> {
         let mut state = self.state.lock();
         // No new cleaning starts while there is a copy. Kafka also pauses it.
-        if state.log.is_being_cleaned() {
-            state.log.abort_cleaning();
+        if state.log().is_being_cleaned() {
+            state.abort_cleaning();
         }
         let store = logs.store_of(place.dir.path())?;
         let log = state.detached(|log| store.create_future(log))?;
@@ -214,11 +214,11 @@ impl Partition {
             if state.unmovable(&future) {
                 return Err(MoveError::Over);
             }
-            let bounds = state.log.copy_bounds(end, epoch);
+            let bounds = state.log().copy_bounds(end, epoch);
             let from = bounds.valid_end.max(bounds.log_start);
             let log_end = state.log.log_end_offset();
             let slice = state.detached(|log| log.read(from, max_bytes, log_end, true))?;
-            (bounds, state.log.producers_for_copy(bounds), slice)
+            (bounds, state.log().producers_for_copy(bounds), slice)
         };
         copy.align_copy(bounds, producers.as_deref())?;
         let Some(slice) = slice else {
@@ -257,7 +257,7 @@ impl Partition {
             return Err(MoveError::Over);
         }
         state.flush.hold();
-        Ok(!state.log.is_flushing())
+        Ok(!state.log().is_flushing())
     }
 
     /// Whether flushes are suspended for a swap.
@@ -273,7 +273,7 @@ impl Partition {
         }
     }
 
-    fn release_flushes(self: &Arc<Self>, state: &mut State) {
+    fn release_flushes(self: &Arc<Self>, state: &mut FlushGuard<'_>) {
         if state.flush.release() {
             self.advance_high_watermark(state);
         }
@@ -317,12 +317,13 @@ impl Partition {
             if state.unmovable(&future) {
                 return Err(MoveError::Over);
             }
-            if state.log.is_being_cleaned() {
-                state.log.abort_cleaning();
+            if state.log().is_being_cleaned() {
+                state.abort_cleaning();
                 return Ok(Swap::InUse);
             }
             // If the move was canceled and restarted, flushes have resumed, and `durable` is stale.
-            if !state.flush.is_held() || state.log.is_flushing() || state.check_settled().is_err() {
+            if !state.flush.is_held() || state.log().is_flushing() || state.check_settled().is_err()
+            {
                 return Ok(Swap::InUse);
             }
             let is_swapped = state.detached(|log| {

@@ -5,7 +5,9 @@
 use std::sync::Arc;
 
 use super::tier::TierRead;
-use super::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest, State, StateGuard};
+use super::{
+    FlushGuard, Isolation, NotRead, Partition, ReadOutcome, ReadRequest, State, WriteGuard,
+};
 use crate::fetch_waiter::FetchWaiter;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId};
@@ -26,11 +28,15 @@ pub(crate) enum Visit {
 impl Partition {
     /// Reads with or without blocking on the disk; see `Reads`. Only `Reads::Blocking` always returns a result.
     pub fn read_as(&self, reads: Reads, request: ReadRequest) -> Result<ReadOutcome, NotRead> {
-        let state = match reads {
-            Reads::Blocking => self.state.lock(),
-            _ => self.state.lock_during_write(),
-        };
-        self.read_locked(state, reads, request)
+        match reads {
+            Reads::Blocking => {
+                self.read_locked(LogReader::Detaching(&mut self.state.lock()), request)
+            }
+            _ => self.read_locked(
+                LogReader::InPlace(&mut self.state.lock_during_write(), reads),
+                request,
+            ),
+        }
     }
 
     /// Like `read_as`, but does not wait for a detached log if its offsets show that the request is valid. `reads` must not be `Reads::Blocking`.
@@ -40,8 +46,10 @@ impl Partition {
         request: ReadRequest,
     ) -> Result<Visit, NotRead> {
         let mut state = self.state.lock_for_reader();
-        if !state.log.is_detached() {
-            return self.read_locked(state, reads, request).map(Visit::Read);
+        if let Some(state) = state.upgrade() {
+            return self
+                .read_locked(LogReader::InPlace(state, reads), request)
+                .map(Visit::Read);
         }
         let outcome = state.empty_outcome(&request)?;
         let first = state.log.log_start_offset().max(outcome.log_start_offset);
@@ -51,7 +59,7 @@ impl Partition {
             && !request.is_repair()
             && state.is_sole_leader().is_ok()
         {
-            state.log.await_if_detached();
+            state.await_if_detached();
             let aborted = (request.isolation == Isolation::ReadCommitted).then(Vec::new);
             return Ok(Visit::Skipped(ReadOutcome { aborted, ..outcome }));
         }
@@ -61,16 +69,16 @@ impl Partition {
 
     fn read_locked(
         &self,
-        mut state: StateGuard<'_>,
-        reads: Reads,
+        mut reader: LogReader<'_, '_>,
         request: ReadRequest,
     ) -> Result<ReadOutcome, NotRead> {
+        let state = reader.state();
         let mut outcome = state.empty_outcome(&request)?;
         let is_unconfirmed_leader = state.role.is_unconfirmed_leader();
         let is_unconfirmed = |state: &State| {
             request.isolation != Isolation::LogEnd && state.is_log_end_unconfirmed()
         };
-        if request.offset > outcome.log_end_offset && is_unconfirmed(&state) {
+        if request.offset > outcome.log_end_offset && is_unconfirmed(state) {
             return Err(ErrorCode::NotLeaderOrFollower.into());
         }
         // A log that is merely short must not look like a truncated one.
@@ -83,11 +91,11 @@ impl Partition {
         if request.last_fetched_epoch != LeaderEpoch::UNKNOWN {
             let led_in = state.own_epoch().unwrap_or(LeaderEpoch::UNKNOWN);
             let (epoch, end) = state
-                .log
+                .log()
                 .end_offset_up_to(request.last_fetched_epoch, led_in)
                 .ok_or(NotRead::Refused(ErrorCode::OffsetOutOfRange))?;
             if epoch < request.last_fetched_epoch || end < request.offset {
-                if is_unconfirmed(&state) {
+                if is_unconfirmed(state) {
                     return Err(ErrorCode::NotLeaderOrFollower.into());
                 }
                 outcome.diverging = Some((epoch, end));
@@ -105,13 +113,14 @@ impl Partition {
             TierRead::Local(offset) => ReadRequest { offset, ..request },
         };
         let found = match request.is_repair() {
-            true => self.read_for_repair(&mut state, reads, &request, &mut outcome),
-            false => state.read_log(reads, &request, &mut outcome),
+            true => self.read_for_repair(&mut reader, &request, &mut outcome),
+            false => reader.read(&request, &mut outcome),
         };
+        let state = reader.state();
         found.map_err(|error| match error {
             ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange.into(),
             ReadError::NotCached(missing) => NotRead::NotCached(missing),
-            ReadError::Io(error) => self.read_failed(&mut state, &error).into(),
+            ReadError::Io(error) => self.read_failed(state, &error).into(),
         })?;
         // Only an empty response to a consumer needs certain leadership, because it implies that there are no more records. Committed records stay valid under
         // any leader.
@@ -148,7 +157,7 @@ impl Partition {
         if waiter.isolation() == Isolation::LogEnd {
             let news = seen.log_end_offset != state.log.log_end_offset();
             let has_advanced = seen.high_watermark != state.high_watermark;
-            match state.role.followers_mut() {
+            match state.followers_mut() {
                 Some(leading) if has_advanced && leading.has_reading_followers() => waiter.wake(),
                 Some(leading) if !news => leading.wait(waiter),
                 _ => waiter.wake(),
@@ -160,15 +169,15 @@ impl Partition {
         if news || state.usable().is_err() || state.assignment.leader == NodeId::NONE {
             waiter.wake();
         } else {
-            state.waiters.readers.push(Arc::clone(waiter));
+            state.waiters_mut().readers.push(Arc::clone(waiter));
         }
     }
 
     /// For a reader that can continue with other partitions. If the log is detached, returns true, and wakes `waiter` when it is attached again.
     pub fn watch_if_detached(&self, waiter: &Arc<FetchWaiter>) -> bool {
         let mut state = self.state.lock_for_reader();
-        let is_detached = state.log.await_if_detached();
-        let readers = &mut state.quietly().waiters.readers;
+        let is_detached = state.await_if_detached();
+        let readers = &mut state.waiters_mut().readers;
         if is_detached && !readers.iter().any(|known| Arc::ptr_eq(known, waiter)) {
             readers.push(Arc::clone(waiter));
         }
@@ -177,7 +186,7 @@ impl Partition {
 
     /// Call this after `watch` if the read was skipped. Wakes the fetch when the log is attached again, or immediately if it already is.
     pub(crate) fn watch_return(&self, waiter: &FetchWaiter) {
-        if !self.state.lock_while_detached().log.await_if_detached() {
+        if !self.state.lock_while_detached().await_if_detached() {
             waiter.wake();
         }
     }
@@ -195,8 +204,8 @@ impl Partition {
             .iter()
             .position(|r| Arc::ptr_eq(r, waiter))
         {
-            state.waiters.readers.swap_remove(at);
-        } else if let Some(leading) = state.role.followers_mut() {
+            state.waiters_mut().readers.swap_remove(at);
+        } else if let Some(leading) = state.followers_mut() {
             leading.leave(waiter);
         }
     }
@@ -239,20 +248,36 @@ impl State {
     }
 }
 
-impl StateGuard<'_> {
+/// The guard under which a fetch reads the log.
+pub(super) enum LogReader<'a, 'lock> {
+    /// Fails on a cache miss.
+    InPlace(&'a mut FlushGuard<'lock>, Reads),
+    /// Detaches the log, and blocks on the disk.
+    Detaching(&'a mut WriteGuard<'lock>),
+}
+
+impl<'lock> LogReader<'_, 'lock> {
+    pub(super) fn state(&mut self) -> &mut FlushGuard<'lock> {
+        match self {
+            Self::InPlace(state, _) => state,
+            Self::Detaching(state) => state,
+        }
+    }
+
     /// Reads the available records into `outcome`.
-    pub(super) fn read_log(
+    pub(super) fn read(
         &mut self,
-        reads: Reads,
         request: &ReadRequest,
         outcome: &mut ReadOutcome,
     ) -> Result<(), ReadError> {
-        match reads {
-            Reads::Blocking => self.detached(|log| read_into(outcome, log, reads, request))?,
-            _ => read_into(outcome, &self.log, reads, request)?,
+        match self {
+            Self::InPlace(state, reads) => read_into(outcome, state.log(), *reads, request)?,
+            Self::Detaching(state) => {
+                state.detached(|log| read_into(outcome, log, Reads::Blocking, request))?
+            }
         }
         if let Some(slice) = &mut outcome.slice {
-            slice.is_recent &= self.has_recent_append();
+            slice.is_recent &= self.state().has_recent_append();
         }
         Ok(())
     }

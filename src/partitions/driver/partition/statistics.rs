@@ -83,7 +83,7 @@ impl Partition {
     /// Whether the topic stores a producer's batches of this codec in another one.
     pub fn recompresses(&self, codec: Compression) -> bool {
         let state = self.state.lock_during_write();
-        let wanted = state.log.config().compression;
+        let wanted = state.log().config().compression;
         wanted.is_some_and(|wanted| wanted.codec != codec)
     }
 
@@ -95,6 +95,6 @@ impl Partition {
 
     /// Whether the cleaner skips the log after an error.
     pub(crate) fn is_uncleanable(&self) -> bool {
-        self.state.lock_during_write().log.is_uncleanable()
+        self.state.lock_during_write().log().is_uncleanable()
     }
 }

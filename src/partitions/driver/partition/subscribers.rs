@@ -92,12 +92,11 @@ impl State {
 impl Partition {
     /// Adds `key` to the inbox when the partition next changes. Subscribe before reading, so that no change is missed.
     pub(crate) fn subscribe(&self, inbox: &Arc<ChangeInbox>, key: &FetchKey) {
-        let mut guard = self.state.lock_while_detached();
-        let state = guard.quietly();
+        let mut state = self.state.lock_while_detached();
         if state.subscribers.list.is_empty() {
-            state.subscribers.published = state.visible();
+            state.subscribers_mut().published = state.visible();
         }
-        let list = &mut state.subscribers.list;
+        let list = &mut state.subscribers_mut().list;
         if list.iter().any(|known| Arc::ptr_eq(&known.inbox, inbox)) {
             return;
         }
@@ -115,7 +114,8 @@ impl Partition {
     }
 
     pub(crate) fn unsubscribe(&self, inbox: &Arc<ChangeInbox>) {
-        let list = &mut self.state.lock_while_detached().subscribers.list;
+        let mut state = self.state.lock_while_detached();
+        let list = &mut state.subscribers_mut().list;
         list.retain(|known| !Arc::ptr_eq(&known.inbox, inbox));
     }
 

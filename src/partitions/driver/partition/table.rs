@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{Partition, State};
+use super::{FlushGuard, Partition, State};
 use crate::table_wait::{TableWait, is_low_on_space};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
@@ -32,7 +32,9 @@ impl State {
         let (held, bound) = (self.held_from(now), self.flushed_high_watermark());
         held.map_or(bound, |held| held.min(bound))
     }
+}
 
+impl FlushGuard<'_> {
     /// A consumer's check of KIP-320. It fails in case of doubt, because a false result would duplicate rows.
     fn truncated_to(
         &self,
@@ -45,7 +47,7 @@ impl State {
         }
         let log_end = self.log.log_end_offset();
         let end = match self
-            .log
+            .log()
             .end_offset_up_to(epoch, self.assignment.leader_epoch)
         {
             _ if epoch.0 < 0 => log_end,
@@ -70,7 +72,7 @@ impl Partition {
         if let Some(wait) = &mut wait
             && wait.continue_from(state.table_wait.as_deref())
         {
-            state.log.abort_cleaning();
+            state.abort_cleaning();
         }
         state.table_wait = wait.map(Box::new);
     }
@@ -85,7 +87,7 @@ impl Partition {
         }
         let mut epochs = BTreeMap::new();
         epochs.insert(current.0, end..end);
-        for (epoch, start) in state.log.leader_epochs().entries().iter().rev() {
+        for (epoch, start) in state.log().leader_epochs().entries().iter().rev() {
             epochs.insert(epoch.0, start.0..std::mem::replace(&mut end, start.0));
         }
         let is_settled = state.check_settled().and(state.is_sole_leader()).is_ok();

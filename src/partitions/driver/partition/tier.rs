@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::following::FollowError;
-use super::{Isolation, Partition, ReadOutcome, ReadRequest, State};
+use super::{FlushGuard, Isolation, Partition, ReadOutcome, ReadRequest, State, WriteGuard};
 use crate::fetch_waiter::FetchWaiter;
 use crate::remote_log::{RemoteLogSlot, RemoteRange, RemoteRead};
 use dohle_base::error::ErrorCode;
@@ -71,33 +71,9 @@ impl State {
             offsets,
         })
     }
+}
 
-    /// Compares a leader's log with the head, and applies the head's log start offset. Followers get that offset from the leader.
-    pub(super) fn check_tier(&mut self) {
-        let is_tiered = self.tier_head().is_some();
-        self.log.set_tiered(is_tiered);
-        let is_checked = !self.assignment.is_mirrored && !self.role.is_unconfirmed_leader();
-        let head = self.tier_head().filter(|_| is_checked).cloned();
-        let Some(term) = self.role.term_mut() else {
-            return;
-        };
-        let Some(head) = head else {
-            term.is_behind_tier = false;
-            return;
-        };
-        let log = &self.log;
-        let epoch_before = |end: Offset| {
-            log.epoch_of(end.plus(-1))
-                .filter(|_| end > log.log_start_offset())
-        };
-        term.is_behind_tier = policy::is_behind_tier(&head, log.log_end_offset(), epoch_before);
-        if !term.is_behind_tier {
-            // Raise the high watermark to the head's log start offset. That is safe, because a former leader's high watermark had reached it.
-            self.high_watermark = self.high_watermark.max(head.start);
-            self.log.advance_log_start(head.start);
-        }
-    }
-
+impl FlushGuard<'_> {
     /// Whether a follower's log ends at the local log start offset, in an epoch that neither tier can confirm. Its records may have diverged in an
     /// unclean election, and a crash could move its local log start offset back to them.
     fn has_unconfirmed_records(&self, request: &ReadRequest) -> bool {
@@ -105,7 +81,7 @@ impl State {
             return false;
         };
         let (offset, epoch) = (request.offset, request.last_fetched_epoch);
-        let first = self.log.leader_epochs().entries().first();
+        let first = self.log().leader_epochs().entries().first();
         request.isolation == Isolation::LogEnd
             && offset == self.log.log_start_offset()
             && offset > self.log_start()
@@ -174,6 +150,33 @@ impl State {
             RemoteRead::Failed(code) => return Err(code),
         }
         Ok(TierRead::Done)
+    }
+}
+
+impl WriteGuard<'_> {
+    /// Compares a leader's log with the head, and applies the head's log start offset. Followers get that offset from the leader.
+    pub(super) fn check_tier(&mut self) {
+        let is_tiered = self.tier_head().is_some();
+        self.log_mut().set_tiered(is_tiered);
+        let is_checked = !self.assignment.is_mirrored && !self.role.is_unconfirmed_leader();
+        let head = self.tier_head().filter(|_| is_checked).cloned();
+        let log = self.log();
+        let epoch_before = |end: Offset| {
+            log.epoch_of(end.plus(-1))
+                .filter(|_| end > log.log_start_offset())
+        };
+        let is_behind =
+            |head: &TierHead| policy::is_behind_tier(head, log.log_end_offset(), epoch_before);
+        let is_behind_tier = self.role.leads() && head.as_deref().is_some_and(is_behind);
+        let Some(term) = self.role.term_mut() else {
+            return;
+        };
+        term.is_behind_tier = is_behind_tier;
+        if let Some(head) = head.filter(|_| !is_behind_tier) {
+            // Raise the high watermark to the head's log start offset. That is safe, because a former leader's high watermark had reached it.
+            self.high_watermark = self.high_watermark.max(head.start);
+            self.advance_log_start(head.start);
+        }
     }
 }
 
@@ -276,7 +279,7 @@ impl Partition {
             return Ok(());
         };
         let offset = offset.min(head.end()).min(state.high_watermark);
-        state.log.advance_log_start(offset);
+        state.advance_log_start(offset);
         if let Some(leading) = state.role.followers_mut() {
             leading.wake_followers();
         }
@@ -286,7 +289,7 @@ impl Partition {
     /// Whether `delete_old_segments` would delete files that the tier has made unnecessary.
     pub fn has_released_segments(&self) -> bool {
         let state = self.state.lock();
-        let log = &state.log;
+        let log = state.log();
         state.tier_head().is_some()
             && log.size_bytes() > 0
             && log.end_of(0) <= log.log_start_offset()
@@ -362,7 +365,7 @@ impl Partition {
         let state = self.state.lock();
         state
             .tier_head()
-            .map(|_| state.log.export_producers(offset))
+            .map(|_| state.log().export_producers(offset))
     }
 
     /// Like `start_again_at`, with the leader's producer state for that offset.

@@ -83,12 +83,12 @@ impl Partition {
             false => Instant::now(),
         };
         let high_watermark = state.high_watermark;
-        state.waiters.unflushed_acks = Some(UnflushedAcks {
+        state.waiters_mut().unflushed_acks = Some(UnflushedAcks {
             high_watermark,
             since,
             ..acks
         });
-        let flushed = state.waiters.insert(acks.end);
+        let flushed = state.waiters_mut().insert(acks.end);
         Some(async move { timeout_at(since + STALLED_AFTER, flushed).await.is_ok() })
     }
 }
