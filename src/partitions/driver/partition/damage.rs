@@ -6,8 +6,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::reading::LogReader;
-use super::{FlushGuard, Partition, ReadOutcome, ReadRequest, State};
+use super::{FlushGuard, Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::repair_signals::{RepairSignals, SUSPECTED_GAP};
 use dohle_base::error::ErrorCode;
@@ -200,23 +199,16 @@ impl Partition {
         }
     }
 
-    /// Reads records for another replica's repair. An offset outside the log is not an error, since the response includes the log start offset. Local
-    /// damage is reported in the diverging epoch field, with the offset at which the damage ends.
-    pub(super) fn read_for_repair(
+    /// If a read has failed on damaged records, returns the kind of damage as an epoch, and the offset at which the damage ends.
+    pub(super) fn end_of_damage(
         &self,
-        reader: &mut LogReader<'_, '_>,
-        request: &ReadRequest,
-        outcome: &mut ReadOutcome,
-    ) -> Result<(), ReadError> {
-        let error = match reader.read(request, outcome) {
-            Err(ReadError::OffsetOutOfRange { .. }) => return Ok(()),
-            Err(ReadError::Io(error)) => error,
-            read => return read,
+        state: &mut FlushGuard<'_>,
+        error: &ReadError,
+    ) -> Option<(LeaderEpoch, Offset)> {
+        let ReadError::Io(error) = error else {
+            return None;
         };
-        let Some(range) = DamagedRange::of(&error).filter(|range| range.has_records()) else {
-            return Err(error.into());
-        };
-        let state = reader.state();
+        let range = DamagedRange::of(error).filter(|range| range.has_records())?;
         let mut known = state
             .log()
             .damage()
@@ -229,9 +221,8 @@ impl Partition {
         } else {
             LeaderEpoch::UNKNOWN
         };
-        outcome.diverging = Some((kind, range.end));
         self.note_damage(state);
-        Ok(())
+        Some((kind, range.end))
     }
 
     /// Handles the damage as far as possible without I/O. If the result is a repair attempt, the caller must run it. Returns `None` if there is no

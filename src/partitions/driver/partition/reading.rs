@@ -10,7 +10,7 @@ use super::{
 };
 use crate::fetch_waiter::FetchWaiter;
 use dohle_base::error::ErrorCode;
-use dohle_base::types::{LeaderEpoch, NodeId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_log::{PartitionLog, ReadError, Reads};
 use dohle_partition_logic::quota::Throttled;
 
@@ -72,63 +72,103 @@ impl Partition {
         mut reader: LogReader<'_, '_>,
         request: ReadRequest,
     ) -> Result<ReadOutcome, NotRead> {
+        let mut outcome = reader.state().empty_outcome(&request)?;
+        match request.isolation {
+            _ if request.is_repair() => self.read_for_repair(&mut reader, &request, &mut outcome),
+            Isolation::LogEnd => self.read_for_follower(&mut reader, &request, &mut outcome),
+            _ => self.read_for_consumer(&mut reader, &request, &mut outcome),
+        }?;
+        Ok(outcome)
+    }
+
+    fn read_for_consumer(
+        &self,
+        reader: &mut LogReader<'_, '_>,
+        request: &ReadRequest,
+        outcome: &mut ReadOutcome,
+    ) -> Result<(), NotRead> {
         let state = reader.state();
-        let mut outcome = state.empty_outcome(&request)?;
-        let is_unconfirmed_leader = state.role.is_unconfirmed_leader();
-        let is_unconfirmed = |state: &State| {
-            request.isolation != Isolation::LogEnd && state.is_log_end_unconfirmed()
+        let check_log_end = || match state.is_log_end_unconfirmed() {
+            true => Err(ErrorCode::NotLeaderOrFollower),
+            false => Ok(()),
         };
-        if request.offset > outcome.log_end_offset && is_unconfirmed(state) {
-            return Err(ErrorCode::NotLeaderOrFollower.into());
-        }
-        // A log that is merely short must not look like a truncated one.
-        if request.offset > outcome.log_end_offset
-            && request.isolation != Isolation::LogEnd
-            && state.may_lag()
-        {
-            return Err(ErrorCode::OffsetOutOfRange.into());
-        }
-        if request.last_fetched_epoch != LeaderEpoch::UNKNOWN {
-            let led_in = state.own_epoch().unwrap_or(LeaderEpoch::UNKNOWN);
-            let (epoch, end) = state
-                .log()
-                .end_offset_up_to(request.last_fetched_epoch, led_in)
-                .ok_or(NotRead::Refused(ErrorCode::OffsetOutOfRange))?;
-            if epoch < request.last_fetched_epoch || end < request.offset {
-                if is_unconfirmed(state) {
-                    return Err(ErrorCode::NotLeaderOrFollower.into());
-                }
-                outcome.diverging = Some((epoch, end));
-                return Ok(outcome);
+        if request.offset > outcome.log_end_offset {
+            check_log_end()?;
+            // A log that is merely short must not look like a truncated one.
+            if state.may_lag() {
+                return Err(ErrorCode::OffsetOutOfRange.into());
             }
         }
-        if is_unconfirmed_leader && request.offset > outcome.log_end_offset && !request.is_repair()
-        {
-            // OFFSET_OUT_OF_RANGE would make the follower discard its log, without a call of `before_cut`.
-            outcome.diverging = Some((request.last_fetched_epoch, outcome.log_end_offset));
-            return Ok(outcome);
+        outcome.diverging = state.divergence(request)?;
+        if outcome.diverging.is_some() {
+            return Ok(check_log_end()?);
         }
-        let request = match state.read_tier(self.tier_key(), &request, &mut outcome)? {
-            TierRead::Done => return Ok(outcome),
-            TierRead::Local(offset) => ReadRequest { offset, ..request },
+        let TierRead::Local(offset) = state.read_tier(self.tier_key(), request, outcome)? else {
+            return Ok(());
         };
-        let found = match request.is_repair() {
-            true => self.read_for_repair(&mut reader, &request, &mut outcome),
-            false => reader.read(&request, &mut outcome),
-        };
+        let found = reader.read(&ReadRequest { offset, ..*request }, outcome);
         let state = reader.state();
-        found.map_err(|error| match error {
+        found.map_err(|error| self.not_read(state, error))?;
+        // Only an empty response needs certain leadership, because it implies that there are no more records. Committed records stay valid under any leader.
+        outcome.is_unsure =
+            outcome.slice.is_none() && state.role.leads() && state.is_sole_leader().is_err();
+        Ok(())
+    }
+
+    fn read_for_follower(
+        &self,
+        reader: &mut LogReader<'_, '_>,
+        request: &ReadRequest,
+        outcome: &mut ReadOutcome,
+    ) -> Result<(), NotRead> {
+        let state = reader.state();
+        let log_end = outcome.log_end_offset;
+        // OFFSET_OUT_OF_RANGE would make the follower discard its log, without a call of `before_cut`.
+        let is_ahead = state.role.is_unconfirmed_leader() && request.offset > log_end;
+        outcome.diverging = state
+            .divergence(request)?
+            .or(is_ahead.then_some((request.last_fetched_epoch, log_end)));
+        if outcome.diverging.is_some() {
+            return Ok(());
+        }
+        state.check_epoch_at_local_start(request)?;
+        state.check_local(request.offset)?;
+        let found = reader.read(request, outcome);
+        found.map_err(|error| self.not_read(reader.state(), error))
+    }
+
+    /// An offset outside the log is not an error, because the response includes the log's offsets. Local damage is reported in the diverging epoch
+    /// field, with the offset at which the damage ends.
+    fn read_for_repair(
+        &self,
+        reader: &mut LogReader<'_, '_>,
+        request: &ReadRequest,
+        outcome: &mut ReadOutcome,
+    ) -> Result<(), NotRead> {
+        outcome.diverging = reader.state().divergence(request)?;
+        if outcome.diverging.is_some() {
+            return Ok(());
+        }
+        reader.state().check_epoch_at_local_start(request)?;
+        match reader.read(request, outcome) {
+            Ok(()) | Err(ReadError::OffsetOutOfRange { .. }) => Ok(()),
+            Err(error) => {
+                let state = reader.state();
+                outcome.diverging = self.end_of_damage(state, &error);
+                match outcome.diverging {
+                    Some(_) => Ok(()),
+                    None => Err(self.not_read(state, error)),
+                }
+            }
+        }
+    }
+
+    fn not_read(&self, state: &mut FlushGuard<'_>, error: ReadError) -> NotRead {
+        match error {
             ReadError::OffsetOutOfRange { .. } => ErrorCode::OffsetOutOfRange.into(),
             ReadError::NotCached(missing) => NotRead::NotCached(missing),
             ReadError::Io(error) => self.read_failed(state, &error).into(),
-        })?;
-        // Only an empty response to a consumer needs certain leadership, because it implies that there are no more records. Committed records stay valid under
-        // any leader.
-        outcome.is_unsure = outcome.slice.is_none()
-            && request.isolation != Isolation::LogEnd
-            && state.role.leads()
-            && state.is_sole_leader().is_err();
-        Ok(outcome)
+        }
     }
 
     /// Reads, and blocks on the disk if necessary.
@@ -248,8 +288,26 @@ impl State {
     }
 }
 
+impl FlushGuard<'_> {
+    /// If the reader's log has diverged from this one: the last common epoch, and its end offset here.
+    fn divergence(
+        &self,
+        request: &ReadRequest,
+    ) -> Result<Option<(LeaderEpoch, Offset)>, ErrorCode> {
+        if request.last_fetched_epoch == LeaderEpoch::UNKNOWN {
+            return Ok(None);
+        }
+        let led_in = self.own_epoch().unwrap_or(LeaderEpoch::UNKNOWN);
+        let (epoch, end) = self
+            .log()
+            .end_offset_up_to(request.last_fetched_epoch, led_in)
+            .ok_or(ErrorCode::OffsetOutOfRange)?;
+        Ok((epoch < request.last_fetched_epoch || end < request.offset).then_some((epoch, end)))
+    }
+}
+
 /// The guard under which a fetch reads the log.
-pub(super) enum LogReader<'a, 'lock> {
+enum LogReader<'a, 'lock> {
     /// Fails on a cache miss.
     InPlace(&'a mut FlushGuard<'lock>, Reads),
     /// Detaches the log, and blocks on the disk.
@@ -257,7 +315,7 @@ pub(super) enum LogReader<'a, 'lock> {
 }
 
 impl<'lock> LogReader<'_, 'lock> {
-    pub(super) fn state(&mut self) -> &mut FlushGuard<'lock> {
+    fn state(&mut self) -> &mut FlushGuard<'lock> {
         match self {
             Self::InPlace(state, _) => state,
             Self::Detaching(state) => state,
@@ -265,11 +323,7 @@ impl<'lock> LogReader<'_, 'lock> {
     }
 
     /// Reads the available records into `outcome`.
-    pub(super) fn read(
-        &mut self,
-        request: &ReadRequest,
-        outcome: &mut ReadOutcome,
-    ) -> Result<(), ReadError> {
+    fn read(&mut self, request: &ReadRequest, outcome: &mut ReadOutcome) -> Result<(), ReadError> {
         match self {
             Self::InPlace(state, reads) => read_into(outcome, state.log(), *reads, request)?,
             Self::Detaching(state) => {

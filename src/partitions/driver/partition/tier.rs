@@ -74,47 +74,52 @@ impl State {
 }
 
 impl FlushGuard<'_> {
-    /// Whether a follower's log ends at the local log start offset, in an epoch that neither tier can confirm. Its records may have diverged in an
-    /// unclean election, and a crash could move its local log start offset back to them.
-    fn has_unconfirmed_records(&self, request: &ReadRequest) -> bool {
+    /// Fails if a replica's log ends at the local log start offset, in an epoch that neither tier can confirm. Its records may have diverged in an
+    /// unclean election, and a crash could move its local log start offset back to them. It restarts its log, with this leader's producer state.
+    pub(super) fn check_epoch_at_local_start(
+        &self,
+        request: &ReadRequest,
+    ) -> Result<(), ErrorCode> {
         let Some(list) = self.tier_head().and_then(|head| head.live_list()) else {
-            return false;
+            return Ok(());
         };
         let (offset, epoch) = (request.offset, request.last_fetched_epoch);
         let first = self.log().leader_epochs().entries().first();
-        request.isolation == Isolation::LogEnd
-            && offset == self.log.log_start_offset()
+        let is_unconfirmed = offset == self.log.log_start_offset()
             && offset > self.log_start()
             && epoch != LeaderEpoch::UNKNOWN
             && first.is_some_and(|(first, _)| epoch < *first)
-            && (list.end, list.last_epoch) != (offset, epoch)
+            && (list.end, list.last_epoch) != (offset, epoch);
+        match is_unconfirmed {
+            true => Err(ErrorCode::OffsetMovedToTieredStorage),
+            false => Ok(()),
+        }
     }
 
-    /// Handles an offset that is below the log start offset of either tier.
+    /// Fails if a leader with a tier no longer has `offset` locally. Followers replicate only the local log.
+    pub(super) fn check_local(&self, offset: Offset) -> Result<(), ErrorCode> {
+        if self.tier_head().is_none() || offset >= self.log.log_start_offset() {
+            Ok(())
+        } else if offset >= self.log_start() {
+            Err(ErrorCode::OffsetMovedToTieredStorage)
+        } else {
+            Err(ErrorCode::OffsetOutOfRange)
+        }
+    }
+
+    /// Handles a consumer's offset that is below the log start offset of either tier.
     pub(super) fn read_tier(
         &self,
         key: TierKey,
         request: &ReadRequest,
         outcome: &mut ReadOutcome,
     ) -> Result<TierRead, ErrorCode> {
-        if self.has_unconfirmed_records(request) {
-            // The follower restarts its log, with this leader's producer state.
-            return Err(ErrorCode::OffsetMovedToTieredStorage);
-        }
         let local_start = self.log.log_start_offset();
         // A follower may not have applied the head yet.
         let may_lag = !self.role.leads() && self.config.remote_storage_enable;
         let is_tiered = self.tier_head().is_some() || may_lag;
-        if !is_tiered || request.is_repair() || request.offset >= local_start.max(self.log_start())
-        {
+        if !is_tiered || request.offset >= local_start.max(self.log_start()) {
             return Ok(TierRead::Local(request.offset));
-        }
-        if request.isolation == Isolation::LogEnd {
-            return match request.offset {
-                offset if offset >= local_start => Ok(TierRead::Local(offset)),
-                offset if offset >= self.log_start() => Err(ErrorCode::OffsetMovedToTieredStorage),
-                _ => Err(ErrorCode::OffsetOutOfRange),
-            };
         }
         let range = self.remote_range(key);
         let range = range.filter(|range| range.offsets.contains(&request.offset));
