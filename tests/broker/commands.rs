@@ -4,6 +4,7 @@ mod controller_stores;
 mod declared_access;
 mod node_config;
 mod records;
+mod refusals;
 mod timestamps;
 mod topic_defaults;
 

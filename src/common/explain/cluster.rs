@@ -31,7 +31,8 @@ pub fn explain(
     let leaderless = partitions.iter().filter(|facts| facts.leader.is_none());
     let refusing = partitions
         .iter()
-        .filter(|facts| facts.leader.is_some() && facts.in_sync.len() < facts.required_in_sync());
+        .filter(|facts| facts.leader.is_some())
+        .filter(|facts| facts.refusal.is_some() || facts.in_sync.len() < facts.required_in_sync());
     findings.extend(
         leaderless
             .chain(refusing)

@@ -21,6 +21,7 @@ pub mod low_space;
 pub mod memory;
 pub mod options;
 pub mod partition;
+pub mod refusals;
 pub mod retention;
 pub mod retention_hold;
 pub mod slow_replicas;

@@ -23,6 +23,7 @@ pub mod moving;
 mod produce_error;
 mod quorum;
 mod reading;
+mod serving;
 mod state_lock;
 mod statistics;
 mod subscribers;
@@ -71,6 +72,7 @@ use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
 use dohle_partition_logic::flush_state::FlushState;
 use dohle_partition_logic::role::Role;
+use dohle_partition_logic::serving::Access;
 use dohle_partition_logic::trust::Trust;
 
 pub use super::partition_read::{Isolation, NotRead, ReadOutcome, ReadRequest};
@@ -220,7 +222,7 @@ impl Partition {
         now: TimestampMs,
     ) -> Result<Option<VerificationGuard>, ErrorCode> {
         let mut state = self.state.lock();
-        state.leading_epoch()?;
+        self.admit(&state, Access::Lead)?;
         if state.assignment.is_mirrored {
             // Reject the transaction now, because its markers could not be written to a mirror partition either.
             return Err(ProduceError::Mirrored.code());
@@ -264,7 +266,7 @@ impl Partition {
     ) -> Result<T, ErrorCode> {
         let mut state = self.state.lock();
         state.check_epoch(current_leader_epoch)?;
-        let leader_epoch = state.leading_epoch()?;
+        let leader_epoch = self.admit(&state, Access::Lead)?;
         let (high_watermark, last_stable_offset, leading_from) = (
             state.high_watermark,
             state.last_stable_offset(),
@@ -321,7 +323,7 @@ impl Partition {
     }
 
     pub fn leader_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        self.state.lock_while_detached().leading_epoch()
+        self.admit(&self.state.lock_while_detached(), Access::Lead)
     }
 
     /// The epoch in which this node's leadership term began. Fails unless this node is the leader.
@@ -380,33 +382,9 @@ pub struct LogView<'a> {
 }
 
 impl State {
-    /// Does not check leadership.
-    fn usable(&self) -> Result<(), ErrorCode> {
-        match self.role.closed() {
-            Some(code) => Err(code),
-            None if !self.place.dir.is_online() => Err(ErrorCode::KafkaStorageError),
-            None => Ok(()),
-        }
-    }
-
     /// The leader epoch, if the metadata names this node as the leader.
     fn own_epoch(&self) -> Option<LeaderEpoch> {
         self.role.leads().then_some(self.assignment.leader_epoch)
-    }
-
-    /// The leader epoch, if this node leads and may serve its followers.
-    fn replicating_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        self.usable()?;
-        let is_paused =
-            self.trust.yields().is_some() || self.role.is_behind_tier() || self.tiering.is_paused;
-        let epoch = self.own_epoch().filter(|_| !is_paused);
-        epoch.ok_or(ErrorCode::NotLeaderOrFollower)
-    }
-
-    /// The leader epoch, if this node leads and may serve clients.
-    fn leading_epoch(&self) -> Result<LeaderEpoch, ErrorCode> {
-        let leading = Some(self.replicating_epoch()?).filter(|_| !self.assignment.is_unconfirmed());
-        leading.ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
     /// A closed partition accepts any epoch, so that the client gets the error with which it was closed.

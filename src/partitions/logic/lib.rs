@@ -21,6 +21,7 @@ pub mod released;
 pub mod repair;
 pub mod replicas;
 pub mod role;
+pub mod serving;
 pub mod stall_detector;
 pub mod truncation_check;
 pub mod trust;

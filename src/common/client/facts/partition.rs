@@ -1,16 +1,25 @@
 //! Collects the leader, replicas and ISR of partitions, and which of those brokers are alive.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use tokio::time::timeout;
 
-use super::{number, soon, topic_configs};
-use crate::{Client, ClientError, Refusal, When};
-use dohle_base::cold::CollectMap;
+use super::{number, send_query, soon, topic_configs};
+use crate::{Client, ClientError, Refusal, To, When};
+use dohle_base::cold::{CollectMap, join_all};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_explain::partition::PartitionFacts;
+use dohle_explain::refusals::{RefusingLeader, TAG};
 use dohle_protocol::messages::BrokerId;
+
+/// Short, because the report is useful without the reasons of a hanging broker.
+const REASONS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why a broker refuses clients of a partition that it leads.
+type Reasons = BTreeMap<(TopicPartition, i32), String>;
 
 fn ids(brokers: &[BrokerId]) -> Vec<i32> {
     brokers.iter().map(|id| id.0).collect()
@@ -39,22 +48,53 @@ pub fn partitions<'a>(
                 };
                 Err(refusal.about(format!("partition {name}")))
             }
-            false => Ok(query_leaders(client, found).await),
+            false => Ok(query_leaders(client, topic, found).await),
         }
     })
 }
 
 /// Queries each partition's leader, because the metadata does not show every reason why a leader cannot serve requests.
-async fn query_leaders(client: &Client, mut found: Vec<PartitionFacts>) -> Vec<PartitionFacts> {
+async fn query_leaders(
+    client: &Client,
+    topic: &str,
+    mut found: Vec<PartitionFacts>,
+) -> Vec<PartitionFacts> {
     let leaders = found
         .iter()
         .filter_map(|facts| Some((facts.partition.clone(), facts.leader?)));
-    let leaders = leaders.collect_map();
+    let leaders: BTreeMap<TopicPartition, i32> = leaders.collect_map();
     let ends = soon(client.offsets(&leaders, When::End, false)).await;
     let mut ends = ends.unwrap_or_default();
     for facts in &mut found {
         let refusal = ends.remove(&facts.partition).and_then(Result::err);
         facts.refusal = refusal.map(|refusal| refusal.to_string());
+    }
+    let reasons = query_reasons(client, leaders.into_values().collect(), topic).await;
+    with_reasons(found, reasons)
+}
+
+/// An empty `topic` selects all topics. Omits brokers that run Apache Kafka or an earlier dohle release.
+async fn query_reasons(client: &Client, brokers: BTreeSet<i32>, topic: &str) -> Reasons {
+    let queries = brokers.into_iter().map(|id| async move {
+        let query = send_query::<Vec<RefusingLeader>>(client, To::Broker(id), TAG, topic.into());
+        Some((id, timeout(REASONS_TIMEOUT, query).await.ok()?.ok()??))
+    });
+    let mut reasons = Reasons::new();
+    for (id, leaders) in join_all(queries).await.into_iter().flatten() {
+        for leader in leaders {
+            let partition = TopicPartition::new(leader.topic.as_str(), leader.partition);
+            reasons.insert((partition, id), leader.to_string());
+        }
+    }
+    reasons
+}
+
+fn with_reasons(mut found: Vec<PartitionFacts>, mut reasons: Reasons) -> Vec<PartitionFacts> {
+    for facts in &mut found {
+        let key = facts.leader.map(|leader| (facts.partition.clone(), leader));
+        if let Some(reason) = key.and_then(|key| reasons.remove(&key)) {
+            facts.refusal = Some(reason);
+        }
     }
     found
 }
@@ -86,13 +126,16 @@ async fn of_topics(client: &Client, topics: &[&str]) -> Result<Vec<PartitionFact
     Ok(facts)
 }
 
-/// The cluster's leaderless and under-replicated partitions, from at most `topics` of the topics that the user may describe.
+/// The cluster's leaderless, under-replicated and unserved partitions, from at most `topics` of the topics that the user may describe.
 pub fn troubled(
     client: &Client,
     topics: usize,
 ) -> BoxFuture<'_, Result<Vec<PartitionFacts>, ClientError>> {
     Box::pin(async move {
         let found = client.metadata(None, false).await?.topics;
+        let leaders = found.iter().flat_map(|topic| &topic.partitions);
+        let leaders = leaders.map(|state| state.leader_id.0).filter(|id| *id >= 0);
+        let reasons = query_reasons(client, leaders.collect(), "").await;
         let troubled = found.iter().filter(|topic| {
             let mut states = topic.partitions.iter();
             states.any(|state| {
@@ -100,9 +143,11 @@ pub fn troubled(
             })
         });
         let names = troubled.filter_map(|topic| Some(topic.name.as_ref()?.as_str()));
+        let names = names.chain(reasons.keys().map(|(partition, _)| &*partition.topic));
         let names = names.filter(|name| client.user_may_describe(name));
         let names: BTreeSet<&str> = names.collect();
         let names: Vec<&str> = names.into_iter().take(topics).collect();
-        of_topics(client, &names).await
+        let found = of_topics(client, &names).await?;
+        Ok(with_reasons(found, reasons))
     })
 }

@@ -11,6 +11,7 @@ use super::{CommitOutcome, FlushGuard, Partition, ProduceError, State, TopicCoun
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
 use dohle_log::{AppendError, AppendInfo, AppendSource, Appender, Validated, validate};
+use dohle_partition_logic::serving::Access;
 
 /// The result of a successful append.
 #[derive(Debug)]
@@ -32,13 +33,11 @@ impl State {
     /// These errors take precedence over those of the batch.
     fn check_writable(
         &mut self,
+        partition: &Partition,
         Append { source, wait, .. }: Append<'_>,
     ) -> Result<LeaderEpoch, ProduceError> {
-        let epoch = self.leading_epoch().map_err(ProduceError::Unavailable)?;
-        self.check_settled().map_err(ProduceError::Unavailable)?;
-        if self.log.are_producers_unknown() || self.is_closed_to_clients {
-            return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
-        }
+        let admitted = partition.admit(self, Access::Produce);
+        let epoch = admitted.map_err(ProduceError::Unavailable)?;
         if self.assignment.is_mirrored {
             return Err(ProduceError::Mirrored);
         }
@@ -110,7 +109,7 @@ impl Partition {
             }) {
                 return Err(ProduceError::Unavailable(ErrorCode::NotLeaderOrFollower));
             }
-            state.check_writable(append)
+            state.check_writable(self, append)
         };
         let admit = |state: &mut FlushGuard<'_>| {
             check(state).map(|_| (Arc::clone(&state.config), state.log().config().clone()))

@@ -13,6 +13,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
 use dohle_log::{PartitionLog, ReadError, Reads};
 use dohle_partition_logic::quota::Throttled;
+use dohle_partition_logic::serving::Access;
 
 /// After this many cache misses, a blocking read detaches the log.
 const MAX_MISSES: usize = 8;
@@ -51,7 +52,7 @@ impl Partition {
                 .read_locked(LogReader::InPlace(state, reads), request)
                 .map(Visit::Read);
         }
-        let outcome = state.empty_outcome(&request)?;
+        let outcome = state.empty_outcome(self, &request)?;
         let first = state.log.log_start_offset().max(outcome.log_start_offset);
         let epoch = request.last_fetched_epoch;
         if (first..=outcome.log_end_offset).contains(&request.offset)
@@ -72,7 +73,7 @@ impl Partition {
         mut reader: LogReader<'_, '_>,
         request: ReadRequest,
     ) -> Result<ReadOutcome, NotRead> {
-        let mut outcome = reader.state().empty_outcome(&request)?;
+        let mut outcome = reader.state().empty_outcome(self, &request)?;
         match request.isolation {
             _ if request.is_repair() => self.read_for_repair(&mut reader, &request, &mut outcome),
             Isolation::LogEnd => self.read_for_follower(&mut reader, &request, &mut outcome),
@@ -253,21 +254,21 @@ impl Partition {
 
 impl State {
     /// Checks that this replica may serve the request, and returns its offsets.
-    fn empty_outcome(&self, request: &ReadRequest) -> Result<ReadOutcome, ErrorCode> {
+    fn empty_outcome(
+        &self,
+        partition: &Partition,
+        request: &ReadRequest,
+    ) -> Result<ReadOutcome, ErrorCode> {
         self.check_epoch(request.current_leader_epoch)?;
-        if !request.is_repair() && (!request.any_replica || self.assignment.leader == NodeId::NONE)
-        {
-            match request.isolation {
-                Isolation::LogEnd => self.replicating_epoch()?,
-                _ => self.leading_epoch()?,
-            };
-        }
-        if (self.role.is_unconfirmed_leader() || self.is_closed_to_clients)
-            && request.isolation != Isolation::LogEnd
-        {
-            return Err(ErrorCode::NotLeaderOrFollower);
-        }
-        self.usable()?;
+        let access = match request.isolation {
+            _ if request.is_repair() => Access::Log,
+            Isolation::LogEnd => Access::Replicate,
+            _ if request.any_replica && self.assignment.leader != NodeId::NONE => {
+                Access::ConsumeFromAnyReplica
+            }
+            _ => Access::ConsumeFromLeader,
+        };
+        partition.admit(self, access)?;
         Ok(ReadOutcome {
             high_watermark: self.high_watermark,
             last_stable_offset: self.last_stable_offset(),

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use super::{LogView, Partition};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset};
+use dohle_partition_logic::serving::Access;
 use dohle_protocol::compression::Compression;
 
 /// A topic's traffic on this node since startup.
@@ -65,7 +66,7 @@ impl Partition {
     ) -> Result<LeaderOffsets, ErrorCode> {
         let state = self.state.lock_while_detached();
         state.check_epoch(current_leader_epoch)?;
-        let leader_epoch = state.leading_epoch()?;
+        let leader_epoch = self.admit(&state, Access::Lead)?;
         if certain != Some(leader_epoch) {
             state.is_sole_leader()?;
         }

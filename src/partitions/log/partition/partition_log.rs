@@ -204,6 +204,10 @@ impl PartitionLog {
         }
     }
 
+    pub fn needs_recovery(&self) -> bool {
+        false
+    }
+
     pub fn topic_partition(&self) -> &TopicPartition {
         &self.topic_partition
     }

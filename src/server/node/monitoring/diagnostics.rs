@@ -12,7 +12,8 @@ use dohle_coordinator_driver::internal_topics::missing_replicas;
 use dohle_explain::client_state::NameKind;
 use dohle_explain::diagnostics::{self, Question};
 use dohle_explain::{
-    damage, internal_topics, legacy_clients, low_space, memory, slow_replicas, stalled_disk,
+    damage, internal_topics, legacy_clients, low_space, memory, refusals, slow_replicas,
+    stalled_disk,
 };
 use dohle_host::{long_work, monotonic_clock};
 use dohle_partition_driver::storage::disk_monitor;
@@ -25,6 +26,7 @@ type Json = Box<RawValue>;
 pub fn register_handlers(hooks: &mut Hooks) {
     hooks.on_query(Questions);
     hooks.on_query(SlowReplicas);
+    hooks.on_query(RefusingLeaders);
     hooks.on_query(Report::<{ damage::TAG }>(visible_damage));
     hooks.on_query(Report::<{ memory::TAG }>(visible_memory));
     hooks.on_query(Report::<{ stalled_disk::TAG }>(|node, _| {
@@ -139,6 +141,47 @@ impl QueryHandler for SlowReplicas {
     }
 }
 
+/// Like `SlowReplicasQuery`.
+#[derive(Serialize, Deserialize)]
+struct RefusingLeadersQuery(String);
+
+impl PeerRequest for RefusingLeadersQuery {
+    const NAME: &'static str = "diagnostics.refusing_leaders";
+    const TAG: i32 = refusals::TAG;
+    type Response = Json;
+
+    fn decode(body: &[u8]) -> Option<Self> {
+        Some(Self(str::from_utf8(body).ok()?.to_owned()))
+    }
+}
+
+struct RefusingLeaders;
+
+impl QueryHandler for RefusingLeaders {
+    type Request = RefusingLeadersQuery;
+
+    async fn respond(
+        &self,
+        node: &Node,
+        sender: &dyn Sender,
+        RefusingLeadersQuery(topic): RefusingLeadersQuery,
+    ) -> Option<Json> {
+        const MAX_LEADERS: usize = 1000;
+        authorize(sender, ResourceType::Cluster, CLUSTER)?;
+        let partitions = node.partitions.all();
+        long_work::for_partitions(partitions.len(), || {
+            let leaders = partitions
+                .iter()
+                .filter(|partition| topic.is_empty() || *partition.topic == *topic)
+                .filter_map(|partition| partition.refusing_leader())
+                .filter(|leader| {
+                    sender.may(Operation::Describe, ResourceType::Topic, &leader.topic)
+                });
+            json(leaders.take(MAX_LEADERS).collect::<Vec<_>>())
+        })
+    }
+}
+
 impl PeerRequest for Question {
     const NAME: &'static str = "diagnostics.question";
     const TAG: i32 = diagnostics::TAG;
@@ -192,6 +235,8 @@ mod tests {
             (9418, "", "["),
             (9419, "", "["),
             (9420, "", "["),
+            (9436, "", "["),
+            (9436, "orders", "["),
             (9461, "", "["),
             (9473, "", "{"),
             (9478, "", "{"),

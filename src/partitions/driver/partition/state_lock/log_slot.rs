@@ -32,6 +32,7 @@ struct DetachedLog {
     size_bytes: u64,
     segment_count: usize,
     are_producers_unknown: bool,
+    needs_recovery: bool,
     /// A reader has skipped the partition, and must be woken when the log is attached again.
     is_awaited: bool,
 }
@@ -68,6 +69,7 @@ always_available! {
     size_bytes -> u64,
     segment_count -> usize,
     are_producers_unknown -> bool,
+    needs_recovery -> bool,
 }
 
 impl LogSlot {
