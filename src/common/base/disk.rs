@@ -24,4 +24,4 @@ pub mod storage;
 
 pub use free_space::{FreeSpace, MinFree, Refused};
 pub use log_dir::{LogDir, LogDirFailureChannel, LogDirOffline, META_PROPERTIES};
-pub use log_dir_storage::{is_disk_full, is_process_limit};
+pub use log_dir_storage::{is_disk_full, is_path_error, is_process_limit, is_shortage};

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
 
 pub const EIO: i32 = 5;
+pub const EPERM: i32 = 1;
 pub const ENOENT: i32 = 2;
 pub const EMFILE: i32 = 24;
 pub const ENOSPC: i32 = 28;
@@ -113,6 +114,11 @@ impl FailurePoint {
         };
         Self::firsts().map(reached).sum()
     }
+}
+
+/// The seeds of a test that fails every call: `1..=default`, or as many as `DOHLE_FAILURE_SEEDS` requests.
+pub fn failure_seeds(default: u64) -> std::ops::RangeInclusive<u64> {
+    1..=std::env::var("DOHLE_FAILURE_SEEDS").map_or(default, |seeds| seeds.parse().unwrap())
 }
 
 #[derive(Debug, Default)]
@@ -358,7 +364,9 @@ impl File for FaultFile {
     fn write_at(&self, slices: &mut [IoSlice<'_>], position: u64) -> io::Result<()> {
         let mut bytes: Vec<u8> = slices.iter().flat_map(|slice| slice.to_vec()).collect();
         self.storage.check_with(Op::Write, &self.path, || {
-            let half = &bytes[..bytes.len() / 2];
+            // A disk never stores half of a write of exactly one sector.
+            let is_sector = bytes.len() == 512 && position.is_multiple_of(512);
+            let half = &bytes[..if is_sector { 0 } else { bytes.len() / 2 }];
             // The caller gets the injected error in either case.
             let _ = self.inner.write_at(&mut [IoSlice::new(half)], position);
         })?;

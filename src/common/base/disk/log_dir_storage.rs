@@ -5,6 +5,7 @@
 //! may have been dropped from the page cache, and a second sync would succeed without them. That includes `ENOSPC`, from delayed allocation
 //! or NFS. For other operations, a full disk, a missing path or a process limit is not a disk failure and is left to the caller. If the
 //! process runs out of file descriptors, segment files are closed to free some; a directory sync also has a descriptor in reserve.
+//! The permissions, attributes or mounts of a replica's own directory concern only that replica.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::BorrowedFd;
@@ -70,6 +71,43 @@ pub fn is_process_limit(error: &io::Error) -> bool {
     error.kind() == ErrorKind::OutOfMemory || matches!(error.raw_os_error(), Some(EMFILE | ENFILE))
 }
 
+/// Whether an error passes by itself, so that the operation should be retried.
+pub fn is_shortage(error: &io::Error) -> bool {
+    is_disk_full(error) || is_process_limit(error)
+}
+
+/// Whether an error is caused by the state of one path on a working disk: it is missing, protected, a mount point, or of the wrong type.
+pub fn is_path_error(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::NotFound
+            | ErrorKind::PermissionDenied
+            | ErrorKind::ResourceBusy
+            | ErrorKind::CrossesDevices
+            | ErrorKind::AlreadyExists
+            | ErrorKind::DirectoryNotEmpty
+            | ErrorKind::NotADirectory
+            | ErrorKind::IsADirectory
+    ) || error.raw_os_error() == Some(rustix::io::Errno::LOOP.raw_os_error())
+}
+
+/// Whether a path is a replica's directory or lies in one, including a deleted, stray or future replica.
+fn is_of_replica(dir: &LogDir, path: &Path) -> bool {
+    let inside = path.strip_prefix(dir.path()).ok();
+    let name = inside.and_then(|inside| inside.iter().next()?.to_str()?.rsplit_once('-'));
+    name.is_some_and(|(_, suffix)| {
+        matches!(suffix, "delete" | "stray" | "future") || suffix.parse::<u32>().is_ok()
+    })
+}
+
+/// Repeats a read once after an error that would mark the bytes as damaged. A bad sector fails again, but a timeout or a reset of the device does not.
+pub fn confirming_damage<T>(mut read: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    match read() {
+        Err(error) if is_unreadable(&error) => read(),
+        done => done,
+    }
+}
+
 /// Whether a read failed because the requested bytes are unreadable, due to a bad sector or a file system checksum error.
 pub fn is_unreadable(error: &io::Error) -> bool {
     rustix::io::Errno::from_io_error(error)
@@ -104,7 +142,7 @@ fn is_broken_disk(error: &io::Error) -> bool {
             // A cache miss of a non-blocking read.
             | ErrorKind::WouldBlock
     );
-    !expected && !is_disk_full(error) && !is_process_limit(error)
+    !expected && !is_shortage(error)
 }
 
 #[derive(Debug)]
@@ -170,6 +208,7 @@ impl LogDirStorage {
             Some(dir) => Arc::new(LogDirFile {
                 inner,
                 dir: Arc::clone(dir),
+                is_of_replica: is_of_replica(dir, path),
                 syncing: Mutex::default(),
                 background_bytes: AtomicU64::new(0),
             }),
@@ -177,7 +216,7 @@ impl LogDirStorage {
         }
     }
 
-    /// Whether the directory was unmounted or removed.
+    /// Whether the directory was unmounted or removed, or has become inaccessible as a whole.
     fn is_gone(&self, dir: &LogDir) -> bool {
         dir.id().is_some() && !self.inner.exists(&dir.path().join(META_PROPERTIES))
     }
@@ -208,7 +247,11 @@ impl LogDirStorage {
             return Err(LogDirOffline::error());
         }
         act(&*self.inner).inspect_err(|error| {
-            if broken(error) || (error.kind() == ErrorKind::NotFound && self.is_gone(dir)) {
+            let has_failed = match is_path_error(error) {
+                true => broken(error) && !is_of_replica(dir, path) || self.is_gone(dir),
+                false => broken(error),
+            };
+            if has_failed {
                 dir.fail(what, error);
             }
         })
@@ -358,6 +401,7 @@ struct LogDirFile {
     /// The bytes that background work has written and not synced.
     background_bytes: AtomicU64,
     dir: Arc<LogDir>,
+    is_of_replica: bool,
 }
 
 impl LogDirFile {
@@ -382,7 +426,7 @@ impl LogDirFile {
             return Err(LogDirOffline::error());
         }
         act(&*self.inner).inspect_err(|error| {
-            if broken(error) {
+            if broken(error) && !(self.is_of_replica && is_path_error(error)) {
                 self.dir.fail(what, error);
             }
         })
@@ -396,7 +440,7 @@ impl File for LogDirFile {
 
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
         self.watch("cannot read a file", is_failed_read, |f| {
-            self.dir.scheduler().read_at(f, buf, position)
+            confirming_damage(|| self.dir.scheduler().read_at(f, buf, position))
         })
     }
 
@@ -445,7 +489,14 @@ impl File for LogDirFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let _syncing = self.syncing.lock();
-        self.watch("fsync failed", is_failed_sync, |f| f.sync_data())?;
+        let synced = self.watch("fsync failed", is_failed_sync, |f| f.sync_data());
+        // A network file system can report a failed writeback as a missing permission, which `watch` leaves to the replica.
+        if let Err(error) = &synced
+            && is_path_error(error)
+        {
+            self.dir.fail("fsync failed", error);
+        }
+        synced?;
         // Another descriptor may have received this file's error.
         match self.dir.is_online() {
             true => Ok(()),

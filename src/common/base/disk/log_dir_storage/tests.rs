@@ -92,6 +92,55 @@ fn what_passes_is_no_failure_but_a_sync_is_never_tried_twice() {
 }
 
 #[test]
+fn a_protected_path_fails_the_directory_only_if_it_belongs_to_no_replica() {
+    use rustix::io::Errno;
+    let errnos = [
+        Errno::PERM,
+        Errno::ACCESS,
+        Errno::BUSY,
+        Errno::NOTDIR,
+        Errno::XDEV,
+        Errno::LOOP,
+    ];
+    for errno in errnos.map(Errno::raw_os_error) {
+        for (name, stays_online) in [
+            ("t-0", true),
+            ("t-0/leader-epoch-checkpoint", true),
+            ("t-0.0123-delete", true),
+            ("t-0.0123-future/f", true),
+            ("replication-offset-checkpoint.tmp", false),
+            ("durable-0.journal", false),
+            ("zab/log.1-2", false),
+        ] {
+            let (disk, path) = (disk(), Path::new("/a").join(name));
+            disk.faults.fail("/a", Op::Rename, errno);
+            disk.storage.rename(&path, &path).unwrap_err();
+            assert_eq!(disk.dirs[0].is_online(), stays_online, "{name} {errno}");
+        }
+    }
+
+    let disk = disk();
+    for op in [Op::Open, Op::Write, Op::Truncate] {
+        disk.faults.fail("/a", op, Errno::PERM.raw_os_error());
+        disk.attempt(op, "/a").unwrap_err();
+    }
+    assert!(disk.dirs[0].is_online());
+    // `meta.properties` cannot be reached either.
+    disk.dirs[0].identify(crate::types::TopicId(uuid::Uuid::from_u128(1)));
+    disk.attempt(Op::Open, "/a").unwrap_err();
+    assert!(!disk.dirs[0].is_online());
+}
+
+#[test]
+fn a_range_is_unreadable_only_if_a_second_read_fails_too() {
+    for times in [1, 2] {
+        let disk = disk();
+        disk.faults.fail_times("/a", Op::Read, EIO, times);
+        assert_eq!(disk.attempt(Op::Read, "/a").is_ok(), times == 1);
+    }
+}
+
+#[test]
 fn nothing_is_tried_on_a_directory_that_is_offline() {
     let disk = disk();
     disk.faults.fail("/a", Op::Sync, EIO);
@@ -241,6 +290,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
         syncing: Mutex::default(),
         inner: Arc::clone(&probe) as Arc<dyn File>,
         dir: Arc::clone(&dir),
+        is_of_replica: false,
     };
     assert_eq!(file.len().unwrap(), 7);
     assert_eq!(file.read_at(&mut [0], 0).unwrap(), 1);
