@@ -16,7 +16,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{ZabLog, ZabLogError, snapshot};
+use super::{ZabLog, ZabLogError};
+use crate::recovery::read_if_present;
 use crate::segment::{crc_of, u32_at, u64_at};
 use dohle_base::disk::identity::is_displaced;
 use dohle_base::disk::storage::{File, OpenMode, Storage, write_privately};
@@ -131,7 +132,7 @@ impl ZabLog {
         let path = self.dir.join(EXTENT);
         let redone = self.storage.redo_failed_writes(&path, 0);
         redone.map_err(|error| ZabLogError::io(&path, error))?;
-        let bytes = snapshot::read_file(&*self.storage, &path).ok();
+        let bytes = read_if_present(&*self.storage, &path)?;
         let stored = bytes.and_then(|bytes| Extent::decode(&bytes));
         let mut extent = Extent {
             accepted_epoch: recovered.accepted_epoch,

@@ -11,7 +11,7 @@ use super::{ACCEPTED_EPOCH, CURRENT_EPOCH, LOG_PREFIX, RIVAL, ZabLogError, epoch
 use crate::extent::{EXTENT, Extent};
 use crate::file_names::HistoryPosition;
 use crate::segment::{Header, HeaderError, Tail};
-use dohle_base::disk::log_dir_storage::is_process_limit;
+use dohle_base::disk::log_dir_storage::is_shortage;
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::Zxid;
 use dohle_zab::lost_proposals::{Cause, Position, SuspectedLoss};
@@ -126,7 +126,7 @@ pub fn inspect(storage: &dyn Storage, dir: &Path) -> Result<Inspection, ZabLogEr
 
 /// Errors that come from the process or its permissions do not indicate damage, and are no reason to discard a file.
 fn indicates_damage(error: &io::Error) -> bool {
-    error.kind() != ErrorKind::PermissionDenied && !is_process_limit(error)
+    error.kind() != ErrorKind::PermissionDenied && !is_shortage(error)
 }
 
 impl Inspector<'_> {

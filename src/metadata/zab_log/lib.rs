@@ -3,7 +3,7 @@
 //!
 //! Every `persist` is durable when it returns. A batch of proposals takes one write and one `fdatasync`. The write bypasses the page cache and goes
 //! to space that was zeroed or used by an earlier segment, because a flush that does not grow the file is cheaper. After an error, all further writes
-//! are rejected: a failed flush is never retried.
+//! are rejected: a failed flush is never retried. A lack of descriptors or space becomes an error only if it lasts (`shortages`).
 //!
 //! A crash leaves the history as it was before or after a write, except that an interrupted truncation may be only partly applied.
 //!
@@ -22,6 +22,7 @@ pub mod rescue;
 mod rewrite;
 pub mod salvage;
 pub mod segment;
+mod shortages;
 pub mod snapshot;
 mod spares;
 
@@ -38,6 +39,7 @@ use dohle_zab::{Proposal, Write};
 use extent::ExtentFile;
 use file_names::HistoryPosition;
 use segment::Stamp;
+use shortages::RetryingStorage;
 use spares::Spares;
 
 pub use read_only::newest_voters;
@@ -62,7 +64,7 @@ const KEPT_SNAPSHOTS: usize = 2;
 
 #[derive(Debug)]
 pub struct ZabLog {
-    storage: Arc<dyn Storage>,
+    storage: Arc<RetryingStorage>,
     dir: PathBuf,
     salt: u32,
     /// The generation of all valid files.
@@ -246,7 +248,11 @@ impl ZabLog {
     }
 
     pub fn snapshot_writer(&self) -> SnapshotWriter {
-        SnapshotWriter::new(self.storage.clone(), self.dir.clone(), self.generation)
+        SnapshotWriter::new(
+            self.storage.inner.clone(),
+            self.dir.clone(),
+            self.generation,
+        )
     }
 
     /// Call this before taking a snapshot. Later proposals go to a new segment, so that the earlier segments can be removed once the snapshot exists.

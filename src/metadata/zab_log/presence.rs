@@ -7,7 +7,7 @@ use std::path::Path;
 
 use crate::{ZabLog, ZabLogError};
 use dohle_base::disk::identity::is_displaced;
-use dohle_base::disk::storage::{OpenMode, read_exact_at};
+use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
 
 fn displaced(path: &Path) -> ZabLogError {
     let reason = "the metadata file was deleted or replaced while the node was running. Start the node again: it fetches the metadata from \
@@ -47,7 +47,7 @@ impl ZabLog {
             return Ok(());
         };
         let mut found = written;
-        let file = self.storage.open(&info.path, OpenMode::Read);
+        let file = self.storage.inner.open(&info.path, OpenMode::Read);
         match file.and_then(|file| read_exact_at(&*file, &mut found, position)) {
             Ok(()) if found != written => Err(displaced(&info.path)),
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use crate::file_names::HistoryPosition;
 use crate::segment::{self, Header, HeaderError, Tail};
+use crate::shortages::RetryingStorage;
 use crate::spares::{self, Spares};
 use crate::{
     ACCEPTED_EPOCH, CURRENT_EPOCH, LOCK, LOG_PREFIX, OpenSegment, PREALLOCATED_BYTES, RIVAL,
@@ -86,7 +87,9 @@ impl ZabLog {
     /// Creates the directory if it does not exist. `salt` must be random.
     pub fn open(storage: Arc<dyn Storage>, dir: &Path, salt: u32) -> Result<Opened, ZabLogError> {
         let at_dir = |error| ZabLogError::io(dir, error);
-        let is_new = !storage.exists(dir);
+        let storage = Arc::new(RetryingStorage::new(storage));
+        // An earlier startup may have failed between creating the directory and syncing its parent.
+        let is_new = !storage.exists(&dir.join(ACCEPTED_EPOCH));
         // The metadata contains credentials, and the key with which nodes authenticate.
         storage.create_private_dir(dir).map_err(at_dir)?;
         if let Some(parent) = dir.parent().filter(|_| is_new) {
@@ -305,13 +308,14 @@ fn read_rival(storage: &dyn Storage, path: &Path) -> Result<Option<Rival>, ZabLo
     rival.transpose()
 }
 
-fn read_if_present(storage: &dyn Storage, path: &Path) -> Result<Option<Vec<u8>>, ZabLogError> {
-    let bytes = storage
-        .exists(path)
-        .then(|| snapshot::read_file(storage, path));
-    bytes
-        .transpose()
-        .map_err(|error| ZabLogError::io(path, error))
+pub(crate) fn read_if_present(
+    storage: &dyn Storage,
+    path: &Path,
+) -> Result<Option<Vec<u8>>, ZabLogError> {
+    match snapshot::read_file(storage, path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(|error| ZabLogError::io(path, error)),
+    }
 }
 
 struct LogReader<'a> {

@@ -9,6 +9,7 @@ use crate::file_names::HistoryPosition;
 use crate::salvage::ReadableSnapshot;
 use crate::segment::u64_at;
 use crate::{ZabLogError, snapshot};
+use dohle_base::disk::is_process_limit;
 use dohle_base::disk::storage::{Storage, write_privately};
 use dohle_base::types::Zxid;
 use dohle_zab::Snapshot;
@@ -25,16 +26,23 @@ pub fn write(
         .map_err(|error| ZabLogError::io(&path, error))
 }
 
-/// `None` if the file is missing or damaged.
-fn read(storage: &dyn Storage, log_dir: &Path) -> Option<ReadableSnapshot> {
-    let bytes = snapshot::read_file(storage, &log_dir.join(FILE)).ok()?;
-    let zxid = Zxid(u64_at(&bytes, 16)?);
+/// `None` if the file is missing, unreadable or damaged.
+fn read(storage: &dyn Storage, log_dir: &Path) -> Result<Option<ReadableSnapshot>, ZabLogError> {
+    let path = log_dir.join(FILE);
+    match snapshot::read_file(storage, &path) {
+        Err(error) if is_process_limit(&error) => Err(ZabLogError::io(&path, error)),
+        read => Ok(read.ok().and_then(|bytes| decode(&bytes))),
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<ReadableSnapshot> {
+    let zxid = Zxid(u64_at(bytes, 16)?);
     let (_, body) = snapshot::decode(
         HistoryPosition {
             generation: 0,
             zxid,
         },
-        &bytes,
+        bytes,
     )
     .ok()?;
     Some(ReadableSnapshot {
@@ -48,9 +56,11 @@ fn read(storage: &dyn Storage, log_dir: &Path) -> Option<ReadableSnapshot> {
 pub fn newest<'a>(
     storage: &dyn Storage,
     log_dirs: impl Iterator<Item = &'a Path>,
-) -> Option<ReadableSnapshot> {
-    let files = log_dirs.filter_map(|dir| read(storage, dir));
-    files.max_by_key(|file| file.zxid)
+) -> Result<Option<ReadableSnapshot>, ZabLogError> {
+    let files: Vec<_> = log_dirs
+        .map(|dir| read(storage, dir))
+        .collect::<Result<_, _>>()?;
+    Ok(files.into_iter().flatten().max_by_key(|file| file.zxid))
 }
 
 /// To be called once the metadata log is up to date again.

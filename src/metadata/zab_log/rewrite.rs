@@ -6,7 +6,7 @@
 use crate::file_names::HistoryPosition;
 use crate::segment::{self, Header};
 use crate::{SegmentInfo, ZabLog, ZabLogError, snapshot};
-use dohle_base::disk::storage::write_privately;
+use dohle_base::disk::storage::{Storage, write_privately};
 use dohle_base::types::Zxid;
 use dohle_zab::Snapshot;
 

@@ -18,6 +18,7 @@ use bytes::Bytes;
 
 use crate::file_names::HistoryPosition;
 use crate::segment::{crc_of, u32_at, u64_at};
+use dohle_base::disk::log_dir_storage::{confirming_damage, is_shortage};
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_privately};
 use dohle_zab::{Snapshot, Voters};
 
@@ -52,7 +53,12 @@ impl SnapshotWriter {
             zxid: snapshot.zxid,
         };
         let path = self.dir.join(place.name(PREFIX));
-        write_privately(&*self.storage, &path, &encode(self.generation, snapshot))
+        let written = write_privately(&*self.storage, &path, &encode(self.generation, snapshot));
+        if written.as_ref().is_err_and(is_shortage) {
+            // The partial file may hold the space that the log needs. If this fails too, the next startup removes the file.
+            let _ = self.storage.remove_file(&path.with_added_extension("tmp"));
+        }
+        written
     }
 }
 
@@ -117,11 +123,13 @@ pub(crate) fn decode(
 }
 
 pub(crate) fn read_file(storage: &dyn Storage, path: &Path) -> io::Result<Vec<u8>> {
-    let file = storage.open(path, OpenMode::Read)?;
-    let len = file.len()?;
-    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
-    read_exact_at(&*file, &mut bytes, 0)?;
-    Ok(bytes)
+    confirming_damage(|| {
+        let file = storage.open(path, OpenMode::Read)?;
+        let len = file.len()?;
+        let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+        read_exact_at(&*file, &mut bytes, 0)?;
+        Ok(bytes)
+    })
 }
 
 #[cfg(test)]

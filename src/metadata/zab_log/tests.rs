@@ -1,5 +1,6 @@
 mod crash;
 mod crc32c_hardware;
+mod fail_every_call;
 mod history_crash;
 
 use bytes::Bytes;

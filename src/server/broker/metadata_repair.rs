@@ -34,6 +34,7 @@ pub(crate) fn run(
         let last = inspection.recovered.last_zxid();
         let is_emptied = inspection.files.is_empty() && logs.known_cluster()?.is_some();
         let is_outdated = rescue::newest(&RealStorage, logs.online_paths())
+            .map_err(ZabPeerError::from)?
             .is_some_and(|rescued| rescued.zxid > last);
         // Refuse to start. The node would otherwise bootstrap a new cluster without ACLs and users, or treat the partitions of newer topics as
         // strays.

@@ -59,7 +59,7 @@ fn is_blank(image: &MetadataImage) -> bool {
 impl History {
     pub(super) fn read(sources: &Sources<'_>, config: &BrokerConfig) -> Result<Self, ZabLogError> {
         let (inspection, recovered) = (sources.inspection, &sources.inspection.recovered);
-        let rescued = rescue::newest(&RealStorage, sources.logs.online_paths())
+        let rescued = rescue::newest(&RealStorage, sources.logs.online_paths())?
             .filter(|file| file.zxid > recovered.last_zxid());
         let is_damaged = inspection
             .suspected_loss

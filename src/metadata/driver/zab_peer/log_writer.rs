@@ -1,7 +1,7 @@
 //! The thread that owns the ZAB log. It persists the peer's writes in order while the peer continues to run.
 //!
 //! All writes that are pending when a flush completes share the next flush. The peer is notified through receipts that only it can
-//! interpret. After an error, nothing more is written and the node stops.
+//! interpret. The thread waits out a short lack of descriptors or space. After any other error, nothing more is written and the node stops.
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -51,6 +51,7 @@ impl LogWriter {
         metrics: Arc<Metrics>,
         on_written: impl Fn(Written) + Send + 'static,
     ) -> std::io::Result<Self> {
+        log.wait_out_shortages();
         let (work, queue) = channel();
         let thread = std::thread::Builder::new().name("zab-log".into());
         let thread = thread.spawn(move || run(log, &queue, &metrics, on_written))?;

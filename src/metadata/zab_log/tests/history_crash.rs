@@ -14,8 +14,8 @@ type Entry = (Zxid, u32);
 
 /// The expected contents of the disk.
 #[derive(Debug, Clone, PartialEq, Default)]
-struct Model {
-    accepted: u32,
+pub(super) struct Model {
+    pub accepted: u32,
     current: u32,
     /// The complete history.
     history: Vec<Entry>,
@@ -77,16 +77,19 @@ fn entries(body: &Bytes) -> Vec<Entry> {
 }
 
 /// A follower between two crashes.
-struct Follower {
-    log: ZabLog,
-    model: Model,
+pub(super) struct Follower {
+    pub log: ZabLog,
+    pub model: Model,
     /// The states that a crash during the current write may leave.
-    allowed: Vec<Model>,
-    numbers: u32,
+    pub allowed: Vec<Model>,
+    pub numbers: u32,
 }
 
 fn recovered(disk: &CrashStorage) -> Result<(ZabLog, Model), ZabLogError> {
-    let mut opened = ZabLog::open(Arc::new(disk.clone()), Path::new("/zab"), 5)?;
+    ZabLog::open(Arc::new(disk.clone()), Path::new("/zab"), 5).map(model_of)
+}
+
+pub(super) fn model_of(mut opened: Opened) -> (ZabLog, Model) {
     opened.log.preallocated = 2048;
     let mut history = opened.snapshot.as_ref().map(entries).unwrap_or_default();
     if opened.snapshot.is_some() {
@@ -100,7 +103,7 @@ fn recovered(disk: &CrashStorage) -> Result<(ZabLog, Model), ZabLogError> {
         history,
         snapshot: opened.recovered.snapshot,
     };
-    Ok((opened.log, model))
+    (opened.log, model)
 }
 
 impl Follower {
@@ -128,7 +131,7 @@ impl Follower {
     }
 
     /// Writes the epochs for following a new leader.
-    fn epoch(&mut self, with_current: bool) -> Result<(), ZabLogError> {
+    pub(super) fn epoch(&mut self, with_current: bool) -> Result<(), ZabLogError> {
         let epoch = self.model.accepted + 1;
         self.write(Write::AcceptedEpoch(epoch), |model| model.accepted = epoch)?;
         if with_current {
@@ -137,7 +140,7 @@ impl Follower {
         Ok(())
     }
 
-    fn append(&mut self, count: usize, new_epoch: bool) -> Result<(), ZabLogError> {
+    pub(super) fn append(&mut self, count: usize, new_epoch: bool) -> Result<(), ZabLogError> {
         let mut last = self.model.last();
         let mut more = Vec::new();
         for _ in 0..count {
@@ -220,7 +223,7 @@ fn restart(disk: &CrashStorage, allowed: &[Model], numbers: u32) -> Result<Follo
 }
 
 /// Performs every kind of write that a leader can cause on a follower's disk.
-fn script(follower: &mut Follower) -> Result<(), ZabLogError> {
+pub(super) fn script(follower: &mut Follower) -> Result<(), ZabLogError> {
     follower.epoch(true)?;
     follower.append(3, false)?;
     follower.append(2, false)?;
@@ -332,7 +335,10 @@ fn life(seed: u64) {
     .unwrap();
 }
 
-fn work(follower: &mut Follower, upto: &mut impl FnMut(usize) -> usize) -> Result<(), ZabLogError> {
+pub(super) fn work(
+    follower: &mut Follower,
+    upto: &mut impl FnMut(usize) -> usize,
+) -> Result<(), ZabLogError> {
     let in_log = |model: &Model| {
         let at = model
             .history
