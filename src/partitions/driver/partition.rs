@@ -59,10 +59,11 @@ use crate::storage::log_dirs::Place;
 
 use crate::table_wait::TableWait;
 use dohle_base::config::TopicConfig;
-use dohle_base::disk::{LogDir, is_disk_full};
+use dohle_base::disk::{LogDir, is_disk_full, is_path_error};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{LeaderEpoch, Offset, PartitionId, ProducerId, TimestampMs, TopicId};
+use dohle_controller::records::DirectoryId;
 use dohle_host::step_clock;
 use dohle_log::{
     AppendError, Appender, LogConfig, LossCheckpoint, NewTransaction, PartitionLog, ProducerEntry,
@@ -439,14 +440,30 @@ impl State {
 }
 
 impl FlushGuard<'_> {
+    /// A missing or protected path costs only this replica. Any other error may mean that the disk has lost a write.
     fn flush_failed(&mut self, error: &io::Error) {
         if self.role.closed().is_none() {
-            self.place.dir.fail("a flush failed", error);
+            if !is_path_error(error) {
+                self.place.dir.fail("a flush failed", error);
+            } else if self.place.dir.is_online() {
+                dohle_base::error!(partition = %self.log().topic_partition(), %error, "failed to flush the log; taking the partition offline");
+            }
             self.close(ErrorCode::KafkaStorageError);
         }
     }
 
     fn close(&mut self, code: ErrorCode) {
+        if code == ErrorCode::KafkaStorageError && self.usable().is_ok() {
+            // The controller would otherwise keep this replica as the leader.
+            let (topic, index) = (
+                self.log().topic_id(),
+                self.log().topic_partition().partition,
+            );
+            self.place
+                .flusher
+                .assignments
+                .add(topic, index, DirectoryId::LOST);
+        }
         self.role = Role::Closed(code);
         self.abort_cleaning();
         self.fail_waiters(code);

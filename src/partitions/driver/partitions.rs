@@ -92,7 +92,7 @@ pub struct Partitions {
     /// Usually one log per partition. A crash during the swap of a move leaves two.
     found: Mutex<HashMap<TopicPartition, Vec<FoundLog>>>,
     dirs: LogDirs,
-    assignments: DirectoryAssignments,
+    assignments: Arc<DirectoryAssignments>,
     isr_changes: Arc<IsrChanges>,
     /// Topics that this node copies without being a replica.
     observed: Option<TopicPattern>,
@@ -135,13 +135,15 @@ impl Partitions {
                     .push(log);
             }
         }
+        let dirs = LogDirs::new(&logs, journal_bytes);
+        let assignments = Arc::clone(&dirs.assignments);
         Self {
             me,
             table: ShardedLock::default(),
-            dirs: LogDirs::new(&logs, journal_bytes),
+            dirs,
             logs,
             found: Mutex::new(currents),
-            assignments: DirectoryAssignments::default(),
+            assignments,
             isr_changes: Arc::default(),
             observed: None,
             maker: LogMaker::default(),
@@ -490,7 +492,7 @@ impl Partitions {
                     }
                     // Report the replica as lost if it is new, or if it was elected leader and cannot recreate its log.
                     if is_replica && (is_new || state.leader == self.me) {
-                        self.note_lost(topic.id, index, state);
+                        self.note_lost(topic, index, state, &error);
                     }
                     self.put(topic, index, Slot::Offline);
                 }

@@ -403,8 +403,8 @@ impl Partition {
             )
         });
         if let Err(CleanError::Broken(error)) = &pending_deletions {
-            self.dir()
-                .fail("a repaired segment could not be swapped in", error);
+            dohle_base::error!(partition = %self, %error, "cannot swap in a repaired segment; taking the partition offline");
+            self.close(ErrorCode::KafkaStorageError);
         }
         let pending_deletions = pending_deletions?;
         // The new names must be durable before the old files are deleted.

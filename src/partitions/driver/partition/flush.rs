@@ -11,7 +11,7 @@ use crate::storage::descriptor_budget::warn_if_limit;
 use crate::storage::flusher::JOURNAL_PART_BYTES;
 use crate::storage::write_window::{WritePermit, WriteWindow};
 use dohle_base::disk::storage::File;
-use dohle_base::disk::{LogDir, is_disk_full, is_process_limit};
+use dohle_base::disk::{LogDir, is_shortage};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
 use dohle_log::{
@@ -117,7 +117,7 @@ impl FlushGuard<'_> {
 
     /// Handles an error that occurred before any sync. Returns whether a retry may succeed.
     fn on_flush_not_started(&mut self, partition: &Partition, error: &io::Error) -> bool {
-        if !is_disk_full(error) && !is_process_limit(error) {
+        if !is_shortage(error) {
             self.flush_failed(error);
             return false;
         }
@@ -292,6 +292,11 @@ impl Partition {
         })
     }
 
+    /// Whether the log has failed and its directory no longer exists, so that a replay could not restore it. Blocks on the disk.
+    pub(crate) fn has_lost_directory(&self) -> bool {
+        !self.is_online() && self.with_log(|log| log.has_lost_directory())
+    }
+
     fn begin<T>(
         self: &Arc<Self>,
         gather: impl FnOnce(&mut FlushGuard<'_>) -> io::Result<Option<T>>,
@@ -328,6 +333,11 @@ impl Partition {
                 state.finish_flush(point);
                 state.release_write_permits();
                 self.advance_high_watermark(&mut state);
+            }
+            // A failed sync takes the directory offline, so this error came from another call.
+            Err(error) if is_shortage(&error) && state.place.dir.is_online() => {
+                state.on_flush_failed();
+                self.begin_with(&mut state, |_| Err::<Option<()>, _>(error));
             }
             // After a failed fsync, the data may never reach the disk, even if a retry succeeds.
             Err(error) => state.flush_failed(&error),

@@ -147,6 +147,14 @@ impl Partition {
         }
     }
 
+    /// Returns a truncation that could not be persisted, unless the log was truncated again meanwhile.
+    pub(crate) fn restore_truncation(&self, cut: CutLog) {
+        let mut state = self.state.lock();
+        if matches!(state.cut, TruncationState::Settling) {
+            state.cut = TruncationState::NeedsSync(cut);
+        }
+    }
+
     /// Marks the truncation as persisted, unless the log was truncated again meanwhile.
     pub(crate) fn cut_settled(&self) {
         let mut state = self.state.lock();

@@ -44,6 +44,17 @@ impl Partition {
         Ok(Some(deletion.into_files()))
     }
 
+    /// Recreates the log's directory if another program has deleted it, so that a repair can refill it. Returns whether it did. Blocks on the disk.
+    pub(crate) fn restore_directory(&self) -> io::Result<bool> {
+        self.with_open_log(|state| {
+            let is_restored = state.detached(|log| log.restore_folder())?;
+            if is_restored {
+                self.note_damage(state);
+            }
+            Ok(is_restored)
+        })
+    }
+
     /// Skips the step if the partition is closed.
     fn with_open_log<T: Default>(
         &self,

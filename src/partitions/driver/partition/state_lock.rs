@@ -209,6 +209,7 @@ allowed_during_write! {
     fn begin_flush_of_written(limit: Offset, reads: Reads) -> io::Result<Option<FlushWork>>;
     fn finish_flush(point: FlushPoint);
     fn abandon_flush();
+    fn on_flush_failed();
     fn on_high_watermark_updated(high_watermark: Offset);
     fn advance_log_start(offset: Offset);
     fn abort_cleaning();

@@ -14,11 +14,11 @@ use crate::partition::Partition;
 use crate::storage::log_dirs::Place;
 use dohle_base::config::broker::{ALL_CORDONED, absolute};
 use dohle_base::config::{BrokerConfig, RebalanceMode};
-use dohle_base::disk::LogDirOffline;
+use dohle_base::disk::{LogDirOffline, is_path_error};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{NodeId, Offset, PartitionId, TimestampMs, TopicId, TopicPartition};
 use dohle_controller::records::DirectoryId;
-use dohle_controller::topic_image::PartitionState;
+use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_log::{FoundLog, LogConfig, PartitionLog, can_be_moved};
 
 impl Partitions {
@@ -42,14 +42,18 @@ impl Partitions {
                 now,
             );
         }
-        if found.len() < 2 {
-            return Ok(found.pop());
-        }
         let assigned = self.assigned_directory(state);
         let mut at = found.iter().position(|found| {
             let place = self.dirs.place_of(found.log.directory());
             assigned.is_some() && place.and_then(Place::id) == assigned
         });
+        if at.is_none() {
+            // Any log that was found may be the old copy of a move.
+            self.logs.check_opened(name, id)?;
+        }
+        if found.len() < 2 {
+            return Ok(found.pop());
+        }
         let has_records = |found: &FoundLog| found.log.log_end_offset() > Offset::ZERO;
         if state.emptied().contains(&self.me)
             && !at.and_then(|at| found.get(at)).is_some_and(has_records)
@@ -236,9 +240,14 @@ impl Partitions {
         }
     }
 
-    /// Reports the log's current directory, because the controller may have been told the destination of a canceled move.
+    /// Reports the log's current directory, because the controller may have been told the destination of a canceled move. A replica that
+    /// has failed on its own is reported as lost.
     pub(crate) fn report_directory(&self, partition: &Partition) {
-        if let Some(id) = partition.dir().id() {
+        let dir = partition.dir();
+        if !partition.is_online() && dir.is_online() {
+            self.assignments
+                .add(partition.topic_id, partition.index, DirectoryId::LOST);
+        } else if let Some(id) = dir.id() {
             let id = DirectoryId(id.0);
             self.assignments
                 .add(partition.topic_id, partition.index, id);
@@ -328,11 +337,23 @@ impl Partitions {
         }
     }
 
-    /// Reports a replica as lost if its log may be in any offline directory. The controller would otherwise not know, and leave clients waiting
-    /// for this node.
-    pub(super) fn note_lost(&self, topic: TopicId, index: PartitionId, state: &PartitionState) {
-        if self.assigned_directory(state).is_none() && !self.dirs.all_online() {
-            self.assignments.add(topic, index, DirectoryId::LOST);
+    /// Reports a replica as lost if its log may be in any offline directory, or if its own directory is blocked. The controller would otherwise
+    /// not know, and leave clients waiting for this node.
+    pub(super) fn note_lost(
+        &self,
+        topic: &TopicImage,
+        index: PartitionId,
+        state: &PartitionState,
+        error: &io::Error,
+    ) {
+        let name = TopicPartition::new(Arc::clone(&topic.name), index.0);
+        // A lost replica is recreated in any directory, and is then trusted. That is safe only for a new one, and `create` refuses it for an unopened log.
+        let is_new = self.started.load(Ordering::Acquire)
+            && matches!(self.slot(topic.id, index), Slot::None);
+        let is_blocked =
+            is_new && is_path_error(error) || self.logs.check_opened(&name, topic.id).is_err();
+        if is_blocked || self.assigned_directory(state).is_none() && !self.dirs.all_online() {
+            self.assignments.add(topic.id, index, DirectoryId::LOST);
         }
     }
 }

@@ -3,18 +3,22 @@
 //! Owned by `Partitions`. Called by the maintenance thread, the log cleaner, code that truncates logs, and shutdown. The files belong to
 //! each directory's `ReplicaStore`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::partition::Partition;
 use crate::partitions::Partitions;
+use dohle_base::disk::is_shortage;
+use dohle_base::error::ErrorCode;
 use dohle_base::parallel;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
+use dohle_host::log_limit::LogLimit;
 use dohle_log::{CheckpointDraft, CheckpointKind, CutLog, LogTask, MANY_LOGS, ReplicaStore};
 use dohle_partition_logic::fetcher::{FollowedPartition, Position};
 
@@ -33,8 +37,11 @@ pub struct Beginning {
 }
 
 fn gather_from(partitions: &[Arc<Partition>], store: &ReplicaStore, draft: &mut CheckpointDraft) {
-    // Recovery rebuilds the other offsets of a failed log, but would serve its deleted records again.
-    let includes_failed = draft.kind() == CheckpointKind::LogStartOffset;
+    // Recovery rebuilds the other offsets of a failed log, but would serve its deleted records again, and would not notice missing ones.
+    let includes_failed = matches!(
+        draft.kind(),
+        CheckpointKind::LogStartOffset | CheckpointKind::HighWatermark
+    );
     for partition in partitions {
         if Arc::ptr_eq(&partition.dir(), store.dir()) && (includes_failed || partition.is_online())
         {
@@ -227,115 +234,66 @@ impl Partitions {
         begun.into_inner()
     }
 
-    /// Persists the truncation of these logs, which accept no appends until then. One fsync covers many logs. Blocks on the disk.
+    /// Persists the truncation of these logs, which accept no appends until then. One fsync covers many logs. After a shortage, `retry_cuts` continues.
+    /// Blocks on the disk.
     pub fn settle_cuts(&self, cut: &[Arc<Partition>]) {
-        let mut by_dir: BTreeMap<PathBuf, (Vec<CutLog>, Vec<&Arc<Partition>>)> = BTreeMap::new();
+        let mut by_dir: BTreeMap<PathBuf, Vec<_>> = BTreeMap::new();
         for partition in cut {
             if let Some((dir, cut)) = partition.take_truncation() {
-                let (cuts, partitions) = by_dir.entry(dir.path().to_owned()).or_default();
-                cuts.push(cut);
-                partitions.push(partition);
+                by_dir
+                    .entry(dir.path().to_owned())
+                    .or_default()
+                    .push((partition, cut));
             }
         }
-        for (dir, (cuts, partitions)) in by_dir {
-            let Ok(store) = self.logs().store_of(&dir) else {
-                continue;
-            };
-            let cuts: Vec<&CutLog> = cuts.iter().collect();
-            match store.settle_cuts(&cuts, &|draft| self.gather(store, draft)) {
-                Ok(()) => partitions
-                    .iter()
-                    .for_each(|partition| partition.cut_settled()),
-                // Truncated records could otherwise reappear after later appends.
-                Err(error) => store.dir().fail("cannot persist a log truncation", &error),
+        for store in self.logs().stores() {
+            if let Some(cuts) = by_dir.remove(store.dir().path()) {
+                self.settle_in(store, cuts);
             }
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-    use dohle_base::config::BrokerConfig;
-    use dohle_base::disk::crash::CrashStorage;
-    use dohle_base::disk::memory::MemStorage;
-    use dohle_base::disk::storage::{OpenMode, Storage};
-    use dohle_base::types::AppendOrigin;
-    use dohle_base::types::{NodeId, TimestampMs};
-    use dohle_controller::MetadataDelta;
-    use dohle_controller::testing::{cluster_of, make, topic};
-    use dohle_log::{LogManager, test_log};
-
-    /// A directory's checkpoints are written once for all logs, rather than once per log.
-    #[test]
-    fn many_logs_begin_again_together() {
-        let disk = CrashStorage::default();
-        let logs = LogManager::open(Arc::new(disk.clone()), vec!["/data".into()]).unwrap();
-        let partitions = Partitions::new(NodeId(1), Arc::new(logs), Vec::new(), 0);
-        let mut image = cluster_of(&[(1, None), (2, None)]);
-        make(&mut image, vec![topic("t", 40, 2)]);
-        let delta = MetadataDelta::whole(&image);
-        partitions.apply(&image, &delta, &BrokerConfig::default(), TimestampMs(0));
-        let following = partitions.all().into_iter().filter_map(|partition| {
-            Some(Beginning {
-                leader_epoch: partition.position()?.leader_epoch,
-                partition,
-                offset: Offset(5),
-            })
-        });
-        let mut following: Vec<Beginning> = following.collect();
-        let mut begin = |many: usize| {
-            let before = disk.syncs();
-            let begun = partitions
-                .restart_logs(following.split_off(following.len() - many), &HashMap::new());
-            assert_eq!(begun.len(), many);
-            for (_, position) in begun {
-                assert_eq!(position.unwrap().offset, Offset(5));
+    fn settle_in(&self, store: &ReplicaStore, logs: Vec<(&Arc<Partition>, CutLog)>) {
+        let cuts: Vec<&CutLog> = logs.iter().map(|(_, cut)| cut).collect();
+        let settled = store.settle_cuts(&cuts, &|draft| self.gather(store, draft));
+        let is_alone = logs.len() == 1;
+        for (partition, cut) in logs {
+            match &settled {
+                Ok(()) => partition.cut_settled(),
+                // The directory's failure closes its partitions.
+                Err(_) if !store.dir().is_online() => {}
+                Err(error) if is_shortage(error) => {
+                    static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+                    if let Some(unlogged) = LINES.admit(Instant::now()) {
+                        dohle_base::warn!(%partition, %error, unlogged, "cannot persist a log truncation; retrying");
+                    }
+                    partition.restore_truncation(cut);
+                    self.upkeep
+                        .unsettled
+                        .lock()
+                        .insert((partition.topic_id, partition.index));
+                }
+                Err(error) if is_alone => {
+                    dohle_base::error!(%partition, %error, "cannot persist a log truncation; taking the partition offline");
+                    partition.close(ErrorCode::KafkaStorageError);
+                }
+                // Find the replica that has caused the error.
+                Err(_) => self.settle_in(store, vec![(partition, cut)]),
             }
-            disk.syncs() - before
-        };
-        begin(1);
-        let (alone, together) = (begin(1), begin(10));
-        assert!(together <= 10 * (alone - 2), "{together} {alone}");
+        }
     }
 
-    #[test]
-    fn a_checkpoint_is_written_when_something_has_moved() {
-        let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
-        let logs = LogManager::open(Arc::clone(&storage), vec!["/data".into()]).unwrap();
-        let me = NodeId(1);
-        let partitions = Partitions::new(me, Arc::new(logs), Vec::new(), 0);
-        let mut image = cluster_of(&[(1, None)]);
-        make(&mut image, vec![topic("t", 2, 1)]);
-        let delta = MetadataDelta::whole(&image);
-        partitions.apply(&image, &delta, &BrokerConfig::default(), TimestampMs(0));
-        let path = Path::new("/data/recovery-point-offset-checkpoint");
-        let written = || {
-            partitions.checkpoint(CheckpointKind::RecoveryPoint);
-            let text = storage.open(path, OpenMode::Read).ok().map(|file| {
-                let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
-                file.read_at(&mut bytes, 0).unwrap();
-                String::from_utf8(bytes).unwrap()
-            });
-            let _ = storage.remove_file(path);
-            text
+    /// Persists the truncations that a shortage has delayed. Returns the directories in which some remain. Blocks on the disk.
+    pub(crate) fn retry_cuts(&self) -> BTreeSet<PathBuf> {
+        let held = |keys: BTreeSet<FollowedPartition>| {
+            keys.into_iter()
+                .filter_map(|(topic, index)| self.by_id(topic, index).ok())
         };
-        let lines = |text: Option<String>| -> Vec<String> {
-            text.unwrap().lines().skip(4).map(str::to_owned).collect()
-        };
-        assert_eq!(lines(written()), ["t 0 0", "t 1 0"]);
-        assert_eq!(written(), None);
-        let partition = partitions
-            .by_name("t", dohle_base::types::PartitionId(1))
-            .unwrap();
-        let batch = test_log::batch(1, 3, 10);
-        let append = || partition.append(&batch, AppendOrigin::Client, false, TimestampMs(1));
-        append().unwrap();
-        assert_eq!(written(), None, "it is not on disk yet");
-        partition.flush();
-        assert_eq!(lines(written()), ["t 0 0", "t 1 3"]);
-        assert_eq!(written(), None);
+        let due = std::mem::take(&mut *self.upkeep.unsettled.lock());
+        self.settle_cuts(&held(due).collect::<Vec<_>>());
+        let remaining = self.upkeep.unsettled.lock().clone();
+        held(remaining)
+            .map(|partition| partition.dir().path().to_owned())
+            .collect()
     }
 }

@@ -27,6 +27,7 @@ use parking_lot::{Condvar, Mutex};
 use self::file_flushes::{Disk, FileFlushes};
 use self::rounds::Rounds;
 use self::segment_writer::SegmentWriter;
+use super::directory_assignments::DirectoryAssignments;
 use super::disk_status::DiskMonitor;
 use super::write_window::WriteWindow;
 use crate::partition::Partition;
@@ -74,6 +75,8 @@ pub struct Flusher {
     segments: Arc<SegmentWriter>,
     monitor: DiskMonitor,
     pub(crate) write_window: Arc<WriteWindow>,
+    /// Takes the report of a replica that fails on its own.
+    pub(crate) assignments: Arc<DirectoryAssignments>,
 }
 
 impl Flusher {
@@ -89,6 +92,13 @@ impl Flusher {
     pub(crate) fn in_dir(self, dir: &Arc<LogDir>) -> Self {
         Self {
             dir: Some(Arc::clone(dir)),
+            ..self
+        }
+    }
+
+    pub(crate) fn reporting_to(self, assignments: &Arc<DirectoryAssignments>) -> Self {
+        Self {
+            assignments: Arc::clone(assignments),
             ..self
         }
     }

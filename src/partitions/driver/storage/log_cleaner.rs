@@ -422,8 +422,8 @@ impl Run<'_> {
                 dohle_base::warn!(%partition, %error, "log compaction failed; retrying");
             }
             CleanError::Broken(error) => {
-                let dir = partition.dir();
-                dir.fail("cannot swap in compacted segments", error);
+                dohle_base::error!(%partition, %error, "cannot swap in compacted segments; taking the partition offline");
+                partition.close(dohle_base::error::ErrorCode::KafkaStorageError);
             }
             error => set_aside(partition, error),
         }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::directory_assignments::DirectoryAssignments;
 use super::flusher::Flusher;
 use dohle_base::disk::identity::is_displaced;
 use dohle_base::disk::log_dir::META_PROPERTIES;
@@ -46,6 +47,7 @@ pub struct LogDirs {
     /// The open `meta.properties` file of each directory. While the file is open, no other file can get its inode number.
     identities: Vec<(Arc<LogDir>, Arc<dyn File>)>,
     fatal: watch::Sender<Option<String>>,
+    pub(crate) assignments: Arc<DirectoryAssignments>,
     /// The directories that AlterReplicaLogDirs requested for logs that do not exist yet.
     preferred: Mutex<HashMap<TopicPartition, Arc<LogDir>>>,
 }
@@ -53,17 +55,23 @@ pub struct LogDirs {
 impl LogDirs {
     /// `journal_bytes` is the size of a journal file. 0 disables journals.
     pub fn new(logs: &LogManager, journal_bytes: u64) -> Self {
+        let assignments = Arc::default();
         let place = |store: &ReplicaStore| {
             let journal = (journal_bytes > 0).then(|| store.begin_journal(journal_bytes));
             Place {
                 dir: Arc::clone(store.dir()),
-                flusher: Arc::new(Flusher::new(journal).in_dir(store.dir())),
+                flusher: Arc::new(
+                    Flusher::new(journal)
+                        .in_dir(store.dir())
+                        .reporting_to(&assignments),
+                ),
             }
         };
         let places = logs.stores().iter().map(place).collect();
         let identified = logs.dirs().iter().filter(|dir| dir.id().is_some());
         let identities = identified.filter_map(|dir| {
             let path = dir.path().join(META_PROPERTIES);
+            // `claim` has just read the file. Without it, a displaced directory fails at its next missing file instead.
             let file = logs.storage().open(&path, OpenMode::Read).ok()?;
             Some((Arc::clone(dir), file))
         });
@@ -72,6 +80,7 @@ impl LogDirs {
             identities: identities.collect(),
             fatal: watch::Sender::new(None),
             preferred: Mutex::default(),
+            assignments,
         }
     }
 

@@ -24,7 +24,7 @@ impl Partitions {
     /// Flushes and closes every log. Returns the directories in which that failed.
     pub fn close_all(&self) -> BTreeSet<PathBuf> {
         self.rename_deleted();
-        let unclean = parking_lot::Mutex::new(BTreeSet::new());
+        let unclean = parking_lot::Mutex::new(self.retry_cuts());
         let stores = self.logs().stores();
         parallel::for_each(stores.iter().collect(), stores.len(), |store| {
             let mut logs = self.all();

@@ -1,6 +1,7 @@
 //! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, and delayed file deletion. The thread delays a request
 //! only while it holds that partition's lock. Each task visits only the partitions that `dohle_log::LogSchedule` lists as due.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::thread::{self, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
@@ -157,6 +158,7 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
         }
         Task::RemoveFiles => {
             replicas.partitions.sweep_removed();
+            replicas.partitions.retry_cuts();
             metrics.run_upkeep();
         }
     }
@@ -215,6 +217,10 @@ pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, no
         Err(error) if !partition.is_online() => {
             dohle_base::debug!(%partition, %error, "cannot delete old segments of an offline partition");
         }
+        // If the directory cannot be restored, the first error is reported.
+        Err(error)
+            if error.kind() == ErrorKind::NotFound
+                && partition.restore_directory().unwrap_or(false) => {}
         Err(error) => {
             dohle_base::error!(%partition, %error, "failed to delete old segments");
         }

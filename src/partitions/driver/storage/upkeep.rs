@@ -16,6 +16,8 @@ pub(crate) struct Upkeep {
     pub schedule: Arc<LogSchedule>,
     /// The partitions that have changed since each kind of checkpoint was last updated.
     pub uncheckpointed: Mutex<HashMap<CheckpointKind, BTreeSet<(TopicId, PartitionId)>>>,
+    /// See `Partitions::retry_cuts`.
+    pub unsettled: Mutex<BTreeSet<(TopicId, PartitionId)>>,
     /// See `Partitions::sweep_removed`.
     pub remaining_sweeps: AtomicU32,
 }
@@ -25,6 +27,7 @@ impl Upkeep {
         Self {
             schedule: Arc::new(LogSchedule::new(budget, pool)),
             uncheckpointed: Mutex::default(),
+            unsettled: Mutex::default(),
             remaining_sweeps: AtomicU32::new(0),
         }
     }

@@ -62,7 +62,7 @@ pub(crate) fn read_small_file(storage: &dyn Storage, path: &Path) -> io::Result<
 }
 
 /// The text of a small file; empty if it is unreadable or not UTF-8, `None` if it does not exist.
-fn read_lenient(storage: &dyn Storage, path: &Path) -> io::Result<Option<String>> {
+pub(super) fn read_lenient(storage: &dyn Storage, path: &Path) -> io::Result<Option<String>> {
     Ok(match read_small_file(storage, path)? {
         SmallFile::Missing => None,
         SmallFile::Unreadable => Some(String::new()),
@@ -258,6 +258,17 @@ pub(crate) fn read_partition_metadata(
             io::ErrorKind::InvalidData,
             format!("{} is damaged", path.display()),
         )),
+    }
+}
+
+/// Like `read_partition_metadata`, but returns `None` for a damaged file too.
+pub(crate) fn read_intact_metadata(
+    storage: &dyn Storage,
+    dir: &Path,
+) -> io::Result<Option<PartitionMetadata>> {
+    match read_partition_metadata(storage, dir) {
+        Err(error) if is_damage(&error) => Ok(None),
+        read => read,
     }
 }
 

@@ -5,8 +5,8 @@
 
 use std::io;
 
-use super::checkpoint::{CLEAN_SHUTDOWN, read_text};
-use super::replica_store::{LOSS_NOT_STORED, unless_full};
+use super::checkpoint::{CLEAN_SHUTDOWN, read_lenient};
+
 use crate::{LogManager, Loss, OpenError};
 use dohle_base::disk::LogDir;
 use dohle_base::disk::storage::write_atomically;
@@ -20,6 +20,7 @@ impl LogManager {
     /// Call this once all logs in the directory are closed and all checkpoints are written and durable. `epoch` is `None` if the broker was not
     /// registered.
     pub fn mark_clean(&self, dir: &LogDir, epoch: Option<Zxid>) -> io::Result<()> {
+        self.store_of(dir.path())?.check_all_closed()?;
         let epoch = epoch.and_then(|epoch| i64::try_from(epoch.0).ok());
         let text = format!("{BEFORE}{}{AFTER}", epoch.unwrap_or(-1));
         let path = dir.path().join(CLEAN_SHUTDOWN);
@@ -28,7 +29,8 @@ impl LogManager {
 
     /// The broker epoch in which all log directories were shut down cleanly. Must be called before they are loaded.
     pub fn ended_cleanly(&self) -> Option<Zxid> {
-        let mut epochs = self.dirs().iter().map(|dir| self.shutdown_epoch(dir));
+        // A marker that cannot be read counts as an unclean shutdown, which claims less.
+        let mut epochs = self.dirs().iter().map(|dir| self.shutdown_epoch(dir).ok()?);
         let first = epochs.next()??;
         epochs.all(|epoch| epoch == Some(first)).then_some(first)
     }
@@ -42,9 +44,12 @@ impl LogManager {
     ) -> Result<(), OpenError> {
         for store in self.stores().iter().filter(|store| store.dir().is_online()) {
             let dir = store.dir();
-            let is_older = self
-                .shutdown_epoch(dir)
-                .is_some_and(|epoch| epoch < last_run);
+            let is_older = match self.shutdown_epoch(dir) {
+                Ok(epoch) => epoch.is_some_and(|epoch| epoch < last_run),
+                // The logs of an offline directory are not loaded.
+                Err(_) if !dir.is_online() => false,
+                Err(error) => return Err(OpenError::at(dir.path())(error)),
+            };
             if is_older && dir.id().is_some_and(&was_used) {
                 dohle_base::warn!(
                     dir = %dir.path().display(),
@@ -53,19 +58,22 @@ impl LogManager {
                 let losses = store.losses();
                 let recorded = losses
                     .load()
-                    .and_then(|()| losses.record([(None, Loss::Certain(Offset::ZERO))]));
-                unless_full(recorded, dir.path(), LOSS_NOT_STORED)
-                    .map_err(OpenError::at(dir.path()))?;
+                    .and_then(|()| losses.record_at_startup([(None, Loss::Certain(Offset::ZERO))]));
+                recorded.map_err(OpenError::at(dir.path()))?;
             }
         }
         Ok(())
     }
 
-    fn shutdown_epoch(&self, dir: &LogDir) -> Option<Zxid> {
+    /// Returns `None` if the marker is missing or damaged, or has no epoch.
+    fn shutdown_epoch(&self, dir: &LogDir) -> io::Result<Option<Zxid>> {
         let path = dir.path().join(CLEAN_SHUTDOWN);
-        let text = read_text(&**self.storage(), &path).ok()??;
-        let epoch = text.trim().strip_prefix(BEFORE)?.strip_suffix(AFTER)?;
-        epoch.parse().ok().map(Zxid)
+        let text = read_lenient(&**self.storage(), &path)?.unwrap_or_default();
+        let epoch = text
+            .trim()
+            .strip_prefix(BEFORE)
+            .and_then(|rest| rest.strip_suffix(AFTER));
+        Ok(epoch.and_then(|epoch| epoch.parse().ok()).map(Zxid))
     }
 }
 

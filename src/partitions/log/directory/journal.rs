@@ -360,7 +360,7 @@ impl Journal {
                 .is_ok_and(|space| needed > space.usable / 2)
             {
                 let message = format!(
-                    "a journal file would use more than half of the free space in {}. Free some space or lower log.durable.journal.bytes, \
+                    "a journal file would use more than half of the free space in {}. Free some space, or lower log.durable.journal.bytes \
                      and restart the broker",
                     dir.display()
                 );

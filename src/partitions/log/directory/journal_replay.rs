@@ -13,8 +13,9 @@ use super::journal::{ENTRY_HEADER_BYTES, EntryKind, JournalKey, path};
 use super::journal_groups::{Group, Groups, u32_at};
 use crate::integrity::{ReplicaAnswer, ReplicaSource};
 use crate::partition::append::AppendError;
-use crate::partition::partition_log::PartitionLog;
+use crate::partition::partition_log::{PartitionLog, ReadError};
 use dohle_base::cold::ColdSort;
+use dohle_base::disk::is_process_limit;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use dohle_protocol::record_batch::{BatchHeader, Batches, HEADER_BYTES};
@@ -264,7 +265,7 @@ impl JournalContents {
                 dohle_base::warn!(partition = %log.topic_partition(), "ignoring journal entries that predate a truncation");
                 break;
             }
-            if has_other_history(log, &bytes) {
+            if has_other_history(log, &bytes)? {
                 dohle_base::warn!(partition = %log.topic_partition(), "ignoring journal entries, because the log has other records at their offsets; it may be an old copy");
                 break;
             }
@@ -355,23 +356,37 @@ fn has_matching_epochs(log: &PartitionLog, bytes: &[u8]) -> bool {
 
 /// Whether the log has a batch of an earlier epoch in place of one of these. Continuing such a log would hide its divergence from the leader.
 /// The epoch cache alone is no proof, because it may have been rebuilt from a compacted log.
-fn has_other_history(log: &PartitionLog, bytes: &[u8]) -> bool {
-    let stored_epoch = |offset| {
-        let slice = log.read(offset, 0, log.log_end_offset(), true).ok()??;
-        let mut head = [0; HEADER_BYTES];
-        read_exact_at(&*slice.file, &mut head, slice.position).ok()?;
-        let stored = BatchHeader::parse(&head).ok()?;
-        (stored.base_offset <= offset).then_some(stored.leader_epoch)
+fn has_other_history(log: &PartitionLog, bytes: &[u8]) -> io::Result<bool> {
+    for (header, _) in Batches::new(bytes).map_while(Result::ok) {
+        let is_earlier =
+            |epoch: Option<LeaderEpoch>| epoch.is_some_and(|epoch| epoch < header.leader_epoch);
+        if header.base_offset < log.log_end_offset() && is_earlier(log.epoch_of(header.base_offset))
+        {
+            match stored_epoch(log, header.base_offset) {
+                Ok(epoch) if is_earlier(epoch) => return Ok(true),
+                Err(error) if is_process_limit(&error) => return Err(error),
+                // A damaged batch proves nothing, and a failed disk fails the next step.
+                Ok(_) | Err(_) => {}
+            }
+        }
+    }
+    Ok(false)
+}
+
+/// The epoch in the header of the batch that contains `offset`.
+fn stored_epoch(log: &PartitionLog, offset: Offset) -> io::Result<Option<LeaderEpoch>> {
+    let slice = match log.read(offset, 0, log.log_end_offset(), true) {
+        Ok(Some(slice)) => slice,
+        Err(ReadError::Io(error)) => return Err(error),
+        // The log has no batch at this offset.
+        Ok(None) | Err(_) => return Ok(None),
     };
-    Batches::new(bytes)
-        .map_while(Result::ok)
-        .any(|(header, _)| {
-            let is_earlier =
-                |epoch: Option<LeaderEpoch>| epoch.is_some_and(|epoch| epoch < header.leader_epoch);
-            header.base_offset < log.log_end_offset()
-                && is_earlier(log.epoch_of(header.base_offset))
-                && is_earlier(stored_epoch(header.base_offset))
-        })
+    let mut head = [0; HEADER_BYTES];
+    read_exact_at(&*slice.file, &mut head, slice.position)?;
+    let stored = BatchHeader::parse(&head)
+        .ok()
+        .filter(|stored| stored.base_offset <= offset);
+    Ok(stored.map(|stored| stored.leader_epoch))
 }
 
 fn append_missing(log: &mut PartitionLog, bytes: &[u8]) -> io::Result<u64> {

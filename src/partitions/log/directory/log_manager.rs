@@ -17,7 +17,7 @@ use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery_progress::RecoveryProgress;
 use dohle_base::cold::ColdSort;
 use dohle_base::disk::log_dir::{LogDir, LogDirFailureChannel};
-use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words};
+use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words, is_process_limit};
 use dohle_base::disk::storage::{Lock, Space, Storage};
 use dohle_base::types::{NodeId, TimestampMs, TopicId, TopicPartition};
 
@@ -160,7 +160,7 @@ impl LogManager {
                 continue;
             }
             match act(dir) {
-                Err(OpenError::Io { path, error }) if at > 0 => {
+                Err(OpenError::Io { path, error }) if at > 0 && !is_process_limit(&error) => {
                     dir.fail(&format!("cannot use {}", path.display()), &error);
                 }
                 other => other?,
@@ -349,6 +349,7 @@ impl LogManager {
         dir: &LogDir,
     ) -> io::Result<PartitionLog> {
         let store = self.store_of(dir.path())?;
+        self.check_opened(topic_partition, topic_id)?;
         // After a crash, the new log must not look like an earlier replica that was relocated. A failure of another disk must not prevent its creation.
         for other in self
             .stores

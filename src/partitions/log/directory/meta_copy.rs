@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::log_manager::{LogManager, OpenError};
 use dohle_base::disk::log_dir::META_PROPERTIES;
+use dohle_base::disk::log_dir_storage::{confirming_damage, is_shortage};
 use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at, write_atomically};
 use dohle_base::types::NodeId;
 
@@ -37,7 +38,7 @@ impl LogManager {
             };
             if plain.exists(&path) {
                 let kept = dir.path().join(DAMAGED);
-                // Remove an earlier damaged original, which may be a file or even a directory.
+                // Remove an earlier damaged original, which may be a file or even a directory. If one remains, the rename reports it.
                 let _ = plain.remove_dir_all(&kept);
                 let _ = plain.remove_file(&kept);
                 plain.rename(&path, &kept).map_err(OpenError::at(&path))?;
@@ -73,10 +74,12 @@ fn with_checksum(text: &str) -> String {
 }
 
 fn read(storage: &dyn Storage, path: &Path) -> io::Result<Vec<u8>> {
-    let file = storage.open(path, OpenMode::Read)?;
-    let mut bytes = vec![0; file.len()?.min(MAX_BYTES) as usize];
-    read_exact_at(&*file, &mut bytes, 0)?;
-    Ok(bytes)
+    confirming_damage(|| {
+        let file = storage.open(path, OpenMode::Read)?;
+        let mut bytes = vec![0; file.len()?.min(MAX_BYTES) as usize];
+        read_exact_at(&*file, &mut bytes, 0)?;
+        Ok(bytes)
+    })
 }
 
 /// The original's text, if the copy is intact.
@@ -89,7 +92,9 @@ fn read_copy(storage: &dyn Storage, dir: &Path) -> Option<String> {
 fn is_damaged(original: io::Result<Vec<u8>>, copy: &str) -> bool {
     let bytes = match original {
         Ok(bytes) => bytes,
-        Err(error) => return error.kind() != io::ErrorKind::PermissionDenied,
+        Err(error) => {
+            return error.kind() != io::ErrorKind::PermissionDenied && !is_shortage(&error);
+        }
     };
     if bytes == copy.as_bytes() {
         return false;

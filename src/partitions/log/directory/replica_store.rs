@@ -13,6 +13,7 @@
 //!
 //! `LogManager` owns one store per directory. The caller owns the logs, and passes them in either locked or not yet shared.
 
+mod blocked;
 pub(crate) mod checkpoint_changes;
 mod checkpoints;
 mod cuts;
@@ -43,7 +44,7 @@ pub use self::cuts::CutLog;
 use self::file_removal::FileRemoval;
 use self::folders::{DELETE_SUFFIX, STRAY_SUFFIX, holds_only_a_log, retired_name};
 pub(crate) use self::folders::{FUTURE_SUFFIX, is_system_entry};
-pub(crate) use self::loss_evidence::LOSS_NOT_STORED;
+
 use self::losses::LossCheckpoint;
 pub use self::start::FoundLog;
 pub(crate) use self::start::{Opening, unless_full};
@@ -53,6 +54,7 @@ use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
 use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery;
+use dohle_base::disk::is_shortage;
 use dohle_base::disk::log_dir::{LogDir, LogDirOffline};
 use dohle_base::disk::storage::{FileSystem, Storage};
 use dohle_base::types::{TimestampMs, TopicId, TopicPartition};
@@ -78,6 +80,8 @@ pub struct ReplicaStore {
     /// later error.
     file_system: OnceLock<Option<Arc<dyn FileSystem>>>,
     doomed: Mutex<PendingDeletions>,
+    blocked: Mutex<blocked::BlockedLogs>,
+    renaming: Mutex<()>,
     losses: Arc<LossCheckpoint>,
     /// Startup found no readable high watermark checkpoint, and none has been written since.
     lacks_high_watermarks: AtomicBool,
@@ -97,6 +101,8 @@ impl ReplicaStore {
             journal: OnceLock::new(),
             file_system: OnceLock::new(),
             doomed: Mutex::default(),
+            blocked: Mutex::default(),
+            renaming: Mutex::default(),
             lacks_high_watermarks: AtomicBool::new(false),
             vanished: Mutex::default(),
         }
@@ -165,17 +171,21 @@ impl ReplicaStore {
 
     /// Frees a log's directory name. A directory that does not contain a log is left in place.
     fn clear(&self, path: &Path, name: &TopicPartition) -> io::Result<()> {
+        self.release_path(path)?;
         if !self.storage.exists(path) {
             return Ok(());
         }
         let entries = self.storage.list(path)?;
         let is_known = entries.iter().any(|entry| entry.name == PARTITION_METADATA);
         if !is_known && !holds_only_a_log(&entries) {
-            return Err(io::Error::other(format!(
-                "{} already exists and is not a partition directory of this broker; it was left untouched. \
+            return Err(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                format!(
+                    "{} already exists and is not a partition directory of this broker; it was left untouched. \
                  Move it elsewhere and restart the broker",
-                path.display()
-            )));
+                    path.display()
+                ),
+            ));
         }
         if entries.is_empty() {
             return Ok(());
@@ -187,6 +197,7 @@ impl ReplicaStore {
     ///
     /// Nothing is synced and nothing else is written: the next log with this name ignores the existing checkpoints, and `make` invalidates the
     /// journal entries if this replica returns. After a crash, the directory may reappear although the metadata no longer lists it.
+    /// A failed rename is retried in the background.
     pub fn delete(&self, log: &mut PartitionLog, now: TimestampMs) -> io::Result<()> {
         self.dir.log_removed();
         self.removals.fetch_add(1, Ordering::SeqCst);
@@ -199,13 +210,24 @@ impl ReplicaStore {
         }
         let to = retired_name(log.topic_partition(), DELETE_SUFFIX);
         let to = self.path().join(to);
-        self.storage.rename(log.directory(), &to)?;
-        let remove_at = now.0.saturating_add(log.config().file_delete_delay_ms);
+        let remove_at = TimestampMs(now.0.saturating_add(log.config().file_delete_delay_ms));
+        match self.storage.rename(log.directory(), &to) {
+            Ok(()) => {}
+            // Another program has deleted the directory.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => {
+                self.rename_later(log.directory(), log.topic_partition(), remove_at);
+                // Journal entries that cannot be replayed would stop the next startup.
+                self.forget_journaled(log.topic_partition(), log.topic_id())?;
+                return Err(error);
+            }
+        }
         log.moved_to(to.clone());
         // Remove the manifest first. After a downgrade, an earlier release would not delete a directory that contains an unknown file.
+        // After an error, the manifest is removed with the other files.
         let _ = log.remove_manifest();
         let mut pending_deletions = self.doomed.lock();
-        pending_deletions.folders.push((to, TimestampMs(remove_at)));
+        pending_deletions.folders.push((to, remove_at));
         Ok(())
     }
 
@@ -257,6 +279,8 @@ impl ReplicaStore {
         is_due: impl Fn(TimestampMs) -> bool,
         continues: impl Fn() -> bool,
     ) {
+        // `delete` has reported the first failure, and the next call retries.
+        let _ = self.retry_renames();
         let (files, folders) = {
             let mut pending_deletions = self.doomed.lock();
             let files: Vec<_> = pending_deletions
@@ -288,6 +312,9 @@ impl ReplicaStore {
         for folder in folders.into_iter().take_while(|_| continues()) {
             match removal.remove_log(&folder) {
                 Ok(true) => {}
+                Err(error) if is_shortage(&error) => {
+                    self.doomed.lock().folders.push((folder, TimestampMs(0)))
+                }
                 Ok(false) => {
                     dohle_base::warn!(dir = %folder.display(), "keeping the directory of a deleted log because it contains unrecognized files");
                 }
@@ -306,8 +333,10 @@ impl ReplicaStore {
 
     /// Whether the delay of any renamed file has expired.
     pub fn has_due_removals(&self, now: TimestampMs) -> bool {
+        let has_due_renames = self.blocked.lock().has_due_renames(now);
         let pending = self.doomed.lock();
-        pending.files.iter().any(|files| files.remove_at <= now)
+        has_due_renames
+            || pending.files.iter().any(|files| files.remove_at <= now)
             || pending
                 .folders
                 .iter()

@@ -263,11 +263,7 @@ impl PartitionLog {
         if let Some(work) = self.begin_flush()? {
             let up_to = work.up_to;
             if let Err(error) = work.run() {
-                // The next flush must sync the same files and names.
-                self.unsynced
-                    .extend(self.flushes.small_files.iter().cloned());
-                self.names_dirty |= self.flushes.syncs_names;
-                self.abandon_flush();
+                self.on_flush_failed();
                 return Err(error);
             }
             self.finish_flush(up_to);
@@ -390,6 +386,14 @@ impl PartitionLog {
         }
         let reached = self.flushes.finish(point.offset).min(self.log_end);
         self.durable_up_to(reached, point);
+    }
+
+    /// Cancels a flush whose work has failed. The next flush syncs the same files and names.
+    pub fn on_flush_failed(&mut self) {
+        self.unsynced
+            .extend(self.flushes.small_files.iter().cloned());
+        self.names_dirty |= self.flushes.syncs_names;
+        self.abandon_flush();
     }
 
     /// Cancels a flush that has begun. It makes nothing durable.

@@ -338,6 +338,8 @@ impl PartitionLog {
             self.storage.sync_dir(log_dir)?;
         }
         for segment in &self.segments {
+            // A read-back would take the missing records for a write that the disk has lost.
+            segment.check_if_evicted(|| Ok(()))?;
             let mut state = segment.state();
             state.blocks.mark_missing_beyond(0);
             state.on_files_changed();
@@ -353,6 +355,11 @@ impl PartitionLog {
             topic_id: self.topic_id,
             after_checkpoint: self.incarnation.after_checkpoint,
         }
+    }
+
+    /// Whether another program has deleted the directory. Blocks on the disk.
+    pub fn has_lost_directory(&self) -> bool {
+        self.is_made() && !self.storage.exists(&self.dir)
     }
 
     pub fn is_made(&self) -> bool {

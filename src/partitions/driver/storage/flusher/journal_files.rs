@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
+use dohle_base::disk::{is_disk_full, is_shortage};
 use dohle_log::{Journal, Urgency};
 
 /// A journal is created for a single active partition after this many small flushes.
@@ -11,6 +13,10 @@ pub(super) const LONE_FLUSHES: u32 = 64;
 const PREPARE_AT_PERCENT: u64 = 10;
 const HURRY_AT_PERCENT: u64 = 50;
 
+const DESCRIPTOR_RETRY: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 5 });
+/// Long, because each attempt takes space from the logs for a moment.
+const FULL_DISK_RETRY: Duration = Duration::from_secs(300);
+
 /// The state of one of a journal's two files.
 #[derive(Debug, Default)]
 enum JournalFile {
@@ -18,7 +24,9 @@ enum JournalFile {
     Missing,
     Preparing(JoinHandle<std::io::Result<()>>, Arc<Urgency>),
     Ready,
-    /// The file cannot be created, possibly because the disk is full. The journal is no longer used.
+    /// Descriptors or space were short. The preparation is repeated at this time.
+    Postponed(Instant),
+    /// The file cannot be created, and the journal is no longer used.
     Failed,
 }
 
@@ -65,6 +73,9 @@ impl JournalFiles {
         let Some(file) = self.files.get_mut(index) else {
             return;
         };
+        if matches!(file, JournalFile::Postponed(due) if *due <= Instant::now()) {
+            *file = JournalFile::Missing;
+        }
         if let JournalFile::Missing = file {
             let urgency = Arc::new(Urgency::default());
             let preparation = journal.preparation_with(index, Arc::clone(&urgency));
@@ -92,6 +103,14 @@ impl JournalFiles {
                 Ok(Ok(())) => *file = JournalFile::Ready,
                 Ok(Err(error)) => {
                     dohle_base::warn!(%error, "failed to create the journal; flushing each log separately");
+                    if is_shortage(&error) {
+                        let delay = if is_disk_full(&error) {
+                            FULL_DISK_RETRY
+                        } else {
+                            DESCRIPTOR_RETRY
+                        };
+                        *file = JournalFile::Postponed(Instant::now() + delay);
+                    }
                 }
                 Err(_) => dohle_base::error!("journal creation panicked"),
             }
@@ -109,5 +128,24 @@ impl Drop for JournalFiles {
                 let _ = handle.join();
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dohle_base::disk::fault::{EMFILE, FaultStorage, Op};
+    use dohle_base::disk::memory::MemStorage;
+    use dohle_base::disk::storage::Storage;
+
+    #[test]
+    fn journal_is_created_after_a_shortage_of_descriptors() {
+        let disk = FaultStorage::new(Arc::new(MemStorage::default()));
+        disk.create_dir_all("/a".as_ref()).unwrap();
+        disk.fail_times("/a", Op::Open, EMFILE, 1);
+        let journal = Journal::new(Arc::new(disk), "/a".into(), 4096);
+        let mut files = JournalFiles::default();
+        assert!(!files.has_other(&journal, true));
+        assert!(files.has_other(&journal, true));
     }
 }

@@ -147,7 +147,7 @@ fn sync(logs: Vec<Weak<Partition>>, threads: usize, disk: &Arc<Disk>) -> Vec<Key
             Ok(Some(work)) => shared.sync(&log, work),
             other => other.is_ok(),
         };
-        (!is_synced).then_some((log.topic_id, log.index))
+        (!is_synced && !log.has_lost_directory()).then_some((log.topic_id, log.index))
     });
     failed.into_iter().flatten().collect()
 }

@@ -1,5 +1,7 @@
 //! Tests a node with several log directories, some of which fail.
 
+mod replica_failures;
+
 use std::path::PathBuf;
 use std::time::Duration;
 

@@ -65,7 +65,7 @@ impl ReplicaStore {
         kind: CheckpointKind,
         gather: impl FnOnce(&mut CheckpointDraft),
     ) -> io::Result<bool> {
-        self.losses.flush()?;
+        let losses = self.losses.flush();
         let mut written = self.written.lock();
         // Unless the update succeeds, the file is forgotten, and the next checkpoint is a whole one. That also drops the entries of removed logs, which
         // startup would report as lost.
@@ -76,6 +76,7 @@ impl ReplicaStore {
         else {
             return Ok(false);
         };
+        losses?;
         let mut draft = CheckpointDraft::new(kind, file.number);
         gather(&mut draft);
         let Changes { offsets, updates } = &mut file.changes;

@@ -269,6 +269,32 @@ impl CheckpointDraft {
         }
     }
 
+    /// Keeps the entry of a log that is not open.
+    pub(super) fn add_stored(
+        &mut self,
+        name: &TopicPartition,
+        topic_id: TopicId,
+        stored: CheckpointedOffsets,
+    ) {
+        let CheckpointedOffsets {
+            recovery_point,
+            high_watermark,
+            log_start,
+            cleaned,
+        } = stored;
+        let offset = match self.kind {
+            CheckpointKind::RecoveryPoint => Some(recovery_point),
+            CheckpointKind::HighWatermark => {
+                self.topics.insert(topic_id, Arc::clone(&name.topic));
+                Some(high_watermark)
+            }
+            CheckpointKind::LogStartOffset => Some(log_start),
+            CheckpointKind::Cleaner => cleaned,
+        };
+        self.offsets
+            .extend(offset.map(|offset| (name.clone(), offset)));
+    }
+
     /// Adds a log's offset. For a future replica, only the log start is stored, because it is fully recovered after a crash.
     pub fn add(&mut self, log: &PartitionLog, high_watermark: Offset) {
         let offset = match self.kind {
@@ -357,6 +383,7 @@ impl ReplicaStore {
         let mut written = self.written.lock();
         let removals = self.removals.load(Ordering::SeqCst);
         let mut draft = CheckpointDraft::new(kind, self.count.next());
+        self.add_unopened(&mut draft);
         gather(&mut draft);
         let digest = (draft.digest, draft.offsets.len());
         if let Some(file) = written.files.get_mut(&kind)
@@ -401,6 +428,8 @@ impl ReplicaStore {
         kind: CheckpointKind,
         gather: impl FnOnce(&mut CheckpointDraft),
     ) -> io::Result<()> {
+        // The old file may be the only evidence of a loss that is not stored yet.
+        self.losses.flush()?;
         match self.checkpoint(kind, gather) {
             Err(error) if is_disk_full(&error) && kind != CheckpointKind::LogStartOffset => {
                 let mut written = self.written.lock();

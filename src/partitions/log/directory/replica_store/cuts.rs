@@ -84,8 +84,8 @@ impl PartitionLog {
 }
 
 impl ReplicaStore {
-    /// Performs steps 2 to 4 of the module documentation for logs of this directory that were truncated together. Blocks on disk I/O. After a
-    /// failure, the directory cannot be trusted. `gather` adds every log of the directory to a checkpoint.
+    /// Performs steps 2 to 4 of the module documentation for logs of this directory that were truncated together. Blocks on disk I/O. After an
+    /// error, the logs must stay closed to appends, and the call can be repeated. `gather` adds every log of the directory to a checkpoint.
     pub fn settle_cuts(
         &self,
         cuts: &[&CutLog],

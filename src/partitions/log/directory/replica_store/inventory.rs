@@ -45,7 +45,7 @@ pub struct LogFolder {
     journal: Option<Arc<JournalContents>>,
 }
 
-fn header_at(file: &dyn File, position: u64) -> Option<BatchHeader> {
+pub(super) fn header_at(file: &dyn File, position: u64) -> Option<BatchHeader> {
     let mut bytes = [0; HEADER_BYTES];
     read_exact_at(file, &mut bytes, position).ok()?;
     BatchHeader::parse(&bytes).ok()
@@ -136,9 +136,10 @@ impl ReplicaStore {
             let path = self.path().join(&entry.name);
             let mut files = storage.list(&path)?;
             let manifest = read_manifest(storage, &path, false)?;
-            let owner = manifest.as_ref().map(|manifest| manifest.owner);
-            let owner =
-                owner.or_else(|| checkpoint::read_partition_metadata(storage, &path).ok()?);
+            let owner = match &manifest {
+                Some(manifest) => Some(manifest.owner),
+                None => checkpoint::read_intact_metadata(storage, &path)?,
+            };
             if owner.is_none() && (files.is_empty() || !holds_only_a_log(&files)) {
                 continue;
             }
@@ -292,24 +293,24 @@ impl ReplicaStore {
         name: &TopicPartition,
         checkpoints: &LoadedCheckpoints,
     ) -> io::Result<()> {
-        let manifest = read_manifest(&*self.storage, path, false)?.or_else(|| {
-            // A log gets its manifest no later than at its first roll. An empty one would mark closed segments as not durable.
-            let files = self.storage.list(path).ok()?;
-            let has_one_segment = files
-                .iter()
-                .filter(|file| file.name.ends_with(".log"))
-                .count()
-                == 1;
-            has_one_segment.then_some(Manifest {
-                owner: checkpoint::read_partition_metadata(&*self.storage, path).ok()??,
-                log_start: Offset::ZERO,
-                epochs: Vec::new(),
-                segments: Vec::new(),
-                replacement: None,
-            })
-        });
-        let Some(manifest) = manifest else {
-            return Ok(());
+        let manifest = match read_manifest(&*self.storage, path, false)? {
+            Some(manifest) => manifest,
+            None => {
+                // A log gets its manifest no later than at its first roll. An empty one would mark closed segments as not durable.
+                let files = self.storage.list(path)?;
+                let segments = files.iter().filter(|file| file.name.ends_with(".log"));
+                let owner = checkpoint::read_intact_metadata(&*self.storage, path)?;
+                let Some(owner) = owner.filter(|_| segments.count() == 1) else {
+                    return Ok(());
+                };
+                Manifest {
+                    owner,
+                    log_start: Offset::ZERO,
+                    epochs: Vec::new(),
+                    segments: Vec::new(),
+                    replacement: None,
+                }
+            }
         };
         let log_start = checkpoints
             .of(name, manifest.owner.after_checkpoint)

@@ -6,13 +6,10 @@ use std::sync::atomic::Ordering;
 
 use super::checkpoints::{CheckpointKind, LoadedCheckpoints, fingerprint};
 use super::losses::Loss;
-use super::{FoundLog, ReplicaStore, unless_full};
+use super::{FoundLog, ReplicaStore};
 use crate::directory::journal_replay::JournalContents;
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::types::{Offset, TopicId, TopicPartition};
-
-pub(crate) const LOSS_NOT_STORED: &str =
-    "cannot write the list of replicas that have lost records yet; continuing startup";
 
 impl ReplicaStore {
     /// Must be called before the journal is emptied and the checkpoints are rewritten.
@@ -34,12 +31,11 @@ impl ReplicaStore {
         // A log with journal entries had a durable directory. It may also have been deleted or moved since.
         let mut missing: HashSet<_> = journal.keys().collect();
         current().for_each(|found| _ = missing.remove(&key(found)));
+        for log in self.unopened_logs() {
+            missing.remove(&(log.topic_id, log.name.partition));
+        }
         let of_missing = missing.into_iter().map(|key| (Some(key), Loss::Possible));
-        unless_full(
-            self.losses.record(of_found.chain(of_missing)),
-            self.path(),
-            LOSS_NOT_STORED,
-        )
+        self.losses.record_at_startup(of_found.chain(of_missing))
     }
 
     /// Whether a log that is missing may have had records here without `vanished_of` knowing it.
@@ -59,9 +55,11 @@ impl ReplicaStore {
         let is_readable = found.is_readable(CheckpointKind::HighWatermark);
         self.lacks_high_watermarks
             .store(!is_readable, Ordering::Relaxed);
+        let unopened = self.unopened_logs();
         let existing: HashSet<_> = logs
             .iter()
             .map(|opened| opened.log.topic_partition())
+            .chain(unopened.iter().map(|log| &log.name))
             .collect();
         let gone = found
             .committed()

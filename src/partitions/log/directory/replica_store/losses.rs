@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 
 use crate::directory::checkpoint::{self, Offsets};
 use crate::partition::partition_log::remove_files;
-use dohle_base::disk::storage::Storage;
+use dohle_base::disk::is_disk_full;
+use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::{Offset, PartitionId, TopicId, TopicPartition};
 
 const FILE_NAME: &str = "lost-records-checkpoint";
@@ -62,8 +63,9 @@ impl LossCheckpoint {
     /// Reads the file. If it is damaged, any log may have been listed in it.
     pub(crate) fn load(&self) -> io::Result<()> {
         let path = self.dir.join(FILE_NAME);
-        if !self.storage.exists(&path) {
-            return Ok(());
+        match self.storage.open(&path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => drop(opened?),
         }
         let stored = checkpoint::read_offsets(&*self.storage, &path)?;
         let damaged = stored.number.is_none().then_some((None, Loss::Possible));
@@ -88,6 +90,20 @@ impl LossCheckpoint {
         entries.additions += 1;
         entries.is_dirty |= entries.add(losses);
         self.write(&mut entries)
+    }
+
+    /// Like `record`, but tolerates a full disk, on which a node must start to free space. Any other error stops the startup while the evidence exists.
+    pub(crate) fn record_at_startup(
+        &self,
+        losses: impl IntoIterator<Item = (LossKey, Loss)>,
+    ) -> io::Result<()> {
+        match self.record(losses) {
+            Err(error) if is_disk_full(&error) => {
+                dohle_base::warn!(at = %self.dir.display(), %error, "cannot write the list of replicas that have lost records yet; continuing startup");
+                Ok(())
+            }
+            recorded => recorded,
+        }
     }
 
     /// Removes the entries for which `is_kept` returns false. `is_kept` runs without this checkpoint's lock, so it may lock a partition.

@@ -8,7 +8,7 @@ use std::io;
 
 use super::folders::{Named, named};
 use super::{Opening, ReplicaStore};
-use crate::directory::checkpoint::{CLEAN_SHUTDOWN, read_partition_metadata};
+use crate::directory::checkpoint::{CLEAN_SHUTDOWN, read_intact_metadata};
 use crate::directory::journal::{self, JournalKey};
 use crate::directory::journal_replay::{JournalContents, read_unreplayed};
 use crate::directory::log_manager::OpenError;
@@ -34,8 +34,8 @@ impl ReplicaStore {
             if entry.is_dir
                 && let Named::Log(name) = named(&entry.name)
                 && !checkpoints.has_high_watermark(&name)
-                && let Ok(Some(owner)) =
-                    read_partition_metadata(&*self.storage, &self.path().join(&entry.name))
+                && let Some(owner) =
+                    read_intact_metadata(&*self.storage, &self.path().join(&entry.name))?
             {
                 let key = (owner.topic_id, name.partition);
                 logs.push(UnlistedLog {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+use super::blocked::StoredLog;
 use super::checkpoints::{CheckpointKind, CheckpointedOffsets, LoadedCheckpoints, LogIncarnation};
 use super::folders::{self, Named, STRAY_SUFFIX, holds_only_a_log};
 
@@ -27,7 +28,7 @@ use crate::partition::partition_log::PartitionLog;
 use crate::startup::recovery::{self, OpenLog};
 use crate::startup::recovery_progress::RecoveryProgress;
 use dohle_base::cold::ColdSort;
-use dohle_base::disk::log_dir_storage::{is_disk_full, is_process_limit};
+use dohle_base::disk::log_dir_storage::{is_path_error, is_process_limit, is_shortage};
 use dohle_base::disk::storage::{FileSystem, write_atomically};
 use dohle_base::parallel;
 use dohle_base::types::{Offset, TimestampMs, TopicPartition};
@@ -65,6 +66,17 @@ struct Waiting {
     open: OpenLog,
     remembered: CheckpointedOffsets,
     after_checkpoint: u64,
+}
+
+impl Waiting {
+    fn stored(&self) -> StoredLog {
+        StoredLog {
+            name: self.open.topic_partition.clone(),
+            topic_id: self.open.topic_id,
+            path: self.path.clone(),
+            offsets: self.remembered,
+        }
+    }
 }
 
 /// How a directory's logs are opened.
@@ -121,7 +133,7 @@ impl ReplicaStore {
             false => logs.append(&mut opened),
         }
         if !clean {
-            self.flush_recovered(&mut logs, &journal, opening.threads)?;
+            self.flush_recovered(&mut logs, &found, &journal, opening.threads)?;
         }
         self.note_vanished(&found, &logs, clean);
         self.record_losses(&found, &logs, &journal, clean)
@@ -224,8 +236,15 @@ impl ReplicaStore {
                             .lock()
                             .folders
                             .push((path.clone(), TimestampMs(0)));
-                    } else if !self.remove_log(&path).map_err(at_path())? {
-                        others.push(name);
+                    } else {
+                        match self.remove_log(&path) {
+                            Ok(true) => {}
+                            Ok(false) => others.push(name),
+                            Err(error) if is_path_error(&error) => {
+                                dohle_base::warn!(dir = %path.display(), %error, "cannot remove the directory of a deleted log")
+                            }
+                            Err(error) => return Err(at_path()(error)),
+                        }
                     }
                     continue;
                 }
@@ -278,7 +297,10 @@ impl ReplicaStore {
         path: &Path,
         name: &TopicPartition,
     ) -> io::Result<Option<PartitionMetadata>> {
-        let found = checkpoint::read_partition_metadata(&*self.storage, path);
+        let found = match checkpoint::read_partition_metadata(&*self.storage, path) {
+            Err(error) if is_process_limit(&error) => return Err(error),
+            found => found,
+        };
         if let Some(owner) = self.restore_owner(path, &found)? {
             return Ok(Some(owner));
         }
@@ -392,10 +414,13 @@ impl ReplicaStore {
         let waiting = self.with_bytes_to_read(waiting, opening)?;
         let results = Mutex::new(Vec::new());
         parallel::for_each(waiting, opening.threads, |waiting| {
-            let path = waiting.path.clone();
-            let log = self.open(waiting, journal, opening.progress);
+            let stored = waiting.stored();
+            let log = match self.open(waiting, journal, opening.progress) {
+                Ok(log) => Some(Ok(log)),
+                Err(error) => self.skip_log(stored, journal, error).err().map(Err),
+            };
             opening.progress.log_opened();
-            results.lock().push(log.map_err(OpenError::at(&path)));
+            results.lock().extend(log);
         });
         results.into_inner().into_iter().collect()
     }
@@ -482,7 +507,8 @@ impl ReplicaStore {
     /// log. On a full disk, the flusher does this later, unless some of the data is only in the journal.
     fn flush_recovered(
         &self,
-        logs: &mut [FoundLog],
+        logs: &mut Vec<FoundLog>,
+        found: &LoadedCheckpoints,
         journal: &JournalContents,
         threads: usize,
     ) -> Result<(), OpenError> {
@@ -490,13 +516,12 @@ impl ReplicaStore {
         unflushed.retain(|opened| opened.log.recovery_point() < opened.log.log_end_offset());
         if let Some(file_system) = self.file_system().filter(|_| unflushed.len() >= MANY_LOGS) {
             for some in unflushed.chunks_mut(flushed_together()) {
-                flush_together(some, file_system).map_err(OpenError::at(self.path()))?;
+                flush_together(some, file_system);
             }
         }
-        let failure = Mutex::new(None);
+        let failures = Mutex::new(Vec::new());
         parallel::for_each(unflushed, threads, |FoundLog { log, is_future, .. }| {
             let mut flushed = log.flush_now();
-
             if *is_future || !journal.knows(log) {
                 flushed = unless_full(
                     flushed,
@@ -505,36 +530,45 @@ impl ReplicaStore {
                 );
             }
             if let Err(error) = flushed {
-                *failure.lock() = Some(OpenError::at(log.directory())(error));
+                let stored = StoredLog {
+                    name: log.topic_partition().clone(),
+                    topic_id: log.topic_id(),
+                    path: log.directory().to_owned(),
+                    offsets: found.of(log.topic_partition(), log.metadata().after_checkpoint),
+                };
+                failures.lock().push((stored, error));
             }
         });
-        failure.into_inner().map_or(Ok(()), Err)
+        for (stored, error) in failures.into_inner() {
+            logs.retain(|opened| opened.log.directory() != stored.path);
+            self.skip_log(stored, journal, error)?;
+        }
+        Ok(())
     }
 }
 
-/// Skips a log whose flush cannot be started.
-fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) -> io::Result<()> {
+/// Leaves a log unflushed after an error.
+fn flush_together(logs: &mut [&mut FoundLog], file_system: &dyn FileSystem) {
     let begun = logs
         .iter_mut()
         .filter_map(|log| Some((log.log.begin_flush().ok()??, log)));
     let begun: Vec<_> = begun.collect();
     // An error that concerns one of these logs also fails that log's own sync.
     let _ = file_system.sync();
-    let failure = Mutex::new(None);
     parallel::for_each(begun, SYNC_THREADS, |(work, opened)| {
         let up_to = work.up_to;
         match work.run() {
             Ok(()) => opened.log.finish_flush(up_to),
-            Err(error) => *failure.lock() = Some(error),
+            // The caller flushes the log again, and classifies the error. After a failed sync, the directory is offline.
+            Err(_) => opened.log.on_flush_failed(),
         }
     });
-    failure.into_inner().map_or(Ok(()), Err)
 }
 
 /// Tolerates a full disk or a process limit, for work that can be done later.
 pub(crate) fn unless_full(done: io::Result<()>, at: &Path, what: &str) -> io::Result<()> {
     match done {
-        Err(error) if is_disk_full(&error) || is_process_limit(&error) => {
+        Err(error) if is_shortage(&error) => {
             dohle_base::warn!(at = %at.display(), %error, "{what}");
             Ok(())
         }

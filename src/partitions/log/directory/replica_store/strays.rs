@@ -60,6 +60,7 @@ impl PartitionLog {
             }
             Ok(is_copied)
         };
+        // An incomplete copy that cannot be deleted is only another stray.
         let copied = copy().inspect_err(|_: &io::Error| drop(self.storage.remove_dir_all(&folder)));
         Ok(copied?.then_some(folder))
     }

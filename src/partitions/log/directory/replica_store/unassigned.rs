@@ -7,9 +7,10 @@ use std::io;
 use super::ReplicaStore;
 use super::checkpoints::LoadedCheckpoints;
 use super::folders::{self, DELETE_SUFFIX, Named, holds_only_a_log, retired_name};
-use crate::directory::checkpoint::read_partition_metadata;
+use crate::directory::checkpoint::read_intact_metadata;
 use crate::directory::journal_replay::{JournalContents, read_unreplayed};
 use crate::directory::log_manager::LogManager;
+use dohle_base::disk::is_path_error;
 use dohle_base::types::{TopicId, TopicPartition};
 
 impl LogManager {
@@ -29,7 +30,11 @@ impl LogManager {
                     && entry.is_dir
                     && !is_assigned(&name)
                 {
-                    store.remove_unopened(&name, &journals, &checkpoints, is_deleted)?;
+                    match store.remove_unopened(&name, &journals, &checkpoints, is_deleted) {
+                        // `load` finds the log, and the failure is reported when it is set aside.
+                        Err(error) if is_path_error(&error) => {}
+                        removed => removed?,
+                    }
                 }
             }
         }
@@ -47,7 +52,7 @@ impl ReplicaStore {
         is_deleted: &dyn Fn(TopicId) -> bool,
     ) -> io::Result<()> {
         let path = self.path().join(name.to_string());
-        let Ok(Some(owner)) = read_partition_metadata(&*self.storage, &path) else {
+        let Some(owner) = read_intact_metadata(&*self.storage, &path)? else {
             return Ok(());
         };
         if !is_deleted(owner.topic_id) {

@@ -205,3 +205,64 @@ fn deleted_records_stay_deleted_after_a_crash_and_an_adoption() {
         );
     }
 }
+
+#[test]
+fn protected_log_is_skipped_only_if_its_segments_have_the_journaled_records() {
+    use dohle_base::disk::fault::{EPERM, FaultStorage, Op};
+    for (outcome, starts) in [
+        (CrashOutcome::Everything, true),
+        (CrashOutcome::Nothing, false),
+    ] {
+        let disk = CrashStorage::default();
+        let (logs, _) = start(&(Arc::new(disk.clone()) as Arc<dyn Storage>));
+        let mut log = make(&logs, 1);
+        append_each(&mut log, 1);
+        flush(&mut log);
+        append_each(&mut log, 1);
+        let part = log.begin_journal(u32::MAX).unwrap().unwrap();
+        logs.stores()[0].begin_journal(0).write(&[&part]).unwrap();
+
+        let left = FaultStorage::new(Arc::new(disk.after_crash(disk.steps(), outcome)));
+        for op in [Op::Write, Op::Truncate, Op::Rename, Op::Remove, Op::SyncDir] {
+            left.fail("/data/t-0", op, EPERM);
+        }
+        let storage: Arc<dyn Storage> = Arc::new(left.clone());
+        let logs = LogManager::open(Arc::clone(&storage), vec![DIR.into()]).unwrap();
+        let found = logs.load(&|_| config(), 1, &RecoveryProgress::default());
+        assert_eq!(found.ok().map(|found| found.len()), starts.then_some(0));
+        assert_eq!(
+            logs.check_opened(log.topic_partition(), log.topic_id())
+                .is_err(),
+            starts
+        );
+
+        left.heal();
+        let (logs, found) = start(&storage);
+        assert_eq!(found[0].log.log_end_offset(), Offset(2));
+        assert_eq!(
+            logs.stores()[0]
+                .losses()
+                .get(Some((log.topic_id(), log.topic_partition().partition))),
+            None
+        );
+    }
+}
+
+#[test]
+fn deleted_directory_is_not_mistaken_for_a_lost_write() {
+    let storage: Arc<dyn Storage> = Arc::new(MemStorage::default());
+    let (logs, _) = start(&storage);
+    let mut log = make(&logs, 1);
+    append_each(&mut log, 1);
+    flush(&mut log);
+    append_each(&mut log, 1);
+    let part = log.begin_journal(u32::MAX).unwrap().unwrap();
+    log.finish_journal(part.up_to);
+    (0..2).for_each(|_| logs.close_idle_files());
+    storage.remove_dir_all(log.directory()).unwrap();
+    storage
+        .open(Path::new("/data/meta.properties"), OpenMode::Create)
+        .unwrap();
+    assert!(log.restore_folder().unwrap());
+    log.flush_now().unwrap();
+}

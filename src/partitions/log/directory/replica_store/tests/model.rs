@@ -3,6 +3,8 @@
 //! Names are reused by other topics and by returning replicas. After a restart, each replica must contain a prefix of what was appended since
 //! it was last created or reset, including everything that was flushed and nothing that was truncated.
 
+mod fail_every_call;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
