@@ -25,6 +25,12 @@ use dohle_base::types::Offset;
 pub(crate) const MANIFEST: &str = "segments.manifest.tmp";
 pub(crate) const NEXT_MANIFEST: &str = "segments.manifest.next.tmp";
 
+pub(crate) fn has_manifest_file(storage: &dyn Storage, dir: &Path) -> bool {
+    [MANIFEST, NEXT_MANIFEST]
+        .iter()
+        .any(|name| storage.exists(&dir.join(name)))
+}
+
 /// The manifest in a partition directory, if there is a valid one.
 pub(crate) fn read_manifest(
     storage: &dyn Storage,

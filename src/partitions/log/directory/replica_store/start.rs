@@ -21,7 +21,7 @@ use crate::directory::journal;
 use crate::directory::journal_replay::{self, JournalContents};
 use crate::directory::log_manager::OpenError;
 use crate::integrity::manifest::Manifest;
-use crate::integrity::manifest_file::read_manifest;
+use crate::integrity::manifest_file::{has_manifest_file, read_manifest};
 use crate::partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::PartitionLog;
@@ -221,6 +221,8 @@ impl ReplicaStore {
         // Without the recovery points, gaps cannot be interpreted as lost data.
         let has_journal =
             journal::exists(storage, dir) && found.is_readable(CheckpointKind::RecoveryPoint);
+        let is_numbered = found.is_readable(CheckpointKind::RecoveryPoint)
+            && !found.is_unnumbered(CheckpointKind::RecoveryPoint);
         let (mut waiting, mut strays, mut others) = (Vec::new(), 0, Vec::new());
         let mut deleted = 0;
         for name in self.other_folders(restored).map_err(OpenError::at(dir))? {
@@ -271,6 +273,9 @@ impl ReplicaStore {
                 // A future replica is fully recovered: see `CheckpointDraft::add`.
                 remembered.recovery_point = Offset::ZERO;
             }
+            // A directory gets its journal late, or never. A log with a manifest under dohle's own checkpoint has no gaps from Kafka's cleaner either.
+            let has_journal =
+                has_journal || !clean && is_numbered && has_manifest_file(storage, &path);
             waiting.push(Waiting {
                 path,
                 open: OpenLog {
