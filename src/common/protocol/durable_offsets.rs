@@ -7,6 +7,8 @@
 //! * A flush report amends the list of a fetch that is still waiting. It is a frame with the API key [`REPORT_KEY`], and has no response.
 //! * A report without entries is an *interrupt*: the leader responds to that fetch at once. A leader that supports interrupts returns [`LEVEL`] as
 //!   the field's first byte. An earlier leader returns an empty field, and ignores the report.
+//! * The rest of the response's field has 32-byte entries with the leader's producer expiry markers: topic id, partition, offset and leader epoch.
+//!   An earlier follower ignores them.
 //!
 //! A list consists of the fetch id (8 bytes) and 28-byte entries: topic id, partition and offset. A report consists of the key, the
 //! follower's node id, and a list. All numbers are big-endian.
@@ -14,7 +16,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use uuid::Uuid;
 
-use dohle_base::types::{NodeId, Offset, PartitionId, TopicId};
+use dohle_base::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 
 /// Far above the tags that Kafka assigns.
 pub const TAG: u32 = 25_711;
@@ -32,6 +34,34 @@ pub struct FetchId(pub u64);
 
 /// A partition, and the offset below which all of its records are on the follower's disk.
 pub type DurableOffset = ((TopicId, PartitionId), Offset);
+
+/// A partition, and the offset and leader epoch of its producer expiry marker.
+pub type ExpiryEntry = ((TopicId, PartitionId), Offset, LeaderEpoch);
+
+/// The value of the field in a response.
+pub fn response_field(markers: impl Iterator<Item = ExpiryEntry>) -> Bytes {
+    let mut markers = markers.peekable();
+    if markers.peek().is_none() {
+        return Bytes::from_static(&[LEVEL]);
+    }
+    let mut field = vec![LEVEL];
+    for ((topic_id, partition), offset, epoch) in markers {
+        field.put_slice(topic_id.0.as_bytes());
+        field.put_i32(partition.0);
+        field.put_i64(offset.0);
+        field.put_i32(epoch.0);
+    }
+    field.into()
+}
+
+pub fn expiry_entries(response_field: &[u8]) -> impl Iterator<Item = ExpiryEntry> {
+    let entries = response_field.get(1..).unwrap_or_default();
+    entries.chunks_exact(ENTRY_BYTES + 4).map(|mut entry| {
+        let topic_id = TopicId(Uuid::from_u128(entry.get_u128()));
+        let key = (topic_id, PartitionId(entry.get_i32()));
+        (key, Offset(entry.get_i64()), LeaderEpoch(entry.get_i32()))
+    })
+}
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DurableOffsets {

@@ -156,25 +156,25 @@ impl RecordsSink for ResponseSkeleton {
 impl<T: HasLength> FetchResponse<T> {
     /// The size of the frame, including its length field.
     pub fn frame_length(&self, version: i16) -> Result<usize> {
-        self.length_with(version, false)
+        self.length_with(version, None)
     }
 
-    fn length_with(&self, version: i16, is_pipelined: bool) -> Result<usize> {
+    fn length_with(&self, version: i16, pipeline: Option<&[u8]>) -> Result<usize> {
         let mut count = Count::default();
-        self.write(&mut count, version, is_pipelined)?;
+        self.write(&mut count, version, pipeline)?;
         Ok(LENGTH_BYTES + header_length(version) + count.0)
     }
 
     /// The whole frame: length, header and body, with the records in their places.
     ///
-    /// With `is_pipelined`, the response confirms pipelined replication to a follower; see `durable_offsets`.
+    /// `pipeline` confirms pipelined replication to a follower; see `durable_offsets::response_field`.
     pub fn into_parts_with(
         self,
         correlation_id: i32,
         version: i16,
-        is_pipelined: bool,
+        pipeline: Option<&[u8]>,
     ) -> Result<Vec<Part<T>>> {
-        let total = self.length_with(version, is_pipelined)?;
+        let total = self.length_with(version, pipeline)?;
         let partitions = self.topics.iter().flat_map(|topic| &topic.partitions);
         let foreign: usize = partitions
             .filter_map(|p| p.records.as_ref())
@@ -190,7 +190,7 @@ impl<T: HasLength> FetchResponse<T> {
             correlation_id,
             header_length(version) as i16 - 4,
         );
-        self.write(&mut cuts, version, is_pipelined)?;
+        self.write(&mut cuts, version, pipeline)?;
 
         let partitions = self.topics.into_iter().flat_map(|topic| topic.partitions);
         let records = partitions.filter_map(|p| p.records.filter(|r| r.length() > 0));
@@ -207,7 +207,12 @@ impl<T: HasLength> FetchResponse<T> {
         Ok(parts)
     }
 
-    fn write<S: RecordsSink>(&self, out: &mut S, version: i16, is_pipelined: bool) -> Result<()> {
+    fn write<S: RecordsSink>(
+        &self,
+        out: &mut S,
+        version: i16,
+        pipeline: Option<&[u8]>,
+    ) -> Result<()> {
         wire::check_version("FetchResponse", version, 4, 18)?;
         let flexible = version >= 12;
         out.put(&self.throttle_time_ms.to_be_bytes());
@@ -229,13 +234,10 @@ impl<T: HasLength> FetchResponse<T> {
             }
             Ok(())
         })?;
-        if flexible && is_pipelined {
+        if let Some(field) = pipeline.filter(|_| flexible) {
             // Followers are never sent endpoints, so this is the only tagged field.
             out.varint(1);
-            out.tagged(
-                crate::durable_offsets::TAG,
-                &[crate::durable_offsets::LEVEL],
-            )?;
+            out.tagged(crate::durable_offsets::TAG, field)?;
         } else if flexible {
             let endpoints = if version >= 16 {
                 &self.node_endpoints[..]

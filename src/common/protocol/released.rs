@@ -16,6 +16,6 @@ impl FetchRequest {
 
 impl<T: HasLength> FetchResponse<T> {
     pub fn into_parts(self, correlation_id: i32, version: i16) -> Result<Vec<Part<T>>> {
-        self.into_parts_with(correlation_id, version, false)
+        self.into_parts_with(correlation_id, version, None)
     }
 }

@@ -23,6 +23,7 @@ pub mod moving;
 mod produce_error;
 mod quorum;
 mod reading;
+mod recovery;
 mod serving;
 mod state_lock;
 mod statistics;
@@ -66,8 +67,8 @@ use dohle_base::types::{LeaderEpoch, Offset, PartitionId, ProducerId, TimestampM
 use dohle_controller::records::DirectoryId;
 use dohle_host::step_clock;
 use dohle_log::{
-    AppendError, Appender, LogConfig, LossCheckpoint, NewTransaction, PartitionLog, ProducerEntry,
-    VerificationGuard,
+    AppendError, Appender, LogConfig, LossCheckpoint, NeedsRecovery, NewTransaction, PartitionLog,
+    ProducerEntry, VerificationGuard,
 };
 use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
@@ -471,10 +472,15 @@ impl FlushGuard<'_> {
 }
 
 impl WriteGuard<'_> {
-    /// Handles a failed write, which has left the log unchanged. After a full disk or a process limit, the next write may succeed. Other errors take
-    /// the log offline.
+    /// Handles a failed write, which has either left the log unchanged, or closed it for a recovery. After a full disk or a process limit, the next
+    /// write may succeed. Other errors take the log offline.
     fn on_failed_write(&mut self, partition: &Partition, error: &io::Error) {
-        if is_disk_full(error) {
+        if self.log.needs_recovery() {
+            if !NeedsRecovery::is_cause_of(error) {
+                dohle_base::warn!(%partition, %error, "failed to change the log; recovering it from its files");
+            }
+            self.fail_waiters(ErrorCode::KafkaStorageError);
+        } else if is_disk_full(error) {
             self.place.flusher.monitor().on_no_space();
             dohle_base::warn!(%partition, %error, "disk is full; the producer gets a retriable error");
         } else if error.kind() == io::ErrorKind::NotFound

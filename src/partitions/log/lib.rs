@@ -35,6 +35,7 @@ pub use partition::append::{AppendError, AppendInfo, AppendSource, RecordProblem
 pub use partition::append_as_follower::LeaderBatches;
 pub use partition::appender::{Appender, LockedLog};
 pub use partition::deletion::Deletion;
+pub use partition::failure::NeedsRecovery;
 pub use partition::flush::{FlushPoint, FlushPreparation, FlushWork, JournalPart};
 pub use partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};
@@ -46,6 +47,7 @@ pub use partition::read::TimeSearch;
 pub use partition::read::search_batches;
 pub use partition::retention::FilesToDelete;
 pub use partition::schedule::{LogSchedule, LogTask};
+pub use producers::expiry_marker::ExpiryMarker;
 pub use producers::lost_batches::MIN_RESTORE_EPOCH_GAP;
 pub use producers::memory_limit::MIN_PRODUCER_EXPIRATION_MS;
 pub use producers::producer_recovery::producer_snapshot_paths;

@@ -1,6 +1,7 @@
 //! The state of idempotent and transactional producers, and its snapshots.
 
 pub(crate) mod earlier_batches;
+pub(crate) mod expiry_marker;
 pub(crate) mod lost_batches;
 pub(crate) mod memory_limit;
 pub(crate) mod producer_recovery;

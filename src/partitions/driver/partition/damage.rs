@@ -102,6 +102,10 @@ impl Partition {
     }
 
     pub(super) fn note_damage(&self, state: &mut FlushGuard<'_>) {
+        // The known damage stays until the recovery shows what remains.
+        if state.log.needs_recovery() && state.role.closed().is_none() {
+            return;
+        }
         let damage = state.usable().map_or(Vec::new(), |()| state.log().damage());
         let ranges: Vec<DamagedRange> = damage
             .into_iter()
@@ -402,10 +406,6 @@ impl Partition {
                 log.directory().to_owned(),
             )
         });
-        if let Err(CleanError::Broken(error)) = &pending_deletions {
-            dohle_base::error!(partition = %self, %error, "cannot swap in a repaired segment; taking the partition offline");
-            self.close(ErrorCode::KafkaStorageError);
-        }
         let pending_deletions = pending_deletions?;
         // The new names must be durable before the old files are deleted.
         logs.storage().sync_dir(&dir)?;
@@ -452,8 +452,6 @@ impl Partition {
         });
         let despite_damage = is_forced || is_hopeless && !has_other_leader;
         state.detached(|log| log.restore_producers(despite_damage))?;
-        let high_watermark = state.high_watermark;
-        state.on_high_watermark_updated(high_watermark);
         self.advance_high_watermark(&mut state);
         Ok(())
     }

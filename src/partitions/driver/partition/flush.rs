@@ -15,8 +15,8 @@ use dohle_base::disk::{LogDir, is_shortage};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
 use dohle_log::{
-    CheckpointDraft, FlushPoint, FlushPreparation, FlushWork, Journal, JournalPart, PartitionLog,
-    Reads, ResumePointUpdate, TailWrite,
+    CheckpointDraft, FlushPoint, FlushPreparation, FlushWork, Journal, JournalPart, NeedsRecovery,
+    PartitionLog, Reads, ResumePointUpdate, TailWrite,
 };
 
 /// The retry delay for a flush that could not start for lack of resources.
@@ -117,6 +117,9 @@ impl FlushGuard<'_> {
 
     /// Handles an error that occurred before any sync. Returns whether a retry may succeed.
     fn on_flush_not_started(&mut self, partition: &Partition, error: &io::Error) -> bool {
+        if NeedsRecovery::is_cause_of(error) {
+            return true;
+        }
         if !is_shortage(error) {
             self.flush_failed(error);
             return false;

@@ -14,7 +14,7 @@ use dohle_base::disk::LogDir;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_host::monotonic_clock;
-use dohle_log::{AppendError, Appender, CutLog, LeaderBatches, Loss};
+use dohle_log::{AppendError, Appender, CutLog, ExpiryMarker, LeaderBatches, Loss};
 use dohle_partition_logic::diverging::{self, LeadersEpoch};
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::flush_pipeline::FlushProgress;
@@ -212,7 +212,8 @@ impl Partition {
         listener: &Arc<Notify>,
     ) -> Option<FlushProgress> {
         let mut state = self.state.lock_while_detached();
-        if state.follows(epoch).is_err() || state.role.leads() || state.usable().is_err() {
+        // The fetcher must keep a log that is being recovered, because nothing would add it again.
+        if state.follows(epoch).is_err() || state.role.leads() || !state.place.dir.is_online() {
             return None;
         }
         let log_end = state.log.log_end_offset();
@@ -234,6 +235,24 @@ impl Partition {
             }
         }
         Some(FlushProgress { durable, log_end })
+    }
+
+    /// The producers that this replica has expired, as far as their batches are committed. `None` if there are none, or the log is detached.
+    pub fn expiry_marker(&self) -> Option<ExpiryMarker> {
+        let mut state = self.state.lock_while_detached();
+        let high_watermark = state.high_watermark;
+        let marker = state.upgrade()?.log().expiry_marker().up_to(high_watermark);
+        (marker.offset > Offset::ZERO).then_some(marker)
+    }
+
+    /// Expires the producers that the leader of `epoch` has expired. Skips a busy log, because the leader sends its marker repeatedly.
+    pub(crate) fn adopt_expiry(&self, epoch: LeaderEpoch, marker: ExpiryMarker) {
+        if let Some(mut state) = self.state.try_lock_for(Duration::ZERO)
+            && state.follows(epoch).is_ok()
+            && state.usable().is_ok()
+        {
+            Appender::new(&mut state).adopt_expiry(marker);
+        }
     }
 
     /// Whether this is an observer's copy that may have missed a tombstone or a transaction marker. Call this before every `append_fetched`.
@@ -332,11 +351,16 @@ impl Partition {
             if is_damaged {
                 state.record_loss(Loss::Certain(end))?;
             }
-            let cut = state.detached(|log| log.cut_to(end))?;
-            if is_damaged && state.log.log_end_offset() < end {
+            let high_watermark = state.high_watermark;
+            let cut = state.detached(|log| log.cut_to(end));
+            let remaining = state.log.log_end_offset();
+            if is_damaged && remaining < end {
                 state.trust.on_discarded(end);
+            } else if (remaining.plus(1)..=end).contains(&high_watermark) {
+                // The truncation itself has found damage.
+                self.on_records_lost(state, end);
             }
-            Ok(cut)
+            Ok(cut?)
         })
     }
 

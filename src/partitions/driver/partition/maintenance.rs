@@ -55,15 +55,15 @@ impl Partition {
         })
     }
 
-    /// Skips the step if the partition is closed.
+    /// Skips the step if the partition is closed, or its log needs recovery.
     fn with_open_log<T: Default>(
         &self,
         step: impl FnOnce(&mut WriteGuard<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut state = self.state.lock();
-        match state.role.closed() {
-            Some(_) => Ok(T::default()),
-            None => step(&mut state),
+        match state.role.closed().is_some() || state.log.needs_recovery() {
+            true => Ok(T::default()),
+            false => step(&mut state),
         }
     }
 

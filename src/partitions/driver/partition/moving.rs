@@ -208,6 +208,9 @@ impl Partition {
     fn copy_piece(&self, max_bytes: usize, now: TimestampMs) -> Result<u64, MoveError> {
         let future = self.future().ok_or(MoveError::Over)?;
         let mut copy = future.log.lock();
+        if copy.needs_recovery() && !self.state.lock().unmovable(&future) {
+            copy.recover_copy()?;
+        }
         let (end, epoch) = (copy.log_end_offset(), copy.latest_epoch());
         let (bounds, producers, slice) = {
             let mut state = self.state.lock();
@@ -221,6 +224,9 @@ impl Partition {
             (bounds, state.log().producers_for_copy(bounds), slice)
         };
         copy.align_copy(bounds, producers.as_deref())?;
+        if let Some(marker) = self.expiry_marker() {
+            copy.adopt_expiry(marker);
+        }
         let Some(slice) = slice else {
             return Ok(0);
         };

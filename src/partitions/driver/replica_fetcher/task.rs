@@ -27,6 +27,7 @@ use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_host::task::spawn_blocking;
 use dohle_host::timer::Timer;
 use dohle_host::{long_work, monotonic_clock, wall_clock};
+use dohle_log::ExpiryMarker;
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetch_interrupt::InterruptSupport;
@@ -516,6 +517,7 @@ impl Task {
         if let Some(partition) = self.partitions.values().next() {
             self.pipeline.set_flush_time(partition.flush_time());
         }
+        self.adopt_expiry_markers(&answer);
         let mut work = Work::default();
         let topics = answer.responses;
         let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
@@ -538,6 +540,19 @@ impl Task {
         }
         if !work.out_of_range.is_empty() {
             self.start_again(work.out_of_range).await;
+        }
+    }
+
+    fn adopt_expiry_markers(&self, answer: &FetchResponse) {
+        let field = answer.unknown_tagged_fields.get(&PIPELINE_TAG);
+        for (key, offset, epoch) in
+            durable_offsets::expiry_entries(field.map_or(&[], |field| field))
+        {
+            if let Some(partition) = self.partitions.get(&key)
+                && let Some(requested) = self.fetcher.requested_position(key)
+            {
+                partition.adopt_expiry(requested.leader_epoch, ExpiryMarker { offset, epoch });
+            }
         }
     }
 

@@ -422,8 +422,7 @@ impl Run<'_> {
                 dohle_base::warn!(%partition, %error, "log compaction failed; retrying");
             }
             CleanError::Broken(error) => {
-                dohle_base::error!(%partition, %error, "cannot swap in compacted segments; taking the partition offline");
-                partition.close(dohle_base::error::ErrorCode::KafkaStorageError);
+                dohle_base::warn!(%partition, %error, "cannot swap in compacted segments; recovering the log from its files");
             }
             error => set_aside(partition, error),
         }

@@ -1,4 +1,4 @@
-//! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, and delayed file deletion. The thread delays a request
+//! Periodic log maintenance on one thread: retention, checkpoints, expiring idle producers, recovery after errors, and delayed file deletion. The thread delays a request
 //! only while it holds that partition's lock. Each task visits only the partitions that `dohle_log::LogSchedule` lists as due.
 
 use std::io::ErrorKind;
@@ -157,6 +157,7 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
             expire_producers(&replicas.partitions, kept, wall_clock());
         }
         Task::RemoveFiles => {
+            replicas.partitions.recover_logs();
             replicas.partitions.sweep_removed();
             replicas.partitions.retry_cuts();
             metrics.run_upkeep();
@@ -171,6 +172,14 @@ impl Partitions {
         for partition in self.due(LogTask::ProducerExpiry, silent_since) {
             partition.with_log(|log| log.visit_idle_producers(silent_since, expires));
         }
+    }
+
+    /// Recovers the logs that an error has closed. Blocks on the disk.
+    pub fn recover_logs(&self) {
+        let due: Vec<_> = self.due(LogTask::Recovery, TimestampMs(0)).collect();
+        due.iter()
+            .for_each(|partition| partition.recover_log(self.logs()));
+        self.settle_cuts(&due);
     }
 
     /// The partitions for which a task is due. Skips those of failed directories.

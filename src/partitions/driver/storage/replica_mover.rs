@@ -21,8 +21,8 @@ use dohle_base::memory::{Purpose, budget};
 use dohle_base::types::TimestampMs;
 use dohle_controller::command::DirectoryAssignment;
 use dohle_controller::records::DirectoryId;
-use dohle_log::CheckpointKind;
 use dohle_log::integrity::DamagedRange;
+use dohle_log::{CheckpointKind, NeedsRecovery};
 
 const PIECE_BYTES: usize = 1 << 20;
 /// The pause after a temporary error, such as a full disk or an unavailable controller.
@@ -155,6 +155,7 @@ impl ReplicaMover {
             Err(MoveError::Io(error)) if is_disk_full(&error) || is_process_limit(&error) => {
                 BACKOFF
             }
+            Err(MoveError::Io(error)) if NeedsRecovery::is_cause_of(&error) => BACKOFF,
             Err(MoveError::Io(error)) if is_damage_in_source(&error, &next.partition) => {
                 next.partition.collect_damage();
                 next.awaits_repair = true;

@@ -54,6 +54,16 @@ impl Cleaning {
         }
     }
 
+    /// The state of a log that replaces this one, and ends at `end`. That log is not being cleaned.
+    pub(crate) fn successor(mut self, end: Offset) -> Self {
+        self.on_truncated(end);
+        Self {
+            phase: Phase::Idle,
+            uncleanable: false,
+            ..self
+        }
+    }
+
     /// Records appended after a truncation to `end` are dirty.
     pub(crate) fn on_truncated(&mut self, end: Offset) {
         self.abort();

@@ -98,7 +98,7 @@ impl PartitionLog {
     }
 
     /// Swaps in a cleaned copy and renames the old files. The directory must be synced before they are deleted. After `Aborted` or `Disk`,
-    /// nothing has changed. After `Broken`, the log in memory no longer matches the disk.
+    /// nothing has changed. After `Broken`, the log needs recovery.
     pub fn swap_cleaned(
         &mut self,
         cleaned: CleanedSegment,
@@ -109,7 +109,8 @@ impl PartitionLog {
             cleaned.segment.manifest_entry(),
             self.replaced_end(at, &cleaned),
         )?;
-        let paths = self.rename_swapped(&cleaned).map_err(CleanError::Broken)?;
+        let paths = self.irreversibly(self.log_end, |log| log.rename_swapped(&cleaned));
+        let paths = paths.map_err(CleanError::Broken)?;
         let replaced = at..at + cleaned.replaced.len();
         self.segments.splice(replaced, [cleaned.segment]);
         self.manifest.forget_replacement();

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 
 use super::journal_entries::Entries;
 use super::journal_preparation::{Urgency, fill};
+use super::journal_replay::{self, JournalContents};
 use crate::partition::flush::JournalPart;
 use dohle_base::disk::block_buffer::BlockBuffer;
 use dohle_base::disk::block_writer::{BLOCK_BYTES, BlockWriter};
@@ -238,6 +239,12 @@ impl Journal {
             return Ok(());
         }
         self.write_group(&mut writing, Entries::of_voids(logs), None, false)
+    }
+
+    /// Reads the entries, as startup does. Writes wait meanwhile.
+    pub(crate) fn contents(&self) -> io::Result<JournalContents> {
+        let _writing = self.writing.lock();
+        journal_replay::read(&*self.storage, &self.dir)
     }
 
     /// Records that a log, which may still have entries, has left the directory. Its pending parts are stale.

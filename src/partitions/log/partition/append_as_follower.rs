@@ -116,6 +116,9 @@ impl Appender<'_> {
             if self.must_roll(header, pending_bytes, header.last_offset(), now)? {
                 self.write_pending(records, &mut pending, now)?;
                 self.roll_for(header)?;
+            } else if batch.1.is_some_and(|marker| !marker.committed) {
+                // The abort's index entry depends on the batches before it.
+                self.write_pending(records, &mut pending, now)?;
             }
             pending.len += header.size_in_bytes();
             pending.batches.push(batch);
@@ -149,23 +152,16 @@ impl Appender<'_> {
     ) -> io::Result<()> {
         let to = pending.from + pending.len;
         let bytes = records.get(pending.from..to).unwrap_or_default();
-        if !bytes.is_empty() {
-            self.write_at_end(&mut [IoSlice::new(bytes)])?;
+        if let Some((header, marker)) = pending.batches.first() {
+            let first = ProducerBatch::stored(header, *marker);
+            self.write_at_end(&first, &mut [IoSlice::new(bytes)])?;
         }
         pending.from = to;
         pending.len = 0;
         for (header, marker) in pending.batches.drain(..) {
             self.assign_epoch_start(header.leader_epoch, header.base_offset);
-            self.record(
-                &ProducerBatch {
-                    header: &header,
-                    base_offset: header.base_offset,
-                    last_offset: header.last_offset(),
-                    marker,
-                },
-                header.leader_epoch,
-                now,
-            )?;
+            let batch = ProducerBatch::stored(&header, marker);
+            self.add_written(&batch, header.leader_epoch, now)?;
             // This replica may have started a verification as the leader.
             if header.is_transactional() {
                 self.verifications.on_appended(&header);
@@ -183,9 +179,10 @@ impl Appender<'_> {
         }
         // No other thread may see the provisional log end.
         self.detached(|log| {
-            let end = log.log_end;
-            log.log_end = batch.base_offset.max(end);
-            log.roll().inspect_err(|_| log.log_end = end)
+            log.irreversibly(log.log_end, |log| {
+                log.log_end = batch.base_offset.max(log.log_end);
+                log.roll()
+            })
         })
     }
 }

@@ -1,6 +1,7 @@
 //! Appends batches from clients and coordinators, and assigns their offsets.
 //!
 //! A batch is validated, written to the segment's tail or file, and then added to the in-memory state, so a failed write has no visible effect.
+//! The same holds for the transaction index entry of an abort, which is written first.
 //! The producer's bytes are stored unchanged except for the first sixteen.
 
 use std::io::{self, IoSlice};
@@ -12,6 +13,7 @@ use super::log_validator::{Validated, validate};
 use super::partition_log::{PartitionLog, RECENT_BATCHES, RecentBatch};
 use crate::producers::producer_state_manager::{Checked, ProducerBatch, ProducerStateError};
 use crate::producers::verification::{NewTransaction, VerificationGuard};
+use crate::segment::transaction_index::{AbortWrite, AbortedTxn};
 use dohle_base::types::AppendOrigin;
 use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs};
 use dohle_protocol::end_txn_marker::EndTxnMarker;
@@ -65,7 +67,7 @@ impl PartitionLog {
     }
 
     /// A client's transactional batch must belong to an open transaction, or start a verified one.
-    fn check_transaction(
+    pub(crate) fn check_transaction(
         &self,
         batch: &BatchHeader,
         origin: AppendOrigin,
@@ -85,7 +87,7 @@ impl PartitionLog {
     }
 
     /// Adds a written batch to the state in memory.
-    fn add_written(
+    pub(super) fn add_written(
         &mut self,
         batch: &ProducerBatch<'_>,
         leader_epoch: LeaderEpoch,
@@ -110,7 +112,11 @@ impl PartitionLog {
             position,
             size,
         });
-        self.producers.update_without_eviction(batch, now);
+        let stored = ProducerBatch {
+            header: &stored,
+            ..*batch
+        };
+        self.producers.update_without_eviction(&stored, now);
         assert!(
             batch.base_offset >= self.log_end,
             "{}: the batch at offset {} overlaps the log",
@@ -158,6 +164,8 @@ impl Appender<'_> {
         }
         let last_offset = first_offset.plus(i64::from(batch.header.last_offset_delta));
         self.assign_epoch_start(epoch, first_offset);
+        // An earlier leader's marker may be beyond this log's end.
+        self.producers.limit_expiry_marker(first_offset);
         self.write_batch(batch, marker, epoch, now)?;
         if batch.header.is_transactional() {
             self.verifications.on_appended(&batch.header);
@@ -188,48 +196,46 @@ impl Appender<'_> {
         }
         let prefix = stored_prefix(&batch.bytes, base_offset, epoch);
         let rest = batch.bytes.get(prefix.len()..).unwrap_or_default();
-        self.write_at_end(&mut [IoSlice::new(&prefix), IoSlice::new(rest)])?;
-        self.record(
-            &ProducerBatch {
-                header: &batch.header,
-                base_offset,
-                last_offset,
-                marker,
-            },
-            epoch,
-            now,
-        )
+        let batch = ProducerBatch {
+            header: &batch.header,
+            base_offset,
+            last_offset,
+            marker,
+        };
+        self.write_at_end(&batch, &mut [IoSlice::new(&prefix), IoSlice::new(rest)])?;
+        self.add_written(&batch, epoch, now)
     }
 
-    /// Adds a written batch to the log. Fails if an abort cannot be added to the transaction index, because readers would treat the transaction
-    /// as committed.
-    pub(super) fn record(
+    /// Writes batches after the last one. Only the `first` may abort a transaction. They are not part of the log until `add_written`.
+    pub(super) fn write_at_end(
         &mut self,
-        batch: &ProducerBatch<'_>,
-        leader_epoch: LeaderEpoch,
-        now: TimestampMs,
+        first: &ProducerBatch<'_>,
+        slices: &mut [IoSlice<'_>],
     ) -> io::Result<()> {
-        if let Some(aborted) = self.producers.aborted_by(batch) {
-            let write = self.active()?.begin_abort_write(aborted);
-            let storage = Arc::clone(&self.storage);
-            let written = self.unlocked(|| write.run(&*storage));
-            let written = written.inspect_err(|_| self.truncate_unrecorded())?;
-            self.active_mut()?.finish_abort_write(written);
-        }
-        self.add_written(batch, leader_epoch, now)
-    }
-
-    /// Truncates bytes after the last batch. This may fail as the write did, but the next append overwrites them, or recovery truncates them.
-    fn truncate_unrecorded(&mut self) {
-        let _ = self.detached(|log| {
-            let active = log.active()?;
-            active.file(&*log.storage)?.truncate(active.size().into())
-        });
-    }
-
-    /// Writes after the last batch. The data is not part of the log until `record` is called.
-    pub(super) fn write_at_end(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         self.open_active_segment()?;
+        self.discard_excess()?;
+        let aborted = self.producers.aborted_by(first);
+        let written = self.write_abort(aborted).and_then(|entry| {
+            self.write_records(slices)?;
+            Ok(entry)
+        });
+        let active = self.active_mut()?;
+        if let Some(entry) = written.inspect_err(|_| active.suspect_excess())? {
+            active.finish_abort_write(entry);
+        }
+        Ok(())
+    }
+
+    fn write_abort(&mut self, aborted: Option<AbortedTxn>) -> io::Result<Option<AbortWrite>> {
+        let Some(aborted) = aborted else {
+            return Ok(None);
+        };
+        let write = self.active()?.begin_abort_write(aborted);
+        let storage = Arc::clone(&self.storage);
+        self.unlocked(|| write.run(&*storage)).map(Some)
+    }
+
+    fn write_records(&mut self, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         let buffered_from = self.is_buffered.then_some(self.log_end);
         let reserve = self.config.preallocate.then_some(self.config.segment_bytes);
         let (active, storage) = self.active_with_storage()?;
@@ -245,8 +251,7 @@ impl Appender<'_> {
             return Ok(());
         }
         let file = active.file(storage)?;
-        let written = self.unlocked(|| file.write_at(slices, position));
-        written.inspect_err(|_| self.truncate_unrecorded())
+        self.unlocked(|| file.write_at(slices, position))
     }
 }
 

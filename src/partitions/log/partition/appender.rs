@@ -84,7 +84,7 @@ impl<'a> Appender<'a> {
         }
     }
 
-    pub(super) fn unlocked<T>(&mut self, io: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    pub(crate) fn unlocked<T>(&mut self, io: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let (mut io, mut result) = (Some(io), None);
         self.active()?.state().is_being_written = true;
         self.locked
@@ -150,6 +150,17 @@ impl<'a> Appender<'a> {
         self.active()?.file_or(&*storage, || Ok(file)).map(drop)
     }
 
+    /// Removes the bytes that a failed append has left in the active segment's files.
+    pub(super) fn discard_excess(&mut self) -> io::Result<()> {
+        if !self.active()?.may_have_excess() {
+            return Ok(());
+        }
+        self.detached(|log| {
+            let (active, storage) = log.active_with_storage()?;
+            active.discard_excess(storage)
+        })
+    }
+
     /// Creates an empty manifest file before the first roll. It tells recovery that no closed segment is durable yet.
     ///
     /// A log that already has closed segments gets no such file, because recovery would then truncate the log at any damage in those segments.
@@ -181,10 +192,10 @@ impl<'a> Appender<'a> {
         Ok(files)
     }
 
-    /// Closes the active segment, and starts a new one at the log end. A failure, such as a full disk, has no visible effect, and the roll can
-    /// be retried.
+    /// Closes the active segment, and starts a new one at the log end. Until the new file exists, a failure has no visible effect.
     pub fn roll(&mut self) -> io::Result<()> {
         self.create_directory()?;
+        self.discard_excess()?;
         if let Some(tail) = self.begin_tail_write()? {
             self.unlocked(|| tail.run())?;
         }
@@ -206,8 +217,11 @@ impl<'a> Appender<'a> {
         files.extend(self.active()?.aborted_file(&*storage)?);
         self.write_producer_snapshot()?;
         self.create_first_manifest()?;
-        let dir = Arc::clone(&self.dir);
-        let segment = self.unlocked(|| LogSegment::create(&*storage, dir, base_offset))?;
+        let mut segment = LogSegment::new(Arc::clone(&self.dir), base_offset, 0);
+        self.unlocked(|| segment.file(&*storage))?;
+        // The point of no return: a further append to the old segment would overlap the new one.
+        let emptied = self.unlocked(|| segment.empty_file(&*storage));
+        emptied.inspect_err(|_| self.require_recovery())?;
         // Nothing can fail from here on.
         self.active_mut()?.drop_indexes();
         self.retired_bytes += u64::from(self.active()?.size());
@@ -245,7 +259,7 @@ impl<'a> Appender<'a> {
 }
 
 impl PartitionLog {
-    /// Closes the active segment, and starts a new one at the log end. A failure has no visible effect.
+    /// Closes the active segment, and starts a new one at the log end.
     pub fn roll(&mut self) -> io::Result<()> {
         Appender::new(self).roll()
     }

@@ -36,6 +36,7 @@ impl PartitionLog {
     }
 
     fn write_for_next_start(&mut self, creates_files: bool) -> io::Result<()> {
+        Appender::new(self).discard_excess()?;
         if self.flushed < self.log_end {
             return Err(io::Error::other(
                 "cannot close a log that has unflushed records",

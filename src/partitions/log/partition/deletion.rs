@@ -7,6 +7,7 @@
 //!    would expose aborted records.
 //!
 //! The log is valid after every step. A truncation, a move or a compaction in between ends the deletion, and the next one deletes the rest.
+//! If a rename fails in step 3, the log is recovered from its files, because it no longer knows all of them.
 
 use std::io;
 use std::path::Path;
@@ -228,7 +229,8 @@ impl Appender<'_> {
         let capacity = self.segments.len().next_power_of_two();
         self.segments.shrink_to(capacity);
         self.on_changed();
-        self.unlocked(|| deletion.rename_all(removed))?;
+        let renamed = self.unlocked(|| deletion.rename_all(removed));
+        renamed.inspect_err(|_| self.require_recovery())?;
         Ok(true)
     }
 }

@@ -8,6 +8,7 @@ use super::append::AppendError;
 use super::appender::Appender;
 use super::partition_log::PartitionLog;
 use crate::directory::replica_store::FUTURE_SUFFIX;
+use crate::producers::producer_recovery::Replayed;
 use crate::segment::log_segment::LogSegment;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs, TopicPartition};
 use dohle_protocol::record_batch::BatchHeader;
@@ -85,7 +86,9 @@ impl PartitionLog {
         let start = self.log_start;
         let first = BatchHeader::parse(records)?.base_offset;
         if self.log_end == start && first < start {
+            let marker = self.expiry_marker();
             self.reset(first, self.producers.before(first))?;
+            self.adopt_expiry(marker);
         }
         // The source log's epochs need no validation.
         self.append_as_follower(records, LeaderEpoch(i32::MAX), now)?;
@@ -93,17 +96,19 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Copies the state that batches do not contain from `log` to this complete future replica: epochs without records, and producers whose batches were
-    /// deleted.
+    /// Makes this complete future replica the successor of `log`. Its own batches lack the epochs and the producers whose batches were deleted.
     pub fn take_state_of(&mut self, log: &PartitionLog) -> io::Result<()> {
+        log.active()?;
         self.epochs = log.epochs.clone();
         self.epochs.truncate_from_start(self.log_start);
         self.epochs_dirty = true;
-        self.producers = log.producers.clone();
-        self.producers_unknown_from = log.producers_unknown_from;
-        self.is_tiered = log.is_tiered;
+        self.succeed(log);
+        self.set_producers(Replayed {
+            state: log.producers.clone(),
+            unknown_from: log.producers_unknown_from,
+        });
         self.track_like(log);
-        self.set_cleaner_checkpoint(log.storable_cleaner_checkpoint());
+        self.adopt_expiry(log.expiry_marker());
         self.snapshot_offset = None;
         Appender::new(self).write_producer_snapshot()
     }

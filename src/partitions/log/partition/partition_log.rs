@@ -1,9 +1,9 @@
 //! One partition's log: its segments, leader epochs, producer state and boundary offsets.
 //!
-//! The partition owns it, and either holds its lock or has detached the log. The log does not store the high watermark: the caller passes it in and limits reads.
+//! The partition owns it, and either holds its lock or has detached the log. The caller decides the high watermark, and limits reads by it.
 //!
 //! Invariants: log_start ≤ log_end; flushed ≤ durable ≤ log_end; segments are ordered and do not overlap, and the last one is active;
-//! a failed write has no visible effect.
+//! a failed operation either has no visible effect, or closes the log until it is recovered (`failure`).
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use super::appender::Appender;
 use super::epoch_file::{EpochFile, EpochWrite, NewEpochs};
+use super::failure::NeedsRecovery;
 use super::flush::{FlushPoint, FlushesInFlight};
 use super::leader_epoch_cache::LeaderEpochCache;
 use super::log_config::LogConfig;
@@ -22,6 +23,8 @@ use crate::cleaner::Cleaning;
 use crate::directory::checkpoint::PartitionMetadata;
 use crate::directory::replica_store::LogIncarnation;
 use crate::integrity::manifest_file::ManifestFile;
+use crate::producers::expiry_marker::ExpiryMarker;
+use crate::producers::producer_recovery::Replayed;
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::producers::verification::Verifications;
 use crate::segment::log_segment::{LARGEST_RELATIVE_OFFSET, LogSegment};
@@ -91,7 +94,9 @@ pub struct LogParts {
     pub config: LogConfig,
     pub segments: Vec<LogSegment>,
     pub epochs: LeaderEpochCache,
-    pub producers: ProducerStateManager,
+    pub(crate) producers: Replayed,
+    /// The marker in the log's directory.
+    pub(crate) stored_expiry: ExpiryMarker,
     pub log_start: Offset,
     pub log_end: Offset,
     /// The recovery point.
@@ -105,17 +110,23 @@ pub struct LogParts {
 #[derive(Debug)]
 pub struct PartitionLog {
     pub(crate) storage: Arc<dyn Storage>,
+    /// The real storage, while the log needs recovery.
+    pub(super) withheld_storage: Option<Arc<dyn Storage>>,
     pub(crate) dir: Arc<Path>,
     pub(crate) topic_partition: TopicPartition,
-    topic_id: TopicId,
+    pub(super) topic_id: TopicId,
     pub(crate) config: LogConfig,
-    /// Never empty.
+    /// Empty only while the log needs recovery.
     pub(crate) segments: Vec<LogSegment>,
     pub(crate) recent: VecDeque<RecentBatch>,
     pub(crate) epochs: LeaderEpochCache,
+    /// Replaced only by `set_producers`.
     pub(crate) producers: ProducerStateManager,
+    pub(crate) stored_expiry: ExpiryMarker,
     pub(crate) log_start: Offset,
     pub(crate) log_end: Offset,
+    /// The last value from `on_high_watermark_updated`. It only decides which transactions are stable.
+    pub(super) high_watermark: Offset,
     /// The recovery point: all records below it are durable in the log's own files.
     pub(crate) flushed: Offset,
     /// All records below this offset are durable, in the log's files or in the journal.
@@ -128,10 +139,10 @@ pub struct PartitionLog {
     /// The epochs in memory are newer than their checkpoint file.
     pub(crate) epochs_dirty: bool,
     /// The checkpoint file lacks the latest epoch.
-    epoch_began: bool,
+    pub(super) epoch_began: bool,
     pub(super) epoch_file: EpochFile,
     /// A digest of the epochs in the checkpoint file, if they are known.
-    stored_epochs: Option<u64>,
+    pub(super) stored_epochs: Option<u64>,
     /// Files have been created in the directory since its last sync.
     pub(crate) names_dirty: bool,
     /// `partition.metadata` has not been synced yet.
@@ -165,8 +176,9 @@ impl PartitionLog {
     pub fn new(parts: LogParts) -> Self {
         let active = parts.segments.last().map_or(0, LogSegment::size);
         let all: u64 = parts.segments.iter().map(|s| u64::from(s.size())).sum();
-        Self {
+        let mut log = Self {
             storage: parts.storage,
+            withheld_storage: None,
             dir: parts.dir,
             topic_partition: parts.topic_partition,
             topic_id: parts.topic_id,
@@ -174,7 +186,9 @@ impl PartitionLog {
             segments: parts.segments,
             recent: VecDeque::new(),
             epochs: parts.epochs,
-            producers: parts.producers,
+            producers: ProducerStateManager::default(),
+            stored_expiry: parts.stored_expiry,
+            high_watermark: Offset::ZERO,
             log_start: parts.log_start,
             log_end: parts.log_end,
             flushed: parts.flushed,
@@ -201,11 +215,9 @@ impl PartitionLog {
             closed_at: None,
             tracking: None,
             stored_epochs: parts.needs_directory.then(|| digest(&[])),
-        }
-    }
-
-    pub fn needs_recovery(&self) -> bool {
-        false
+        };
+        log.set_producers(parts.producers);
+        log
     }
 
     pub fn topic_partition(&self) -> &TopicPartition {
@@ -282,17 +294,11 @@ impl PartitionLog {
         &self.producers
     }
 
-    /// Removes the producers that have been idle since `silent_since`, by the broker's clock.
+    /// Removes the producers that have been idle since `silent_since`, by the broker's clock. Blocks on disk I/O.
     pub fn expire_producers(&mut self, silent_since: TimestampMs) {
-        self.producers.expire(silent_since);
+        self.expire_producers_if(|active_at| active_at <= silent_since);
         self.verifications.expire(silent_since);
         self.reschedule(LogTask::ProducerExpiry);
-    }
-
-    /// Transactions that ended below the high watermark become stable.
-    pub fn on_high_watermark_updated(&mut self, high_watermark: Offset) {
-        self.producers.decided_below(high_watermark);
-        self.on_changed();
     }
 
     /// The first offset of the earliest transaction that is not stable yet.
@@ -404,10 +410,10 @@ impl PartitionLog {
         &self.epochs
     }
 
+    /// Fails while the log needs recovery.
     pub fn active(&self) -> io::Result<&LogSegment> {
-        self.segments
-            .last()
-            .ok_or_else(|| io::Error::other("the log has no segments"))
+        let active = self.segments.last().filter(|_| !self.needs_recovery());
+        active.ok_or_else(NeedsRecovery::error)
     }
 
     pub(crate) fn active_mut(&mut self) -> io::Result<&mut LogSegment> {
@@ -416,11 +422,9 @@ impl PartitionLog {
 
     /// Saves a clone of the storage, whose reference count all cores would contend for.
     pub(crate) fn active_with_storage(&mut self) -> io::Result<(&mut LogSegment, &dyn Storage)> {
-        let active = self
-            .segments
-            .last_mut()
-            .ok_or_else(|| io::Error::other("the log has no segments"))?;
-        Ok((active, &*self.storage))
+        let is_open = !self.needs_recovery();
+        let active = self.segments.last_mut().filter(|_| is_open);
+        Ok((active.ok_or_else(NeedsRecovery::error)?, &*self.storage))
     }
 
     /// Whether a batch needs a new segment. As in Kafka, it does if the active segment is full or too old, its indexes are full, or the

@@ -1,6 +1,6 @@
 //! Tells the background threads which logs need them, so that an idle log costs no CPU time. Also charges each log's state to the memory budget.
 //!
-//! Every change makes all of a log's tasks due. A task stays due until its thread calls `reschedule`, which computes the next deadline from the log
+//! Every change makes all of a log's periodic tasks due. A task stays due until its thread calls `reschedule`, which computes the next deadline from the log
 //! alone. Work that has failed or is blocked is therefore retried in every pass.
 
 use std::collections::BTreeMap;
@@ -36,15 +36,18 @@ pub enum LogTask {
     Compaction,
     /// The deadline is the oldest of the producers' last activities, so that it does not depend on `producer.id.expiration.ms`.
     ProducerExpiry,
+    /// Due while the log needs recovery.
+    Recovery,
 }
 
 impl LogTask {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
         Self::Checkpoint,
         Self::DamageCheck,
         Self::Retention,
         Self::Compaction,
         Self::ProducerExpiry,
+        Self::Recovery,
     ];
 }
 
@@ -168,7 +171,12 @@ impl PartitionLog {
             {
                 AT_ONCE
             }
-            LogTask::Checkpoint | LogTask::DamageCheck | LogTask::Compaction => NEVER,
+            LogTask::Recovery if self.needs_recovery() => AT_ONCE,
+            LogTask::ProducerExpiry if !self.is_expiry_stored() => AT_ONCE,
+            LogTask::Checkpoint
+            | LogTask::DamageCheck
+            | LogTask::Compaction
+            | LogTask::Recovery => NEVER,
             LogTask::Retention => self.retention_deadline(),
             LogTask::ProducerExpiry => self
                 .producers
@@ -191,7 +199,9 @@ impl PartitionLog {
     /// Takes no lock if all tasks are already due and the log's memory use is unchanged.
     pub(crate) fn on_changed(&mut self) {
         for task in LogTask::ALL {
-            self.set_deadline(task, AT_ONCE);
+            if task != LogTask::Recovery {
+                self.set_deadline(task, AT_ONCE);
+            }
         }
         self.charge_memory();
     }
@@ -273,7 +283,7 @@ impl PartitionLog {
             fingerprint(&self.topic_partition.topic),
             self.producers.len(),
         );
-        self.producers.expire_if(|last_used| {
+        self.expire_producers_if(|last_used| {
             last_used <= silent_since
                 && expires(IdleEntry {
                     name,

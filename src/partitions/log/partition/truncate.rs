@@ -1,13 +1,14 @@
 //! Truncates a log to match a new leader, or empties it to restart at another offset.
 //!
-//! Later segments are deleted first, so a crash leaves a valid log that is only partly truncated. Batches are never split. This module
+//! Later segments are deleted first, so a crash or an error leaves a valid log that is only partly truncated. Batches are never split. This module
 //! handles only the partition directory; `replica_store::cuts` handles the journal and the checkpoints.
 
 use std::io;
 use std::sync::Arc;
 
-use super::partition_log::PartitionLog;
+use super::partition_log::{PartitionLog, remove_files};
 use crate::directory::checkpoint::{self, PartitionMetadata};
+use crate::producers::expiry_marker::EXPIRY_MARKER;
 use crate::producers::producer_recovery::{ProducerSnapshots, StagedSnapshot};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::LogSegment;
@@ -19,13 +20,16 @@ impl PartitionLog {
     pub fn truncate_to(&mut self, offset: Offset) -> io::Result<bool> {
         let is_cut = self.truncate_files(offset)?;
         if is_cut {
-            self.active()?.file(&*self.storage)?.sync_data()?;
+            self.irreversibly(self.log_end, |log| {
+                log.active()?.file(&*log.storage)?.sync_data()
+            })?;
         }
         Ok(is_cut)
     }
 
     /// Like `truncate_to`, but without the final sync. Nothing may be appended until that sync.
     pub(crate) fn truncate_files(&mut self, offset: Offset) -> io::Result<bool> {
+        self.active()?;
         if offset >= self.log_end {
             // Drop an epoch that started at the log end and has no records. The leader may not know that epoch, and would tell this follower to
             // truncate on every fetch.
@@ -50,6 +54,11 @@ impl PartitionLog {
         // The journal's entries will be voided, so the file must have all remaining records.
         self.write_tail()?;
         self.read_back_journaled(true)?;
+        self.irreversibly(offset, |log| log.remove_from(offset))?;
+        Ok(true)
+    }
+
+    fn remove_from(&mut self, offset: Offset) -> io::Result<()> {
         self.retract_manifest_from(offset)?;
         let storage = Arc::clone(&self.storage);
         let keep = self
@@ -63,6 +72,7 @@ impl PartitionLog {
         let interval = self.config.index_interval_bytes;
         let epochs = self.epochs.clone();
         let active = self.active_mut()?;
+        // The indexes can be rebuilt, whatever has kept them from loading.
         if active.indexes().is_none() && active.load_indexes(&*storage).is_err() {
             active.rebuild_indexes(&*storage, &epochs, interval)?;
         }
@@ -71,8 +81,7 @@ impl PartitionLog {
         self.epochs_dirty |= self.epochs.truncate_from_end(end);
         // If `offset` was inside a batch, the log can now end below the manifest's log start, which would hide the next records after a restart.
         self.retract_manifest_from(end)?;
-        self.rebuild_producers()?;
-        Ok(true)
+        self.rebuild_producers()
     }
 
     /// Empties the log, so that the next batch starts at `offset`. The log first starts a new incarnation, so that old checkpoints, such as a
@@ -89,11 +98,16 @@ impl PartitionLog {
         producers: ProducerStateManager,
     ) -> io::Result<()> {
         self.ensure_made()?;
-        let storage = Arc::clone(&self.storage);
-        let has_snapshot = !producers.is_empty();
         // Written first, so that a full disk fails the reset before anything is deleted.
-        let staged = has_snapshot.then(|| StagedSnapshot::write(&*storage, &self.dir, &producers));
-        let staged = staged.transpose()?;
+        let stage = || StagedSnapshot::write(&*self.storage, &self.dir, &producers);
+        let staged = (!producers.is_empty()).then(stage).transpose()?;
+        self.irreversibly(offset, |log| log.replace_files(offset, staged))?;
+        self.set_producers(producers.into());
+        Ok(())
+    }
+
+    fn replace_files(&mut self, offset: Offset, staged: Option<StagedSnapshot>) -> io::Result<()> {
+        let storage = Arc::clone(&self.storage);
         self.remove_manifest()?;
         if let Some(life) = self.incarnation.next() {
             let path = self.dir.join(checkpoint::PARTITION_METADATA);
@@ -104,27 +118,26 @@ impl PartitionLog {
             write_atomically(&*storage, &path, metadata.to_string().as_bytes())?;
             self.incarnation = life;
         }
-        self.producers_unknown_from = None;
         let removed = std::mem::take(&mut self.segments);
         LogSegment::remove_all(&*storage, &self.dir, &removed)?;
         self.retired_bytes = 0;
         self.unsynced.clear();
+        // The new segment must not be found together with any state of the old log.
+        ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
+        if std::mem::take(&mut self.stored_expiry).offset > Offset::ZERO {
+            remove_files(&*storage, &[self.dir.join(EXPIRY_MARKER)])?;
+        }
+        self.epochs.clear();
+        self.epochs_dirty = true;
+        self.write_epochs()?;
+        let snapshot_offset = staged.is_some().then_some(offset);
         if let Some(staged) = staged {
-            ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
             staged.install(&*storage, &self.dir, offset)?;
         }
         self.start_segment(offset)?;
         self.log_start = offset;
         self.ended_at(offset);
-        self.epochs.clear();
-        self.epochs_dirty = true;
-        if has_snapshot {
-            self.snapshot_offset = Some(offset);
-        } else {
-            ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
-        }
-        self.producers = producers;
-        self.write_epochs()?;
+        self.snapshot_offset = snapshot_offset;
         // Without this sync, the old log could reappear after a crash.
         storage.sync_dir(&self.dir)?;
         (self.flushed, self.durable) = (offset, offset);
@@ -134,10 +147,12 @@ impl PartitionLog {
     /// Restarts an empty log at `batch`, the base offset of a batch that straddles the log end. The log start offset moves back too, so the caller must set it
     /// again.
     pub(crate) fn begin_with(&mut self, batch: Offset) -> io::Result<()> {
-        self.remove_manifest()?;
-        let removed = std::mem::take(&mut self.segments);
-        LogSegment::remove_all(&*self.storage, &self.dir, &removed)?;
-        self.start_segment(batch)?;
+        self.irreversibly(batch, |log| {
+            log.remove_manifest()?;
+            let removed = std::mem::take(&mut log.segments);
+            LogSegment::remove_all(&*log.storage, &log.dir, &removed)?;
+            log.start_segment(batch)
+        })?;
         self.ended_at(batch);
         Ok(())
     }
@@ -157,6 +172,7 @@ impl PartitionLog {
         self.log_end = end;
         self.cleaning.on_truncated(end);
         self.log_start = self.log_start.min(end);
+        self.high_watermark = self.high_watermark.min(end);
         self.flushed = self.flushed.min(end);
         self.durable = self.durable.min(end);
         self.assert_offsets();
@@ -174,17 +190,12 @@ impl PartitionLog {
         let mut snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         snapshots.remove_beyond(self.log_end)?;
         let (mut producers, _) = self.replayed_producers(&snapshots, self.log_end)?;
-        if self.is_tiered {
-            // Keep the producers that are known from the remote tier, because the snapshot at the first segment may be missing or damaged.
-            let remote = self.producers.before(self.first_base_offset());
-            producers.state.add_missing(remote);
-        }
         // A transaction index that was written while the producer state was incomplete still needs to be rebuilt.
         let earlier = self
             .producers_unknown_from
             .filter(|from| *from < self.log_end);
-        self.producers_unknown_from = producers.unknown_from.into_iter().chain(earlier).min();
-        self.producers = producers.state;
+        producers.unknown_from = producers.unknown_from.into_iter().chain(earlier).min();
+        self.set_replayed_producers(producers);
         Ok(())
     }
 }

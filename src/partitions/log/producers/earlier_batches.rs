@@ -3,7 +3,8 @@
 //!
 //! The encoding has `DPB`, the format (1), a CRC-32C, and 32-byte entries, sorted by producer. A batch's entry has the producer id, last sequence,
 //! last offset, offset delta and timestamp; the newest comes first. The entry of an idle time has `IDLE` as its producer id, the real id as its
-//! last offset, and the milliseconds as its timestamp. The CRC also covers the snapshot, so entries never apply to another snapshot. Missing or
+//! last offset, and the milliseconds as its timestamp. Its two 32-bit fields hold the offset after the producer's last batch or marker, or 0 if
+//! that is unknown. The CRC also covers the snapshot, so entries never apply to another snapshot. Missing or
 //! damaged entries leave the snapshot valid.
 //!
 //! An idle time is stored as a duration. It then excludes the time in which the broker is down, and does not depend on another broker's clock.
@@ -38,12 +39,13 @@ pub(super) fn encode(state: &ProducerStateManager, snapshot: &[u8]) -> Vec<u8> {
         bytes.put_i64(batch.timestamp.0);
     };
     for (id, entry) in state.entries() {
-        if let Some(active_at) = state.active_at(id) {
+        if let Some(producer) = state.producer(id) {
+            let end = producer.last_offset.0.checked_add(1).unwrap_or(0);
             let idle = BatchMetadata {
-                last_sequence: 0,
+                last_sequence: (end >> 32) as i32,
                 last_offset: Offset(id.0),
-                offset_delta: 0,
-                timestamp: TimestampMs(now.0.saturating_sub(active_at.0)),
+                offset_delta: end as i32,
+                timestamp: TimestampMs(now.0.saturating_sub(producer.active_at.0)),
             };
             put(IDLE, &idle);
         }
@@ -92,11 +94,23 @@ impl<'a> Entries<'a> {
         self.all().filter(|(id, _)| *id != IDLE)
     }
 
-    /// Each producer's idle time in milliseconds, in the order of the snapshot.
-    pub fn idle_times(self) -> impl Iterator<Item = (ProducerId, i64)> {
-        let entries = self.all().filter(|(id, _)| *id == IDLE);
-        entries.map(|(_, entry)| (ProducerId(entry.last_offset.0), entry.timestamp.0.max(0)))
+    /// Each producer's last activity, in the order of the snapshot.
+    pub fn activities(self) -> impl Iterator<Item = Activity> {
+        self.all().filter(|(id, _)| *id == IDLE).map(|(_, entry)| {
+            let end = i64::from(entry.last_sequence) << 32 | i64::from(entry.offset_delta as u32);
+            Activity {
+                producer: ProducerId(entry.last_offset.0),
+                idle_ms: entry.timestamp.0.max(0),
+                last_offset: (end > 0).then(|| Offset(end - 1)),
+            }
+        })
     }
+}
+
+pub(super) struct Activity {
+    pub producer: ProducerId,
+    pub idle_ms: i64,
+    pub last_offset: Option<Offset>,
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::earlier_batches::EARLIER_BATCHES;
+use super::expiry_marker::ExpiryMarker;
 use super::producer_snapshot;
 use super::producer_state_manager::{ProducerBatch, ProducerStateManager};
 use crate::directory::checkpoint::{SmallFile, read_small_file};
@@ -205,7 +206,22 @@ pub(crate) struct Replayed {
     pub(crate) unknown_from: Option<Offset>,
 }
 
+impl From<ProducerStateManager> for Replayed {
+    fn from(state: ProducerStateManager) -> Self {
+        Self {
+            state,
+            unknown_from: None,
+        }
+    }
+}
+
 impl Replayed {
+    /// Continues from a stored state, without the producers that have expired since it was stored.
+    pub(crate) fn resume_from(&mut self, mut stored: ProducerStateManager) {
+        stored.set_expiry_marker(self.state.expiry_marker());
+        self.state = stored;
+    }
+
     /// Returns the range's entries for the transaction index. `index` has the segment's previous entries.
     pub(crate) fn on_damage(&mut self, lost: &LostRange, index: &[AbortedTxn]) -> Vec<AbortedTxn> {
         let first = lost.offsets.start;
@@ -252,6 +268,7 @@ pub(crate) struct Sources<'a> {
     pub(crate) snapshots: &'a ProducerSnapshots<'a>,
     pub(crate) epochs: &'a LeaderEpochCache,
     pub(crate) log_start: Offset,
+    pub(crate) expiry: ExpiryMarker,
 }
 
 impl Sources<'_> {
@@ -261,14 +278,12 @@ impl Sources<'_> {
         segments: &[LogSegment],
         offset: Offset,
     ) -> io::Result<(Replayed, Offset)> {
-        let (state, from) = self
+        let (mut state, from) = self
             .snapshots
             .load(offset)?
             .unwrap_or((ProducerStateManager::default(), self.log_start));
-        let mut producers = Replayed {
-            state,
-            unknown_from: None,
-        };
+        state.set_expiry_marker(self.expiry.within(self.epochs));
+        let mut producers = Replayed::from(state);
         let first = segments
             .partition_point(|segment| segment.base_offset() <= from)
             .saturating_sub(1);
@@ -313,6 +328,7 @@ impl PartitionLog {
             snapshots,
             epochs: &self.epochs,
             log_start: self.replay_start(),
+            expiry: self.expiry_marker(),
         };
         sources.producers_at(&self.segments, offset)
     }
@@ -349,17 +365,27 @@ impl PartitionLog {
         if !despite_damage && ranges.any(|range| range.has_records() && range.end > from) {
             return Ok(());
         }
+        let mut producers = self.irreversibly(self.log_end, Self::reindex_transactions)?;
+        producers.unknown_from.take_if(|_| despite_damage);
+        self.set_replayed_producers(producers);
+        self.manifest.is_stale = true;
+        Ok(())
+    }
+
+    /// Rewrites the transaction indexes after the newest snapshot, and returns the state at the log end.
+    fn reindex_transactions(&mut self) -> io::Result<Replayed> {
         let snapshots = ProducerSnapshots::find(&*self.storage, &self.dir)?;
         let sources = Sources {
             storage: &*self.storage,
             snapshots: &snapshots,
             epochs: &self.epochs,
-            log_start: self.log_start,
+            log_start: self.replay_start(),
+            expiry: self.expiry_marker(),
         };
         // Replay from the newest snapshot, because a transaction may have begun long before the damage. The earlier segments were indexed correctly.
         let newest = snapshots
             .load(self.log_end)?
-            .map_or(self.log_start, |(_, offset)| offset);
+            .map_or(sources.log_start, |(_, offset)| offset);
         let first = self
             .segments
             .partition_point(|segment| segment.base_offset() <= newest)
@@ -372,26 +398,17 @@ impl PartitionLog {
         for segment in self.segments.iter_mut().skip(first) {
             sources.rebuild_aborted(segment, &mut producers)?;
         }
-        self.producers_unknown_from = producers.unknown_from.filter(|_| !despite_damage);
-        self.producers = producers.state;
-        self.manifest.is_stale = true;
-        self.on_changed();
-        Ok(())
+        Ok(producers)
     }
 }
 
-/// Applies a stored batch to the producer state. The time of its append is unknown, so its producer counts as active. Returns the transaction that it aborts, if any.
+/// Applies a stored batch to the producer state. The time of its append is unknown, so its producer counts as active unless it has expired. Returns the transaction that it aborts, if any.
 pub(crate) fn record_producer(
     producers: &mut ProducerStateManager,
     header: &BatchHeader,
     marker: Option<EndTxnMarker>,
 ) -> Option<AbortedTxn> {
-    let batch = ProducerBatch {
-        header,
-        base_offset: header.base_offset,
-        last_offset: header.last_offset(),
-        marker,
-    };
+    let batch = ProducerBatch::stored(header, marker);
     let aborted = producers.aborted_by(&batch);
     producers.update(&batch, now());
     aborted

@@ -96,13 +96,16 @@ pub(super) fn decode_parts(bytes: &[u8], earlier: &[u8]) -> Option<ProducerState
         return None;
     }
     let (earlier, now) = (earlier_batches::Entries::of(bytes, earlier), now());
-    let mut idle_times = earlier.idle_times().peekable();
+    let mut activities = earlier.activities().peekable();
     let mut state = ProducerStateManager::from_producers(entries.iter().map(|bytes| {
         let (id, entry) = decode_entry(bytes);
+        let mut producer = Producer::new(entry, now);
         // Kafka and earlier releases store no idle time.
-        let stored = idle_times.next_if(|(owner, _)| *owner == id);
-        let active_at = TimestampMs(now.0 - stored.map_or(0, |(_, idle_ms)| idle_ms));
-        (id, Producer::new(entry, active_at))
+        if let Some(stored) = activities.next_if(|stored| stored.producer == id) {
+            producer.active_at = TimestampMs(now.0 - stored.idle_ms);
+            producer.last_offset = stored.last_offset.unwrap_or(producer.last_offset);
+        }
+        (id, producer)
     }));
     for (id, batch) in earlier.batches() {
         state.add_earlier_batch(id, batch);

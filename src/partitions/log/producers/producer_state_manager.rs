@@ -8,10 +8,11 @@
 //! (KIP-360), and a new epoch starts at 0. `verification` decides whether a transaction may begin.
 //!
 //! Unlike in Kafka, a producer's idle time does not depend on its records' timestamps. It starts when this broker appends or replays the
-//! producer's last batch, and snapshots preserve it (`earlier_batches`).
+//! producer's last batch, and snapshots preserve it (`earlier_batches`). A replay skips the producers that have expired (`expiry_marker`).
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::expiry_marker::ExpiryMarker;
 use super::memory_limit::{
     MIN_PRODUCER_EXPIRATION_MS, MemoryUse, by_priority, exceeds_reserve, on_active_evicted,
 };
@@ -33,6 +34,9 @@ const LATE_TRANSACTION_BUFFER_MS: i64 = 5 * 60 * 1000;
 
 /// The first transaction version that bumps the epoch for every transaction (KIP-890).
 const EPOCH_BUMPED_SINCE: i16 = 2;
+
+/// A producer's last offset, if its snapshot does not have it. No expiry marker is beyond this offset.
+pub(super) const UNKNOWN_OFFSET: Offset = Offset(i64::MAX);
 
 /// One batch that a producer wrote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,6 +73,8 @@ pub struct ProducerEntry {
 pub(super) struct Producer {
     pub entry: ProducerEntry,
     pub active_at: TimestampMs,
+    /// The last offset of the producer's last batch or marker.
+    pub last_offset: Offset,
     /// The charge to the client that wrote the first batch. Batches do not name their client, so a replicated or recovered producer has none.
     holding: Option<Holding>,
 }
@@ -76,6 +82,7 @@ pub(super) struct Producer {
 impl Producer {
     pub fn new(entry: ProducerEntry, active_at: TimestampMs) -> Self {
         Self {
+            last_offset: (entry.batches.back()).map_or(UNKNOWN_OFFSET, |last| last.last_offset),
             entry,
             active_at,
             holding: None,
@@ -85,7 +92,10 @@ impl Producer {
 
 impl Clone for Producer {
     fn clone(&self) -> Self {
-        Self::new(self.entry.clone(), self.active_at)
+        Self {
+            last_offset: self.last_offset,
+            ..Self::new(self.entry.clone(), self.active_at)
+        }
     }
 }
 
@@ -147,6 +157,18 @@ pub struct ProducerBatch<'a> {
     pub marker: Option<EndTxnMarker>,
 }
 
+impl<'a> ProducerBatch<'a> {
+    /// A batch whose header has its offsets in the log.
+    pub(crate) fn stored(header: &'a BatchHeader, marker: Option<EndTxnMarker>) -> Self {
+        Self {
+            header,
+            base_offset: header.base_offset,
+            last_offset: header.last_offset(),
+            marker,
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProducerStateManager {
     /// Boxed, because up to half of the slots are unused.
@@ -155,6 +177,7 @@ pub struct ProducerStateManager {
     ongoing: BTreeMap<Offset, ProducerId>,
     /// Transactions whose marker may not be below the high watermark yet. Maps the first offset to the marker's offset.
     unreplicated: BTreeMap<Offset, Offset>,
+    expiry: ExpiryMarker,
     memory: MemoryUse,
 }
 
@@ -256,7 +279,16 @@ impl ProducerStateManager {
             let entry = &mut earlier.entry;
             entry.batches.0.retain(|batch| batch.last_offset < offset);
             entry.current_txn_first_offset = None;
-            (producer.entry.batches.is_empty() || !entry.batches.is_empty())
+            if let Some(last) = entry
+                .batches
+                .back()
+                .filter(|_| producer.last_offset >= offset)
+            {
+                earlier.last_offset = last.last_offset;
+            }
+            // A producer without batches has only the epoch of its last marker.
+            let is_marker_before = !(offset..UNKNOWN_OFFSET).contains(&producer.last_offset);
+            (!entry.batches.is_empty() || producer.entry.batches.is_empty() && is_marker_before)
                 .then_some((*id, earlier))
         }))
     }
@@ -294,9 +326,8 @@ impl ProducerStateManager {
             .map(|found| &mut found.entry)
     }
 
-    /// When this broker appended or replayed the producer's last batch.
-    pub(super) fn active_at(&self, producer: ProducerId) -> Option<TimestampMs> {
-        self.producers.get(&producer).map(|found| found.active_at)
+    pub(super) fn producer(&self, id: ProducerId) -> Option<&Producer> {
+        self.producers.get(&id).map(Box::as_ref)
     }
 
     /// Sorted by producer id.
@@ -329,7 +360,7 @@ impl ProducerStateManager {
     pub fn has_late_transaction(&self, now: TimestampMs, max_timeout_ms: i64) -> bool {
         let producer = self.first_undecided_producer();
         producer
-            .and_then(|id| self.active_at(id))
+            .and_then(|id| Some(self.producer(id)?.active_at))
             .is_some_and(|last| {
                 now.0.saturating_sub(last.0) > max_timeout_ms + LATE_TRANSACTION_BUFFER_MS
             })
@@ -421,6 +452,22 @@ impl ProducerStateManager {
 
     fn apply(&mut self, batch: &ProducerBatch<'_>, now: TimestampMs) {
         let header = batch.header;
+        if header.leader_epoch > self.expiry.epoch {
+            self.limit_expiry_marker(batch.base_offset);
+        }
+        self.apply_to_producer(batch, now);
+        let is_open = |entry: &ProducerEntry| entry.current_txn_first_offset.is_some();
+        if batch.last_offset < self.expiry.offset
+            && !self.entry(header.producer_id).is_some_and(is_open)
+        {
+            let expired = self.producers.remove(&header.producer_id);
+            self.memory.with_client -=
+                usize::from(expired.is_some_and(|gone| gone.holding.is_some()));
+        }
+    }
+
+    fn apply_to_producer(&mut self, batch: &ProducerBatch<'_>, now: TimestampMs) {
+        let header = batch.header;
         // An empty control batch has no effect.
         if !header.has_producer_id() || (header.is_control() && batch.marker.is_none()) {
             return;
@@ -439,10 +486,8 @@ impl ProducerStateManager {
             };
             Box::new(Producer::new(entry, now))
         });
-        let Producer {
-            entry, active_at, ..
-        } = &mut **producer;
-        *active_at = now;
+        (producer.active_at, producer.last_offset) = (now, batch.last_offset);
+        let entry = &mut producer.entry;
         if entry.epoch != header.producer_epoch {
             entry.epoch = header.producer_epoch;
             entry.batches.0.clear();
@@ -493,15 +538,7 @@ impl ProducerStateManager {
                 max_timestamp: entry.last_timestamp,
                 ..*header
             };
-            self.update(
-                &ProducerBatch {
-                    header: &header,
-                    base_offset: header.base_offset,
-                    last_offset: header.last_offset(),
-                    marker: None,
-                },
-                now(),
-            );
+            self.update(&ProducerBatch::stored(&header, None), now());
         }
     }
 
@@ -510,12 +547,45 @@ impl ProducerStateManager {
         self.expire_if(|active_at| active_at <= silent_since);
     }
 
-    /// Like `expire`, for the producers whose time of last activity passes a test.
-    pub(crate) fn expire_if(&mut self, mut expires: impl FnMut(TimestampMs) -> bool) {
+    /// Like `expire`, for the producers whose time of last activity passes a test. Returns the offset for the expiry marker: it follows the producers
+    /// that have expired, but passes none that stays. The two differ if the clock has fallen.
+    pub(crate) fn expire_if(&mut self, mut expires: impl FnMut(TimestampMs) -> bool) -> Offset {
+        let (mut after_expired, mut first_kept) = (Offset::ZERO, UNKNOWN_OFFSET);
         self.producers.retain(|_, producer| {
-            producer.entry.current_txn_first_offset.is_some() || !expires(producer.active_at)
+            if producer.entry.current_txn_first_offset.is_some() {
+                return true;
+            }
+            let is_kept = !expires(producer.active_at);
+            if is_kept {
+                first_kept = first_kept.min(producer.last_offset);
+            } else if producer.last_offset != UNKNOWN_OFFSET {
+                after_expired = after_expired.max(producer.last_offset.plus(1));
+            }
+            is_kept
         });
         self.shrink();
+        after_expired.min(first_kept)
+    }
+
+    pub(crate) fn expiry_marker(&self) -> ExpiryMarker {
+        self.expiry
+    }
+
+    /// Removes the producers that have expired by `marker`.
+    pub(crate) fn set_expiry_marker(&mut self, marker: ExpiryMarker) {
+        self.expiry = marker;
+        if marker.offset > Offset::ZERO {
+            self.producers.retain(|_, producer| {
+                producer.last_offset >= marker.offset
+                    || producer.entry.current_txn_first_offset.is_some()
+            });
+            self.shrink();
+        }
+    }
+
+    /// The batches from `offset` on are not those that the marker was set for.
+    pub(crate) fn limit_expiry_marker(&mut self, offset: Offset) {
+        self.expiry = self.expiry.up_to(offset);
     }
 
     /// When the producer that has been idle for longest was last active.

@@ -25,7 +25,7 @@ pub struct NewTransaction {
     pub joins: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Verification {
     guard: VerificationGuard,
     epoch: ProducerEpoch,
@@ -37,7 +37,7 @@ struct Verification {
     since: TimestampMs,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Verifications {
     /// Set only for logs that clients write to. Other logs accept every batch.
     pub(crate) are_required: bool,

@@ -5,6 +5,7 @@
 
 mod buffered;
 mod checked;
+mod excess;
 mod indexes;
 mod resume;
 mod summary;
@@ -85,6 +86,8 @@ pub struct LogSegment {
     first_age_check: Option<TimestampMs>,
     indexes: Option<Box<Indexes>>,
     reserve: Reserve,
+    /// A failed append may have left bytes after the last batch, or after the last entry of the transaction index.
+    may_have_excess: bool,
     /// One of the index files is missing.
     lacks_indexes: bool,
     aborted: TransactionIndex,
@@ -122,6 +125,7 @@ impl LogSegment {
             first_age_check: None,
             indexes: None,
             reserve: Reserve::None,
+            may_have_excess: false,
             lacks_indexes: false,
             aborted: TransactionIndex::default(),
             file: Arc::default(),
@@ -140,10 +144,15 @@ impl LogSegment {
         base_offset: Offset,
     ) -> io::Result<Self> {
         let mut segment = Self::new(dir, base_offset, 0);
-        // A failed attempt may have left bytes in the file.
-        segment.file(storage)?.truncate(0)?;
-        segment.start_empty();
+        segment.empty_file(storage)?;
         Ok(segment)
+    }
+
+    /// Makes this an empty active segment, even if a stale file has its name.
+    pub(crate) fn empty_file(&mut self, storage: &dyn Storage) -> io::Result<()> {
+        self.file(storage)?.truncate(0)?;
+        self.start_empty();
+        Ok(())
     }
 
     /// Sets the transaction index to match its file.
@@ -254,6 +263,11 @@ impl LogSegment {
     pub(crate) fn close_file(&self) {
         self.file.close();
         self.index.close();
+    }
+
+    pub(crate) fn close_all_files(&self) {
+        self.close_file();
+        self.aborted.close_file();
     }
 
     /// The offset index file, or `None` if it does not exist.

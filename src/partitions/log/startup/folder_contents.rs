@@ -20,6 +20,7 @@ use crate::integrity::scan::{Depth, check_block};
 use crate::integrity::verify::INDEXES;
 use crate::partition::epoch_file::NEW_EPOCHS;
 use crate::partition::partition_log::remove_files;
+use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::{ProducerSnapshots, invalid};
 use crate::segment::log_segment::LogSegment;
 use crate::segment::transaction_index::TransactionIndex;
@@ -43,6 +44,7 @@ pub(crate) struct FolderContents<'a> {
     /// The log is not known to be compacted, so a gap between offsets is suspicious.
     pub(crate) is_dense: bool,
     pub(crate) checkpointed_epochs: Vec<(LeaderEpoch, Offset)>,
+    pub(crate) expiry: ExpiryMarker,
 }
 
 fn starts_with_valid_batch(storage: &dyn Storage, segment: &LogSegment) -> bool {
@@ -68,13 +70,15 @@ impl<'a> FolderContents<'a> {
     ) -> io::Result<Self> {
         let entries = cleaner::swap::recover(storage, dir)?;
         let (mut segments, mut leftovers, mut has_manifest_file) = (Vec::new(), Vec::new(), false);
-        let mut has_additions = false;
+        let (mut has_additions, mut expiry) = (false, ExpiryMarker::default());
         let snapshots = ProducerSnapshots::among(&entries, storage, dir);
         for DirEntry { name, len, .. } in &entries {
             if name == MANIFEST || name == NEXT_MANIFEST {
                 has_manifest_file = true;
             } else if name == ADDITIONS {
                 has_additions = true;
+            } else if name == EXPIRY_MARKER {
+                expiry = ExpiryMarker::load(storage, dir, open.topic_id)?;
             } else if name.ends_with(".deleted")
                 || name.ends_with(".tmp") && !snapshots.owns(name)
                 || name == NEW_EPOCHS
@@ -106,6 +110,7 @@ impl<'a> FolderContents<'a> {
             log_start: open.log_start,
             durable_end: open.recovery_point,
             is_dense,
+            expiry,
             checkpointed_epochs: checkpoint::read_epochs(
                 storage,
                 &dir.join(checkpoint::LEADER_EPOCHS),

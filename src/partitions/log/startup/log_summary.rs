@@ -20,6 +20,7 @@ use crate::integrity::manifest_file::{MANIFEST, ManifestFile, NEXT_MANIFEST};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::{LogParts, PartitionLog};
 use crate::producers::earlier_batches::EARLIER_BATCHES;
+use crate::producers::expiry_marker::{EXPIRY_MARKER, ExpiryMarker};
 use crate::producers::producer_recovery::ProducerSnapshots;
 use crate::producers::producer_snapshot;
 use crate::segment::log_segment::{LogSegment, file_name};
@@ -98,7 +99,8 @@ impl PartitionLog {
             config: open.config,
             segments,
             epochs: LeaderEpochCache::new(epochs),
-            producers: producer_snapshot::decode_complete(input)?,
+            producers: producer_snapshot::decode_complete(input)?.into(),
+            stored_expiry: ExpiryMarker::default(),
             log_start,
             log_end,
             flushed: log_end,
@@ -113,8 +115,9 @@ impl PartitionLog {
         Some(log)
     }
 
-    /// Whether the directory has exactly this log's files, and none has changed since `written`. If so, deletes the superseded producer snapshots.
-    pub(crate) fn confirm_summary(&self, written: Option<TimestampMs>) -> io::Result<bool> {
+    /// Whether the directory has exactly this log's files, and none has changed since `written`. If so, deletes the superseded producer snapshots,
+    /// and loads the expiry marker.
+    pub(crate) fn confirm_summary(&mut self, written: Option<TimestampMs>) -> io::Result<bool> {
         let (files, changed) = self.storage.list_with_change_time(&self.dir)?;
         if changed.is_some() && changed >= written || !self.has_files(&files) {
             return Ok(false);
@@ -122,6 +125,11 @@ impl PartitionLog {
         let mut snapshots = ProducerSnapshots::among(&files, &*self.storage, &self.dir);
         snapshots.remove_beyond(self.log_end)?;
         snapshots.remove_strays(&self.segments)?;
+        if files.iter().any(|file| file.name == EXPIRY_MARKER) {
+            self.stored_expiry = ExpiryMarker::load(&*self.storage, &self.dir, self.topic_id())?;
+            let marker = self.stored_expiry.within(&self.epochs).up_to(self.log_end);
+            self.producers.set_expiry_marker(marker);
+        }
         Ok(true)
     }
 
@@ -142,6 +150,7 @@ impl PartitionLog {
                     NEXT_MANIFEST,
                     ADDITIONS,
                     RESUME_POINT,
+                    EXPIRY_MARKER,
                 ]
                 .contains(&name)
         };

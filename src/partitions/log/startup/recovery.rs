@@ -18,6 +18,7 @@ use crate::integrity::manifest_file::ManifestFile;
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::log_config::LogConfig;
 use crate::partition::partition_log::{LogParts, PartitionLog, remove_files};
+use crate::producers::expiry_marker::ExpiryMarker;
 use crate::producers::producer_recovery::{ProducerSnapshots, Replayed, Sources};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::{LogSegment, MaxTimestamp, WalkStep};
@@ -37,7 +38,7 @@ pub struct OpenLog {
     /// The log start offset from the checkpoint. DeleteRecords may have moved it above the start of the first segment.
     pub log_start: Offset,
     pub clean: bool,
-    /// The log directory has a journal, so any compaction took place below the recovery point.
+    /// dohle has written the log, as a journal shows for its whole directory. Any compaction then took place below the recovery point.
     pub has_journal: bool,
     /// The cleaner may have compacted the log under an earlier `cleanup.policy`.
     pub was_compacted: bool,
@@ -124,6 +125,7 @@ fn open_files(
         mut snapshots,
         has_manifest_file,
         is_manifest_stale,
+        expiry,
         ..
     } = contents;
     let first = segments.first().map_or(Offset::ZERO, |s| s.base_offset());
@@ -139,6 +141,7 @@ fn open_files(
         snapshots: &snapshots,
         epochs: &epochs,
         log_start,
+        expiry,
     };
     let (producers, snapshot_offset) = match recovered {
         // After a crash, the snapshot files may be stale.
@@ -158,7 +161,8 @@ fn open_files(
         config: open.config,
         segments,
         epochs,
-        producers: producers.state,
+        producers,
+        stored_expiry: expiry,
         log_start,
         log_end,
         // After a process crash, data in the page cache may not be durable yet.
@@ -167,7 +171,6 @@ fn open_files(
         needs_directory: false,
     });
 
-    log.producers_unknown_from = producers.unknown_from;
     if has_manifest_file {
         log.manifest = ManifestFile::found(listed_end.max(log_start));
     }
@@ -276,6 +279,7 @@ impl<'a> OpeningLog<'a> {
             recorded_epochs: &self.epochs,
             epochs: self.epochs.clone(),
             producers: Replayed::default(),
+            expiry: self.contents.expiry,
             durable_end: self.contents.durable_end,
             confirmed,
             resume_point,
@@ -341,6 +345,7 @@ impl<'a> OpeningLog<'a> {
                     snapshots: &contents.snapshots,
                     epochs: &self.epochs,
                     log_start: self.open.log_start,
+                    expiry: contents.expiry,
                 };
                 let (mut producers, _) = sources.producers_at(earlier, segment.base_offset())?;
                 sources.rebuild_aborted(segment, &mut producers)?;
@@ -422,7 +427,8 @@ pub(crate) fn without_directory(
         config,
         segments: vec![segment],
         epochs: LeaderEpochCache::new(Vec::new()),
-        producers: ProducerStateManager::default(),
+        producers: Replayed::default(),
+        stored_expiry: ExpiryMarker::default(),
         log_start: Offset::ZERO,
         log_end: Offset::ZERO,
         flushed: Offset::ZERO,

@@ -15,6 +15,7 @@ use crate::integrity::lost_range::LostRange;
 use crate::integrity::scan::{Depth, FoundBatch, Unchecked, looks_torn, scan_unchecked};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
 use crate::partition::partition_log::remove_files;
+use crate::producers::expiry_marker::ExpiryMarker;
 use crate::producers::producer_recovery::{
     ProducerSnapshots, Replayed, Sources, producer_snapshot_paths, record_producer, write_snapshot,
 };
@@ -43,6 +44,7 @@ pub(crate) struct Recovery<'a> {
     pub(crate) epochs: LeaderEpochCache,
     /// The producer state as of the batch being read.
     pub(crate) producers: Replayed,
+    pub(crate) expiry: ExpiryMarker,
     /// The producers at the end of the first segment to be read, if the manifest confirms that segment's transaction index.
     pub(crate) confirmed: Option<ProducerStateManager>,
     /// Applies to the first segment to be read.
@@ -81,6 +83,7 @@ impl Recovery<'_> {
             snapshots: found,
             epochs: self.recorded_epochs,
             log_start: self.open.log_start,
+            expiry: self.expiry,
         };
         (self.producers, _) = sources.producers_at(segments, from)?;
         self.last_epoch = self.recorded_epochs.epoch_of(from.plus(-1));
@@ -157,7 +160,8 @@ impl Recovery<'_> {
         }
         let has_damage = segment.state().blocks.has_damage();
         if let Some(confirmed) = self.confirmed.take().filter(|_| has_damage) {
-            (self.producers.state, self.producers.unknown_from) = (confirmed, unknown_before);
+            self.producers.resume_from(confirmed);
+            self.producers.unknown_from = unknown_before;
             segment.reset_aborted(self.storage)?;
             for aborted in &self.old_index {
                 segment.record_aborted(self.storage, *aborted)?;
@@ -202,7 +206,7 @@ impl Recovery<'_> {
         };
         (self.progress)(point.segment.size().into());
         segment.resume_from(self.storage, point.segment)?;
-        self.producers.state = point.producers;
+        self.producers.resume_from(point.producers);
         self.last_epoch = self.recorded_epochs.epoch_of(point.end.plus(-1));
         self.last_end = Some(point.end);
         Ok(point.end)

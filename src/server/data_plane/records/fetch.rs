@@ -10,6 +10,7 @@
 //! A dohle follower reports its durable offsets in a tagged field; see `common/protocol/durable_offsets.rs`.
 //! Unlike Kafka, dohle paces its responses to a librdkafka consumer that pauses after a burst; see `partitions/logic/pace.rs`.
 
+mod expiry_markers;
 mod reader;
 mod session_state;
 
@@ -41,7 +42,7 @@ use dohle_partition_logic::fetch_session::{
 };
 use dohle_partition_logic::pace::Sent;
 use dohle_protocol::current_leader::NodeEndpoint;
-use dohle_protocol::durable_offsets::DurableOffsets;
+use dohle_protocol::durable_offsets::{DurableOffsets, LEVEL};
 use dohle_protocol::fetch::{
     AbortedTransaction, DivergingEpoch, FetchPartitionResponse, FetchRequest, FetchResponse,
     FetchTopicResponse, HasLength, KEY, Part,
@@ -86,7 +87,8 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
     let (request, unflushed) = FetchRequest::parse_pipelined(body, ctx.version)?;
     let from_follower = request.replica_id.0 >= 0;
     let unflushed = durable_offsets(ctx, unflushed.filter(|_| from_follower))?;
-    let (is_pipelined, unflushed) = (unflushed.is_some(), unflushed.as_ref());
+    let unflushed = unflushed.as_ref();
+    let refuse = |code| encode(ctx, failed(code), unflushed.map(|_| [LEVEL].as_slice()));
     let mut params = params(ctx, &request);
     if !ctx.principal.is_server() {
         params.max_wait = long_polls::max_wait(budget(), body_bytes, params.max_wait);
@@ -101,14 +103,14 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
     let sessions = &ctx.node.fetch_sessions;
     let begun = sessions.lock().begin_fetch(session_fetch, ctx.node.now());
     let (requested, session) = match begun {
-        Begun::Refused(code) => return encode(ctx, failed(code), is_pipelined),
+        Begun::Refused(code) => return refuse(code),
         Begun::Sessionless(requested) => (requested, Session::None),
         Begun::Full(requested) => (requested, Session::Open),
         Begun::Incremental(mut session) => {
             let mut state = SessionState::take_from(&mut session);
             if !state.resize(ctx, from_follower, session.memory_bytes()) {
                 sessions.lock().evict(session.id());
-                return encode(ctx, failed(ErrorCode::FetchSessionIdNotFound), is_pipelined);
+                return refuse(ErrorCode::FetchSessionIdNotFound);
             }
             (Vec::new(), Session::Continue(session, state))
         }
@@ -138,8 +140,9 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
         let sent = sent(&targets, &results);
         ctx.pace.lock().on_reply(monotonic_clock(), sent);
     }
+    let pipeline = unflushed.map(|_| expiry_markers::field(&request, &targets, &results));
     let response = session.answer(&targets, results, &request);
-    let mut response = encode(ctx, response, is_pipelined)?;
+    let mut response = encode(ctx, response, pipeline.as_deref())?;
     if let Some(response) = &mut response {
         response.to_follower = from_follower;
     }
@@ -551,7 +554,7 @@ fn failed(code: ErrorCode) -> FetchResponse<ResponsePart> {
 fn encode(
     ctx: &RequestContext,
     mut response: FetchResponse<ResponsePart>,
-    is_pipelined: bool,
+    pipeline: Option<&[u8]>,
 ) -> Result<Option<Response>, RequestError> {
     ctx.node.metrics.replied_error(KEY, response.error);
     let mut records = 0;
@@ -562,7 +565,7 @@ fn encode(
     let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, records as f64);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
     let parts = response
-        .into_parts_with(ctx.correlation_id, ctx.version, is_pipelined)
+        .into_parts_with(ctx.correlation_id, ctx.version, pipeline)
         .map_err(|error| RequestError::Encode {
             api: NAME,
             version: ctx.version,

@@ -9,6 +9,8 @@
 //! 4. Rewrite the checkpoints that point beyond the new end.
 //! 5. Allow appends again.
 //!
+//! The recovery of a log after an error ends with the same steps, because the log may have been partly truncated.
+//!
 //! A crash before step 3 restores the original log, because the journal supplies the truncated end. A later crash leaves the log truncated.
 //! A recovery point beyond the log end is ignored, which is safe as long as nothing has been appended since.
 
@@ -20,6 +22,7 @@ use parking_lot::Mutex;
 
 use super::{CheckpointDraft, CheckpointKind, ReplicaStore};
 use crate::directory::journal::JournalKey;
+use crate::directory::journal_replay::JournalContents;
 use crate::partition::flush::SYNC_THREADS;
 use crate::partition::partition_log::PartitionLog;
 use dohle_base::disk::storage::File;
@@ -44,7 +47,7 @@ impl PartitionLog {
             return Ok(None);
         }
         match self.truncate_files(end)? {
-            true => self.after_truncation(),
+            true => self.irreversibly(self.log_end_offset(), |log| log.after_truncation()),
             false => Ok(None),
         }
     }
@@ -52,7 +55,7 @@ impl PartitionLog {
     /// Empties the log. The next batch starts at `offset`.
     pub fn begin_anew_at(&mut self, offset: Offset) -> io::Result<Option<CutLog>> {
         self.truncate_fully_and_start_at(offset)?;
-        self.after_truncation()
+        self.irreversibly(offset, |log| log.after_truncation())
     }
 
     /// Like `begin_anew_at`, for a tiered log. `producers` is a snapshot of the producer state at `offset`.
@@ -62,7 +65,7 @@ impl PartitionLog {
         producers: &[u8],
     ) -> io::Result<Option<CutLog>> {
         self.reset_with_snapshot(offset, producers)?;
-        self.after_truncation()
+        self.irreversibly(offset, |log| log.after_truncation())
     }
 
     pub(super) fn after_truncation(&self) -> io::Result<Option<CutLog>> {
@@ -84,6 +87,15 @@ impl PartitionLog {
 }
 
 impl ReplicaStore {
+    /// Recovers a log of this directory that `is_ready_for_recovery`. Blocks on disk I/O, and can be repeated after an error.
+    pub fn recover(&self, log: &mut PartitionLog) -> io::Result<Option<CutLog>> {
+        let journal = self.journal.get();
+        log.recover(&|| {
+            journal.map_or(Ok(JournalContents::default()), |journal| journal.contents())
+        })?;
+        log.irreversibly(log.log_end_offset(), |log| log.after_truncation())
+    }
+
     /// Performs steps 2 to 4 of the module documentation for logs of this directory that were truncated together. Blocks on disk I/O. After an
     /// error, the logs must stay closed to appends, and the call can be repeated. `gather` adds every log of the directory to a checkpoint.
     pub fn settle_cuts(

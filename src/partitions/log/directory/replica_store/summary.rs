@@ -150,7 +150,7 @@ impl ReplicaStore {
             let logs: Vec<FoundLog> = entries
                 .filter_map(|(name, entry)| self.restore(name, entry, found, opening))
                 .collect();
-            parallel::for_each(logs, opening.threads, |restored| {
+            parallel::for_each(logs, opening.threads, |mut restored| {
                 if restored.log.confirm_summary(written).unwrap_or(false) {
                     opening.progress.expect(1, 0);
                     opening.progress.log_opened();
