@@ -3,3 +3,4 @@
 mod full_disk;
 mod model;
 mod transaction;
+mod twin;

@@ -31,8 +31,18 @@ const JUST_WRITTEN_MS: u64 = 20;
 /// The number of verified blocks that a segment remembers. It is enough for several readers at different positions.
 const REMEMBERED_BLOCKS: usize = if cfg!(test) { 4096 } else { 256 };
 
+#[cfg(test)]
+thread_local! {
+    /// Replaces the wall clock of a test's thread.
+    pub(crate) static TEST_CLOCK: std::cell::Cell<Option<TimestampMs>> = const { std::cell::Cell::new(None) };
+}
+
 /// The wall clock, because it is compared with modification times.
 pub(crate) fn now() -> TimestampMs {
+    #[cfg(test)]
+    if let Some(now) = TEST_CLOCK.get() {
+        return now;
+    }
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     TimestampMs(since.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(0)))
 }

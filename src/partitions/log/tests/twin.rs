@@ -1,0 +1,106 @@
+//! After every operation on a log, recovers a twin from a copy of its files, and builds another by replication. A client must not be able to tell
+//! the three apart. `fail_every_call` repeats that after each file call of each operation has failed.
+//!
+//! `DOHLE_TWIN_SEEDS` and `DOHLE_FAILURE_SEEDS` set the number of seeds, and `DOHLE_TWIN_SEED` the first one.
+
+mod calls;
+mod history;
+mod kinds;
+mod node;
+mod observations;
+mod operations;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use self::kinds::Kind;
+use self::operations::Run;
+use dohle_base::disk::fault::FailurePoint;
+
+const MAX_FAILURES: usize = 200;
+
+fn seeds(variable: &str, default: u64) -> Range<u64> {
+    let number = |name| std::env::var(name).ok().map(|text| text.parse().unwrap());
+    let first = number("DOHLE_TWIN_SEED").unwrap_or(0);
+    first..first + number(variable).unwrap_or(default)
+}
+
+/// Continues after a failed run, so that one test reports all faults.
+#[derive(Default)]
+struct Failures(usize);
+
+impl Failures {
+    /// Returns `None` if the run has failed.
+    fn catch<T>(&mut self, run: impl FnOnce() -> T) -> Option<T> {
+        let result = catch_unwind(AssertUnwindSafe(run)).ok();
+        self.0 += usize::from(result.is_none());
+        assert!(self.0 < MAX_FAILURES, "too many runs have failed");
+        result
+    }
+}
+
+#[test]
+fn twins_are_indistinguishable_after_every_operation() {
+    let mut effective = BTreeMap::<Kind, usize>::new();
+    let mut failures = Failures::default();
+    for seed in seeds("DOHLE_TWIN_SEEDS", 32) {
+        failures.catch(|| {
+            let mut run = Run::new(seed, seed % 2 == 1);
+            for _ in 0..70 {
+                let kind = run.random_kind();
+                if run.perform(kind) {
+                    *effective.entry(kind).or_default() += 1;
+                    run.check();
+                }
+            }
+        });
+    }
+    assert_eq!(failures.0, 0, "failed runs");
+    println!("{effective:?}");
+    if std::env::var("DOHLE_TWIN_SEED").is_err() {
+        for (kind, _) in Kind::WEIGHTS {
+            assert!(effective[&kind] >= 5, "{kind:?} rarely has an effect");
+        }
+    }
+}
+
+#[test]
+fn fail_every_call_of_a_log() {
+    let mut points = BTreeMap::<Kind, usize>::new();
+    let mut failures = Failures::default();
+    for seed in seeds("DOHLE_FAILURE_SEEDS", 1) {
+        for kind in Kind::FALLIBLE {
+            let start = |variant| {
+                let is_compacted = kind == Kind::Compact || (seed + variant) % 2 == 1;
+                let mut run = Run::new(seed << 16 | (kind as u64) << 8 | variant, is_compacted);
+                for _ in 0..24 {
+                    let kind = run.random_kind();
+                    run.perform(kind);
+                }
+                run
+            };
+            let Some(variant) = (0..200).find(|variant| start(*variant).uses_files(kind)) else {
+                panic!("{kind:?} never uses a file");
+            };
+            let attempt = |point| {
+                let mut run = start(variant);
+                if !run.perform_failing(kind, point) {
+                    return false;
+                }
+                for _ in 0..6 {
+                    let kind = run.random_kind();
+                    run.perform(kind);
+                }
+                run.check();
+                true
+            };
+            *points.entry(kind).or_default() +=
+                FailurePoint::for_each(|point| failures.catch(|| attempt(point)).unwrap_or(true));
+        }
+    }
+    assert_eq!(failures.0, 0, "failed runs");
+    let total: usize = points.values().sum();
+    println!("{total} failure points: {points:?}");
+    assert!(total >= 1500);
+}

@@ -1,0 +1,236 @@
+//! A broker with two log directories and one log. It calls the log in the same order as the partition driver.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::directory::replica_store::Opening;
+use crate::integrity::verify::now;
+use crate::integrity::{ReplicaAnswer, ReplicaSource};
+use crate::test_log::{config, read_bytes};
+use crate::{
+    AppendError, CheckpointDraft, CheckpointKind, CutLog, Journal, LogConfig, PartitionLog,
+    RecoveryProgress, ReplicaStore,
+};
+use dohle_base::disk::crash::CrashStorage;
+use dohle_base::disk::fault::FaultStorage;
+use dohle_base::disk::log_dir::LogDir;
+use dohle_base::disk::storage::{OpenMode, Storage, read_exact_at};
+use dohle_base::types::{NodeId, Offset, TopicId, TopicPartition};
+
+const DIRS: [&str; 2] = ["/a", "/b"];
+const TOPIC_ID: TopicId = TopicId(uuid::Uuid::from_u128(7));
+
+pub fn small_segments(is_compacted: bool) -> LogConfig {
+    let mut config = LogConfig {
+        segment_bytes: 900,
+        index_interval_bytes: 200,
+        ..config()
+    };
+    config.cleanup_policy.compact = is_compacted;
+    config.compaction.delete_retention_ms = 600_000;
+    config
+}
+
+pub fn disk_error(error: AppendError) -> io::Error {
+    match error {
+        AppendError::Disk(error) => error,
+        other => panic!("the append is rejected: {other}"),
+    }
+}
+
+pub struct Node {
+    pub disk: CrashStorage,
+    pub faults: FaultStorage,
+    stores: [ReplicaStore; 2],
+    /// The index of the log's directory.
+    pub at: usize,
+    journal: Option<Arc<Journal>>,
+    pub log: PartitionLog,
+    /// A truncation that is not settled yet.
+    pub cut: Option<CutLog>,
+}
+
+impl Node {
+    pub fn empty(config: &LogConfig) -> Self {
+        let disk = CrashStorage::default();
+        for dir in DIRS.map(Path::new) {
+            disk.create_dir_all(dir).unwrap();
+            disk.sync_dir(dir).unwrap();
+        }
+        Self::start(disk, 0, config)
+    }
+
+    pub fn start(disk: CrashStorage, at: usize, config: &LogConfig) -> Self {
+        let faults = FaultStorage::new(Arc::new(disk.clone()));
+        let stores = DIRS.map(|dir| {
+            let dir = LogDir::new(PathBuf::from(dir), Arc::default());
+            ReplicaStore::new(Arc::new(faults.clone()), Arc::new(dir))
+        });
+        let opening = Opening {
+            config_of: &|_| config.clone(),
+            threads: 1,
+            progress: &RecoveryProgress::default(),
+        };
+        let mut log = None;
+        for (index, store) in stores.iter().enumerate() {
+            for mut found in store.load(&opening).unwrap() {
+                match index == at && !found.is_future {
+                    true => log = Some(found.log),
+                    false => store.delete(&mut found.log, now()).unwrap(),
+                }
+            }
+        }
+        let name = TopicPartition::new("t", 0);
+        let mut log =
+            log.unwrap_or_else(|| stores[at].make(&name, TOPIC_ID, config.clone()).unwrap());
+        log.require_verification();
+        Self {
+            disk,
+            faults,
+            stores,
+            at,
+            journal: None,
+            log,
+            cut: None,
+        }
+    }
+
+    pub fn store(&self) -> &ReplicaStore {
+        &self.stores[self.at]
+    }
+
+    fn gather(&self, draft: &mut CheckpointDraft) {
+        draft.add(&self.log, self.log.log_start_offset());
+    }
+
+    pub fn checkpoint(&self, kinds: &[CheckpointKind]) {
+        for kind in kinds {
+            let written = self.store().checkpoint(*kind, |draft| self.gather(draft));
+            written.unwrap();
+        }
+    }
+
+    pub fn settle(&mut self) {
+        if let Some(cut) = self.cut.take() {
+            let settled = self
+                .store()
+                .settle_cuts(&[&cut], &|draft| self.gather(draft));
+            settled.unwrap();
+            self.log.cut_settled();
+        }
+    }
+
+    pub fn recover(&mut self) -> io::Result<()> {
+        if self.log.needs_recovery() {
+            self.cut = self.stores[self.at].recover(&mut self.log)?;
+        }
+        Ok(())
+    }
+
+    /// Returns false if the log's own files must be flushed instead.
+    pub fn flush_to_journal(&mut self) -> bool {
+        let store = &self.stores[self.at];
+        let journal = self.journal.get_or_insert_with(|| {
+            let journal = store.begin_journal(64 << 10);
+            journal.preparation(0, true)().unwrap();
+            journal
+        });
+        let part = journal.fits(1, 1000).then(|| self.log.begin_journal(1000));
+        let Some(part) = part.transpose().unwrap().flatten() else {
+            return false;
+        };
+        journal.write(&[&part]).unwrap();
+        self.log.finish_journal(part.up_to);
+        true
+    }
+
+    /// Completes a clean shutdown, after the log is closed.
+    pub fn mark_clean(&self, with_summary: bool) {
+        self.checkpoint(&CheckpointKind::ALL);
+        if with_summary {
+            let mut summary = self.store().begin_summary().unwrap();
+            summary.add(&self.log).unwrap();
+            summary.finish().unwrap();
+        }
+        let mark = Path::new(DIRS[self.at]).join(crate::directory::checkpoint::CLEAN_SHUTDOWN);
+        self.disk.open(&mark, OpenMode::Create).unwrap();
+    }
+
+    /// Copies the log to the other directory, in two parts with `meanwhile` between them, and swaps the copy in.
+    pub fn move_log(&mut self, meanwhile: impl FnOnce(&mut PartitionLog)) -> io::Result<()> {
+        let (from, to) = (&self.stores[self.at], &self.stores[1 - self.at]);
+        let mut copy = to.create_future(&mut self.log)?;
+        copy_from(&self.log, &mut copy, 2)?;
+        meanwhile(&mut self.log);
+        copy_from(&self.log, &mut copy, usize::MAX)?;
+        let flush = copy.begin_flush_of_all()?;
+        let point = flush.up_to;
+        flush.run()?;
+        copy.finish_flush(point);
+        copy.store_start_in_manifest()?;
+        copy.take_state_of(&self.log)?;
+        to.promote(&mut copy)?;
+        std::mem::swap(&mut self.log, &mut copy);
+        (self.at, self.journal) = (1 - self.at, None);
+        to.finish_promotion((&mut copy, from), now())
+            .inspect_err(|_| self.disk.sync_dir(Path::new(DIRS[self.at])).unwrap())
+    }
+
+    /// Repairs all damage from `source`.
+    pub fn repair(&mut self, source: &PartitionLog, high_watermark: Offset) -> io::Result<()> {
+        let log = &mut self.log;
+        for segment in log.damage() {
+            log.prepare_repair(segment.base_offset)?;
+            log.flush_now()?;
+            if let Some(plan) = log.begin_repair(segment.base_offset, high_watermark, None)? {
+                let repaired = plan.run(&Source(source), &mut |new| log.swap_now(new));
+                log.end_repair();
+                repaired?;
+            }
+        }
+        log.restore_producers(false)
+    }
+}
+
+/// Makes `copy` follow `leader`, for at most `fetches` small fetches.
+pub fn copy_from(leader: &PartitionLog, copy: &mut PartitionLog, fetches: usize) -> io::Result<()> {
+    let bounds = leader.copy_bounds(copy.log_end_offset(), copy.latest_epoch());
+    copy.align_copy(bounds, leader.producers_for_copy(bounds).as_deref())?;
+    copy.adopt_expiry(leader.expiry_marker());
+    for _ in 0..fetches {
+        let read = leader.read(copy.log_end_offset(), 600, leader.log_end_offset(), true);
+        let Some(slice) = read.map_err(io::Error::other)? else {
+            break;
+        };
+        let mut bytes = vec![0; slice.len as usize];
+        read_exact_at(&*slice.file, &mut bytes, slice.position)?;
+        copy.append_copied(&bytes, now()).map_err(disk_error)?;
+    }
+    Ok(())
+}
+
+struct Source<'a>(&'a PartitionLog);
+
+impl ReplicaSource for Source<'_> {
+    fn replicas(&self) -> Vec<NodeId> {
+        vec![NodeId(1)]
+    }
+
+    fn read(&self, _: NodeId, offset: Offset) -> ReplicaAnswer {
+        let (log_start, end) = (self.0.log_start_offset(), self.0.log_end_offset());
+        if offset < log_start {
+            return ReplicaAnswer::Deleted { log_start };
+        }
+        if offset >= end {
+            return ReplicaAnswer::Absent;
+        }
+        let aborted = self.0.collect_aborted(offset, end).unwrap().into_iter();
+        ReplicaAnswer::Records {
+            records: read_bytes(self.0, offset.0, 600, end.0, true).into(),
+            aborted: aborted
+                .map(|txn| (txn.producer_id, txn.first_offset))
+                .collect(),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Compares everything that clients can observe of a log with its history.
+//!
+//! Replicas may differ where Kafka's do: in the batches that a cleaner has removed, in the producers whose batches were all deleted, and in whether a
+//! transaction with an unreplicated marker holds back the last stable offset. Those checks accept a range.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+
+use super::history::{History, Written};
+use crate::test_log::read_bytes;
+use crate::{Checked, PartitionLog};
+use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, ProducerId};
+use dohle_protocol::record_batch::{BatchHeader, Batches, verify_crc};
+
+pub fn check(log: &PartitionLog, history: &History) {
+    assert_eq!(
+        log.log_start_offset()..log.log_end_offset(),
+        history.start..history.end,
+        "offsets"
+    );
+    assert_eq!(log.damage(), [], "damage");
+    check_batches(log, history);
+    let stable = check_last_stable_offset(log, history);
+    check_committed(log, history, stable);
+    for producer in history.producers() {
+        check_retries(log, history, producer);
+        check_late_batch(log, history, producer);
+    }
+}
+
+/// The log holds no producer that its leader has forgotten.
+pub fn check_forgotten(log: &PartitionLog, history: &History) {
+    for (producer, entry) in log.producers().entries() {
+        let mut batches = history.batches.iter();
+        let last = batches.rfind(|batch| batch.header.producer_id == producer);
+        assert!(
+            last.expect("a truncated producer is known")
+                .header
+                .last_offset()
+                >= history.forgotten_below
+                || entry.current_txn_first_offset.is_some(),
+            "expired producer {producer} is revived"
+        );
+    }
+}
+
+fn retained(history: &History) -> impl Iterator<Item = &Written> {
+    let batches = history.batches.iter();
+    batches.filter(|batch| batch.header.next_offset() > history.start)
+}
+
+/// Calls `visit` with the offset and the batches of each fetch of a consumer.
+fn fetch_all(log: &PartitionLog, end: Offset, mut visit: impl FnMut(Offset, &[BatchHeader])) {
+    let mut offset = log.log_start_offset();
+    loop {
+        let bytes = read_bytes(log, offset.0, 500, end.0, true);
+        let batches = Batches::new(&bytes).map_while(Result::ok);
+        let headers: Vec<_> = batches
+            .inspect(|(_, bytes)| assert!(verify_crc(bytes)))
+            .map(|(header, _)| header)
+            .collect();
+        let Some(last) = headers.last() else {
+            return;
+        };
+        visit(offset, &headers);
+        offset = last.next_offset();
+    }
+}
+
+fn check_batches(log: &PartitionLog, history: &History) {
+    let mut found = BTreeMap::new();
+    fetch_all(log, history.end, |_, headers| {
+        found.extend(headers.iter().map(|header| (header.base_offset, *header)));
+    });
+    for Written { header, .. } in retained(history) {
+        let stored = found.remove(&header.base_offset);
+        if header.base_offset >= history.compacted_below {
+            assert_eq!(stored.as_ref(), Some(header), "batch");
+        }
+        if stored.is_some() {
+            let epoch = log.epoch_of(header.last_offset());
+            assert_eq!(epoch, Some(header.leader_epoch), "epoch of {header:?}");
+        }
+    }
+    assert!(found.is_empty(), "unexpected batches: {found:?}");
+    let later = |epoch| retained(history).find(move |batch| batch.header.leader_epoch > epoch);
+    for Written { header, .. } in retained(history) {
+        let epoch = header.leader_epoch;
+        if header.base_offset >= history.compacted_below {
+            let end = later(epoch).map_or(history.end, |next| next.header.base_offset);
+            assert_eq!(
+                log.end_offset_for_epoch(epoch),
+                Some((epoch, end)),
+                "end of epoch"
+            );
+        }
+    }
+}
+
+fn check_last_stable_offset(log: &PartitionLog, history: &History) -> Offset {
+    let high_watermark = history.high_watermark;
+    let (mut lowest, mut highest) = (high_watermark, high_watermark);
+    for Written {
+        header, commits, ..
+    } in &history.batches
+    {
+        if !header.is_transactional() || commits.is_some() {
+            continue;
+        }
+        let marker = history.marker_after(header);
+        let first = header.base_offset.max(history.start);
+        if marker.is_none_or(|marker| marker.header.base_offset >= high_watermark) {
+            lowest = lowest.min(first);
+        }
+        if marker.is_none() && header.next_offset() > history.start {
+            highest = highest.min(first);
+        }
+    }
+    let unstable = log.first_unstable_offset();
+    let stable = unstable.map_or(high_watermark, |first| first.min(high_watermark));
+    assert!(
+        (lowest..=highest).contains(&stable),
+        "the last stable offset {stable} is not within {lowest} to {highest}"
+    );
+    stable
+}
+
+/// Reads as a `read_committed` consumer does.
+fn check_committed(log: &PartitionLog, history: &History, stable: Offset) {
+    let mut seen = BTreeSet::new();
+    fetch_all(log, stable, |offset, headers| {
+        let end = headers.last().unwrap().next_offset();
+        let (mut listed, mut aborting) =
+            (log.collect_aborted(offset, end).unwrap(), HashSet::new());
+        for header in headers {
+            let begun = listed.extract_if(.., |txn| txn.first_offset <= header.last_offset());
+            aborting.extend(begun.map(|txn| txn.producer_id));
+            if header.is_control() {
+                let mut batches = history.batches.iter();
+                let marker = batches.find(|batch| batch.header.base_offset == header.base_offset);
+                if header.records_count > 0 && marker.unwrap().commits == Some(false) {
+                    aborting.remove(&header.producer_id);
+                }
+            } else if header.records_count > 0 && !aborting.contains(&header.producer_id) {
+                seen.insert(header.base_offset);
+            }
+        }
+    });
+    let is_committed = |batch: &&Written| {
+        let marker = || history.marker_after(&batch.header);
+        batch.commits.is_none()
+            && batch.header.next_offset() <= stable
+            && (!batch.header.is_transactional() || marker().unwrap().commits == Some(true))
+    };
+    let committed: Vec<_> = retained(history).filter(is_committed).collect();
+    for batch in &committed {
+        let offset = batch.header.base_offset;
+        let is_superseded = retained(history).any(|later| {
+            later.key == batch.key
+                && later.commits.is_none()
+                && (offset.plus(1)..history.compacted_below).contains(&later.header.base_offset)
+                && (history.marker_after(&later.header))
+                    .is_none_or(|marker| marker.commits == Some(true))
+        });
+        assert!(
+            seen.remove(&offset) || is_superseded,
+            "the committed batch at offset {offset} is hidden"
+        );
+    }
+    assert!(seen.is_empty(), "aborted batches are visible: {seen:?}");
+}
+
+fn check_retries(log: &PartitionLog, history: &History, producer: ProducerId) {
+    let all = history.batches.iter().rev();
+    let mut own = all
+        .filter(|batch| batch.header.producer_id == producer)
+        .peekable();
+    let Some(epoch) = own.peek().map(|last| last.header.producer_epoch) else {
+        return;
+    };
+    let verdict = |header: &BatchHeader| {
+        let checked = log.check_producer(
+            header,
+            None,
+            AppendOrigin::Client,
+            LeaderEpoch(history.epoch),
+        );
+        checked.map(|checked| match checked {
+            Checked::Fresh => None,
+            Checked::Duplicate(known) => Some(known.first_offset()),
+        })
+    };
+    let data = own.filter(|batch| batch.commits.is_none()).take(5);
+    let remembered = data.take_while(|batch| batch.header.base_offset >= history.remembered_from());
+    for (age, Written { header, .. }) in remembered.enumerate() {
+        let retry = verdict(header);
+        let is_retained =
+            age == 0 || header.base_offset >= history.compacted_below.max(history.thinned_below);
+        if header.producer_epoch == epoch && is_retained {
+            assert_eq!(retry, Ok(Some(header.base_offset)), "retry of {header:?}");
+        }
+        assert_ne!(retry, Ok(None), "a retry of {header:?} is stored twice");
+        if age == 0 && header.producer_epoch == epoch {
+            let after = |distance| BatchHeader {
+                base_sequence: header.last_sequence() + distance,
+                ..*header
+            };
+            assert_eq!(verdict(&after(1)), Ok(None), "the batch after {header:?}");
+            assert!(verdict(&after(2)).is_err(), "a gap after {header:?}");
+        }
+    }
+}
+
+/// A batch that arrives after its transaction's marker must not start another transaction.
+fn check_late_batch(log: &PartitionLog, history: &History, producer: ProducerId) {
+    let all = history.batches.iter().rev();
+    let mut own = all.filter(|batch| batch.header.producer_id == producer);
+    if let (Some(marker), Some(data)) = (own.next(), own.next())
+        && marker.commits.is_some()
+    {
+        let late = BatchHeader {
+            base_sequence: data.header.last_sequence() + 1,
+            ..data.header
+        };
+        let verdict = log.check_transaction(&late, AppendOrigin::Client);
+        assert!(verdict.is_err(), "the late batch {late:?} is accepted");
+    }
+}
