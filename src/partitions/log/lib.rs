@@ -53,6 +53,7 @@ pub use producers::memory_limit::MIN_PRODUCER_EXPIRATION_MS;
 pub use producers::producer_recovery::producer_snapshot_paths;
 pub use producers::producer_snapshot::kafka_snapshot_len;
 pub use producers::producer_state_manager::{Checked, ProducerEntry, ProducerStateManager};
+pub use producers::rejected_batches::ProducerRejection;
 pub use producers::verification::{NewTransaction, VerificationGuard};
 pub use segment::segment_reader::{NotCached, Reads};
 pub use segment::tail::TailWrite;

@@ -11,7 +11,7 @@ use dohle_base::types::{AppendOrigin, Offset, TimestampMs};
 use dohle_host::log_limit::LogLimit;
 use dohle_host::monotonic_clock;
 use dohle_log::cleaner::{Cleanable, CleaningPlan};
-use dohle_log::{AppendSource, Appender, Deletion, FilesToDelete, LogTask};
+use dohle_log::{AppendSource, Appender, Deletion, FilesToDelete, LogTask, ProducerRejection};
 
 /// A deletion pauses after a step that took longer than this.
 const SHORT_STEP: Duration = Duration::from_millis(1);
@@ -118,16 +118,19 @@ impl Partition {
     pub(super) fn check_producer_memory(
         &self,
         state: &mut WriteGuard<'_>,
-        AppendSource { origin, client, .. }: AppendSource<'_>,
+        source: AppendSource<'_>,
         records: &[u8],
         now: TimestampMs,
     ) -> Result<(), ProduceError> {
         static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
-        if origin != AppendOrigin::Client || state.log_mut().admit_producer(records, client, now) {
+        if source.origin != AppendOrigin::Client {
             return Ok(());
         }
-        if let Some(unlogged) = LINES.admit(Instant::now()) {
-            dohle_base::warn!(partition = %self, ?client, unlogged, "rejecting new producer ids: stored state has reached its memory limit. Reuse producers, or raise memory.budget.bytes; see `dohle explain memory`");
+        let Err(rejection) = state.log_mut().admit_producer(records, source, now) else {
+            return Ok(());
+        };
+        if rejection == ProducerRejection::MemoryFull && let Some(unlogged) = LINES.admit(Instant::now()) {
+            dohle_base::warn!(partition = %self, client = ?source.client, unlogged, "rejecting new producer ids: stored state has reached its memory limit. Reuse producers, or raise memory.budget.bytes; see `dohle explain memory`");
         }
         Err(ProduceError::Unavailable(ErrorCode::RequestTimedOut))
     }

@@ -20,6 +20,8 @@ pub struct AppendSource<'a> {
     pub summary: Option<&'a RecordSummary>,
     /// The client that pays for a new producer's state.
     pub client: Option<Client<'a>>,
+    /// The connection has forgotten a rejected batch, which may precede this one.
+    pub may_follow_rejection: bool,
 }
 
 impl From<AppendOrigin> for AppendSource<'_> {
@@ -28,6 +30,7 @@ impl From<AppendOrigin> for AppendSource<'_> {
             origin,
             summary: None,
             client: None,
+            may_follow_rejection: false,
         }
     }
 }

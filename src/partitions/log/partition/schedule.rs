@@ -9,13 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::append::AppendSource;
 use super::partition_log::{PartitionLog, RecentBatch};
 use crate::integrity::blocks::{BLOCK_BYTES, Block};
 use crate::producers::memory_limit::PRODUCER_BYTES;
-use crate::producers::rejected_batches::RejectedBatches;
+use crate::producers::rejected_batches::{FirstBatch, ProducerRejection, RejectedBatches};
 use crate::segment::log_segment::LogSegment;
 use dohle_base::fairness::{
-    Change, Client, Demand, Holder, Holding, IdleEntry, IdleVisitor, Pool, fingerprint,
+    Change, Demand, Holder, Holding, IdleEntry, IdleVisitor, Pool, fingerprint,
 };
 use dohle_base::memory::{Budget, Lease, Purpose};
 use dohle_base::types::{PartitionId, ProducerId, TimestampMs, TopicId};
@@ -301,29 +302,33 @@ impl PartitionLog {
         self.reschedule(LogTask::ProducerExpiry);
     }
 
-    /// Whether there is memory for the batch's producer. A new producer is charged to `client` once its batch is appended.
+    /// Checks that the log may add the batch's producer. A new producer is charged to its client once its batch is appended.
     pub fn admit_producer(
         &mut self,
         batch: &[u8],
-        client: Option<Client<'_>>,
+        source: AppendSource<'_>,
         now: TimestampMs,
-    ) -> bool {
+    ) -> Result<(), ProducerRejection> {
         let (Ok(header), Some(tracking)) = (BatchHeader::parse(batch), &mut self.tracking) else {
-            return true;
+            return Ok(());
         };
         if !header.has_producer_id() || self.producers.entry(header.producer_id).is_some() {
-            return true;
+            return Ok(());
         }
-        let holder = Holder::new(client, &self.topic_partition.topic);
+        let holder = Holder::new(source.client, &self.topic_partition.topic);
         let demand = Demand {
             bytes: PRODUCER_BYTES,
             is_new: true,
         };
         let is_full = !tracking.schedule.pool.admits(&holder, demand);
-        let mut rejected = tracking.schedule.rejected.lock();
-        let is_admitted = !rejected.rejects(tracking.number, &header, is_full, now);
-        tracking.admitted = is_admitted.then_some((header.producer_id, holder));
-        is_admitted
+        let batch = FirstBatch {
+            partition: tracking.partition,
+            header: &header,
+            may_follow_rejection: source.may_follow_rejection,
+        };
+        let admitted = tracking.schedule.rejected.lock().admit(batch, is_full, now);
+        tracking.admitted = admitted.is_ok().then_some((header.producer_id, holder));
+        admitted
     }
 }
 

@@ -6,9 +6,13 @@
 //!
 //! The error is repeated only once per batch, and only for batches that arrive soon after the failure. A batch that is resent without its predecessor
 //! goes through the log's normal checks.
+//!
+//! Those checks suffice for a producer that the log knows. Once an entry is forgotten, the connection's other producers must show that they start with their
+//! oldest batch (`partitions/log/producers/rejected_batches.rs`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
@@ -24,7 +28,7 @@ const IN_FLIGHT_MS: i64 = 1_000;
 /// The same limit after an error that the producer retries on this broker. It covers the clients' default request timeouts, because a batch in
 /// flight can wait that long for memory or for a quota.
 const DELAYED_MS: i64 = 60_000;
-/// The most partitions that are tracked. Batches for further ones are handled as in Kafka.
+/// The most partitions that are tracked.
 const MOST: usize = 1000;
 
 /// A partition as a request names it. It may not exist.
@@ -62,24 +66,45 @@ struct RejectedBatch {
     until: Tick,
 }
 
+#[derive(Debug, Default)]
+struct State {
+    last: Mutex<HashMap<Target, RejectedBatch>>,
+    has_forgotten: AtomicBool,
+}
+
 /// The last rejected batch of each partition.
 #[derive(Debug, Clone, Default)]
-pub struct RefusedBatches(Arc<Mutex<HashMap<Target, RejectedBatch>>>);
+pub struct RefusedBatches(Arc<State>);
 
 impl RefusedBatches {
+    /// Whether a rejected batch was dropped before its retry arrived.
+    pub(crate) fn has_forgotten(&self) -> bool {
+        self.0.has_forgotten.load(Ordering::Relaxed)
+    }
+
+    fn forget(&self) {
+        self.0.has_forgotten.store(true, Ordering::Relaxed);
+    }
+
     /// If `batch` directly follows the partition's last rejected batch, returns the error of that batch.
     pub(crate) fn error_before(
         &self,
         target: impl FnOnce() -> Target,
         batch: Sequenced,
     ) -> Option<ErrorCode> {
-        let mut refused = self.0.lock();
+        let mut refused = self.0.last.lock();
         if refused.is_empty() {
             return None;
         }
         let before = refused.remove(&target())?;
-        let is_next = before.batch.producer == batch.producer && before.batch.next == batch.first;
-        (is_next && monotonic_clock() < before.until).then_some(before.error)
+        let is_same_producer = before.batch.producer == batch.producer;
+        if is_same_producer && before.batch.next == batch.first && monotonic_clock() < before.until {
+            return Some(before.error);
+        }
+        if !is_same_producer || batch.first > before.batch.first {
+            self.forget();
+        }
+        None
     }
 
     pub fn refused(&self, target: impl FnOnce() -> Target, batch: Sequenced, error: ErrorCode) {
@@ -87,25 +112,24 @@ impl RefusedBatches {
         if !error.is_retriable() && error != ErrorCode::UnknownProducerId {
             return;
         }
-        let (mut refused, target) = (self.0.lock(), target());
+        let (mut refused, target) = (self.0.last.lock(), target());
         if refused.len() == refused.capacity().min(MOST) {
             // No later batch removes the entry of a deleted topic.
             let now = monotonic_clock();
-            refused.retain(|_, rejected| now < rejected.until);
+            let expired = refused.extract_if(|_, rejected| now >= rejected.until);
+            expired.for_each(|_| self.forget());
         }
-        if refused.len() < MOST && target.topic.len() <= MAX_NAME_LENGTH {
+        if refused.len() >= MOST {
+            self.forget();
+        } else if target.topic.len() <= MAX_NAME_LENGTH {
             let until = monotonic_clock().plus_ms(match error {
                 ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError => DELAYED_MS,
                 _ => IN_FLIGHT_MS,
             });
-            refused.insert(
-                target,
-                RejectedBatch {
-                    batch,
-                    error,
-                    until,
-                },
-            );
+            let replaced = refused.insert(target, RejectedBatch { batch, error, until });
+            if replaced.is_some_and(|replaced| replaced.batch.producer != batch.producer) {
+                self.forget();
+            }
         }
     }
 }
@@ -145,6 +169,7 @@ mod tests {
         refuse(batch(0, 20, 25));
         assert_eq!(error_for(0, batch(0, 0, 10)), None, "it is sent again");
         assert_eq!(error_for(0, batch(0, 10, 20)), None, "and was taken");
+        assert!(!refused.has_forgotten());
         for other in [batch(0, 10, 20), batch(1, 25, 30), batch(0, 30, 31)] {
             refuse(batch(0, 20, 25));
             assert_eq!(error_for(0, other), None, "{other:?}");
@@ -166,6 +191,7 @@ mod tests {
             SIMULATED.set(Some(Tick(7).plus_ms(later)));
             let actual = refused.error_before(|| target(0), batch(0, 1, 2));
             assert_eq!(actual, expected, "{later} ms");
+            assert_eq!(refused.has_forgotten(), expected.is_none());
         }
         SIMULATED.set(None);
     }
@@ -193,6 +219,7 @@ mod tests {
                 ErrorCode::NotLeaderOrFollower,
             );
         }
-        assert_eq!(refused.0.lock().len(), MOST);
+        assert_eq!(refused.0.last.lock().len(), MOST);
+        assert!(refused.has_forgotten());
     }
 }

@@ -258,6 +258,7 @@ fn source<'a>(ctx: &'a RequestContext, summary: Option<&'a RecordSummary>) -> Ap
         origin: AppendOrigin::Client,
         summary,
         client: ctx.sender(),
+        may_follow_rejection: ctx.refused.has_forgotten(),
     }
 }
 
