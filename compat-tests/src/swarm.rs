@@ -6,6 +6,7 @@
 pub mod campaign;
 mod checks;
 pub(crate) mod client;
+mod clock;
 mod cluster;
 mod declared_access;
 mod model;

@@ -63,6 +63,7 @@ const RUNS: &[(&str, u64, &str)] = &[
         17,
         "compacted,transactions,quorum-acks,restore-topic-copy,restore-deleted-topics,restore-emptied-topic",
     ),
+    ("a_wrong_clock", 18, "offset-commits,wrong-clock"),
 ];
 
 pub fn listed() -> Vec<Test> {

@@ -25,7 +25,7 @@ use super::plan::{Feature, Plan};
 use super::store::ObjectStore;
 use super::volume::{self, Volume};
 use super::workloads::{tables, zones};
-use super::{declared_access, lock, now_ms};
+use super::{clock, declared_access, lock, now_ms};
 use crate::ensemble::Nodes;
 use crate::memory_load::cgroup::Cgroup;
 use crate::scenarios::security::certificates_for;
@@ -98,6 +98,9 @@ impl Cluster {
         fs::create_dir_all(cluster.bucket())?;
         if plan.has(Feature::Zones) {
             zones::create_store(&cluster)?;
+        }
+        if plan.has(Feature::ShiftedClocks) {
+            clock::build_library(&cluster.dir)?;
         }
         let slots = (1..=MAX_NODES).chain([LINK_SOURCE]);
         let hosts: Vec<_> = slots
@@ -401,9 +404,16 @@ impl Cluster {
                 .forward(slot, from.at(self.host, slot), to.at(self.host, slot))?;
         }
         self.note(&format!("starting node {slot}"));
-        let command = |binary: &std::path::Path| match &self.namespaces {
-            Some(namespaces) if slot <= MAX_NODES => namespaces.command(slot, binary),
-            _ => Command::new(binary),
+        let dir = self.with(slot, |node| node.dir.clone());
+        let command = |binary: &std::path::Path| {
+            let mut command = match &self.namespaces {
+                Some(namespaces) if slot <= MAX_NODES => namespaces.command(slot, binary),
+                _ => Command::new(binary),
+            };
+            if self.plan.has(Feature::ShiftedClocks) {
+                clock::preload(&mut command, &self.dir, &dir);
+            }
+            command
         };
         self.network
             .register(slot, self.with(slot, |node| node.start(command))?);

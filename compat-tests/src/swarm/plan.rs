@@ -117,6 +117,8 @@ named! {
         Backfill = "backfill",
         /// A job that has many transactional ids, and keeps taking new ones.
         Checkpoints = "checkpoints",
+        /// The nodes' wall clocks can be shifted, and a topic has a retention of one hour.
+        ShiftedClocks = "shifted-clocks",
     }
 }
 
@@ -177,6 +179,12 @@ named! {
         ReturnEmpty = "return-empty",
         /// Both followers fail together, and the partition is reassigned to its leader.
         LoseFollowers = "lose-followers",
+        /// Nodes cannot open files or sockets for a few seconds.
+        DescriptorShortage = "descriptor-shortage",
+        /// Another file fills the nodes' file systems for a few seconds.
+        SpaceShortage = "space-shortage",
+        /// One node's wall clock jumps, or is wrong from its start.
+        WrongClock = "wrong-clock",
     }
 }
 
@@ -190,6 +198,7 @@ impl Feature {
             Self::OldLibrdkafka => &["python3"],
             Self::JavaProducer => &["java", "javac", "mvn"],
             Self::FranzGo => &["go"],
+            Self::ShiftedClocks => &["cc"],
             _ => &[],
         };
         let missing = programs.iter().find(|program| !prepare::installed(program));
@@ -203,6 +212,7 @@ impl Feature {
             Self::SingleNode => &[Action::Grow],
             Self::RealDisks => &[Action::PowerCut, Action::WriteError],
             Self::Switch => &[Action::NetworkFault],
+            Self::ShiftedClocks => &[Action::WrongClock],
             _ => &[],
         }
     }
@@ -245,6 +255,8 @@ impl Feature {
             // The S3 server listens on loopback, which the namespaces cannot reach.
             Self::Switch => &[Self::SingleNode, Self::S3],
             Self::CachedAcks => &[Self::RealDisks],
+            // S3 rejects requests from a wrong clock, and the times in a table's metadata never decrease.
+            Self::ShiftedClocks => &[Self::S3, Self::Tables],
             // The burst needs a thousand open logs, and a backup would upload it.
             Self::GrowingJournal => &[
                 Self::SmallLimits,
@@ -280,7 +292,8 @@ impl Action {
             Self::MoveLogDirs | Self::FailedDisk => &[Feature::TwoLogDirs],
             Self::Promote => &[Feature::Mirrored],
             Self::ChangePolicy => &[Feature::Compacted],
-            Self::PowerCut | Self::WriteError => &[Feature::RealDisks],
+            Self::PowerCut | Self::WriteError | Self::SpaceShortage => &[Feature::RealDisks],
+            Self::WrongClock => &[Feature::ShiftedClocks],
             Self::NetworkFault => &[Feature::Switch],
             // The ensemble must keep its quorum.
             Self::LoseFollowers => &[Feature::FiveNodes],
@@ -329,6 +342,10 @@ impl Action {
             Self::WriteError | Self::PowerCut => true,
             // Its replicas forget a loss when they restart.
             Self::LoseLog | Self::LoseTwoLogs | Self::ReturnEmpty | Self::LoseFollowers => true,
+            // It does not recover from every failed file operation.
+            Self::DescriptorShortage | Self::SpaceShortage => true,
+            // Each of its replicas deletes by its own clock.
+            Self::WrongClock => true,
             _ => false,
         }
     }

@@ -6,6 +6,7 @@
 mod crashes;
 mod damage;
 mod diagnosis;
+mod environment;
 mod faults;
 mod journal_growth;
 mod lagging;
@@ -31,7 +32,7 @@ use super::checks;
 use super::client::{Client, TIMEOUT};
 use super::cluster::{Cluster, LINK_SOURCE};
 use super::plan::{Action, Feature, Step};
-use super::topics::{EXPIRING, MIRRORED, Topic, VALIDATED};
+use super::topics::{EXPIRING, MIRRORED, Topic, VALIDATED, YOUNG};
 use super::traffic;
 use super::workloads::registers::register_schema;
 use super::workloads::{Shared, fill_bulk_topic, innocent, neighbors};
@@ -158,7 +159,7 @@ impl<'a> Operator<'a> {
         );
         let inherits_retention = self.cluster.has_broker_retention.load(Ordering::Relaxed)
             || topic.name == MIRRORED && self.shared.has(Feature::Reconciler);
-        let keeps_all = topic.name != EXPIRING && !inherits_retention;
+        let keeps_all = ![EXPIRING, YOUNG].contains(&topic.name) && !inherits_retention;
         topic.declares_retention.store(keeps_all, Ordering::Relaxed);
         for config in topic
             .configs
@@ -253,6 +254,9 @@ impl<'a> Operator<'a> {
             Action::LoseTwoLogs => self.with_roles(Self::lose_two_logs),
             Action::ReturnEmpty => self.with_roles(Self::return_empty),
             Action::LoseFollowers => self.with_roles(Self::lose_followers),
+            Action::DescriptorShortage => self.exhaust_descriptors(),
+            Action::SpaceShortage => self.exhaust_space(),
+            Action::WrongClock => self.shift_clock(),
         }
     }
 

@@ -12,6 +12,8 @@ pub const PLAIN: &str = "plain";
 pub const COMPACTED: &str = "compacted";
 pub const TIERED: &str = "tiered";
 pub const EXPIRING: &str = "expiring";
+/// Its retention is longer than any run, so only a wrong clock could delete its records.
+pub const YOUNG: &str = "young";
 pub const VALIDATED: &str = "validated";
 pub const MIRRORED: &str = "mirrored";
 pub const BULK: &str = "bulk";
@@ -82,6 +84,19 @@ impl Topic {
                 1
             };
             topics.push(Topic::new(EXPIRING, 1, &tiered[..count]));
+        }
+        if plan.has(Feature::ShiftedClocks) {
+            let configs = [
+                "retention.ms=3600000",
+                "remote.storage.enable=true",
+                "local.retention.ms=1000",
+            ];
+            let is_tiered = plan.has(Feature::Tiered) && plan.seed.is_multiple_of(2);
+            topics.push(Topic::new(
+                YOUNG,
+                3,
+                &configs[..if is_tiered { configs.len() } else { 1 }],
+            ));
         }
         if plan.has(Feature::Validated) {
             topics.push(Topic::new(

@@ -58,7 +58,7 @@ fn kind_of(file: &Path) -> Option<(&str, &OsStr)> {
 
 impl Operator<'_> {
     /// All nodes in random order, the active controller, or any one node.
-    fn victims(&mut self) -> Result<Vec<u16>> {
+    pub(super) fn victims(&mut self) -> Result<Vec<u16>> {
         let mut all: Vec<u16> = (1..=self.cluster.nodes()).collect();
         all.shuffle(&mut self.random);
         Ok(match self.random.random_range(0..4) {

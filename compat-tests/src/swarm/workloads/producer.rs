@@ -25,7 +25,7 @@ use crate::swarm::model::{Place, Violation, Write};
 use crate::swarm::now_ms;
 use crate::swarm::plan::Feature;
 use crate::swarm::topics::{
-    BULK, BULK_KEYS, BULK_VALUE_BYTES, COMPACTED, EXPIRING, ID_HEADER, MIRRORED,
+    BULK, BULK_KEYS, BULK_VALUE_BYTES, COMPACTED, EXPIRING, ID_HEADER, MIRRORED, YOUNG,
 };
 
 const OLD_MS: i64 = 30 * 24 * 3600 * 1000;
@@ -122,7 +122,7 @@ impl Producer {
         let is_draining = shared.is_draining.load(Ordering::Relaxed);
         let inherits_retention = place.0 == MIRRORED && shared.has(Feature::Reconciler);
         let is_old = (shared.has(Feature::OldTimestamps) || inherits_retention)
-            && place.0 != EXPIRING
+            && ![EXPIRING, YOUNG].contains(&place.0)
             && !is_draining;
         let timestamp_ms = now_ms() - if is_old { OLD_MS } else { self.lag_ms };
         let (mut model, mut ids) = (shared.model(), Vec::new());
