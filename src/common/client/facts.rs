@@ -3,6 +3,7 @@
 //! This module draws no conclusions. Facts that only dohle brokers report (`common/explain/diagnostics.rs`) are omitted when unavailable.
 
 mod broker;
+mod clocks;
 mod damage;
 mod dead_letters;
 mod declared_access;
@@ -30,6 +31,7 @@ use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 
 pub use broker::{broker, brokers, drainable, query_brokers};
+pub use clocks::with_clocks;
 pub use damage::{damage_in_partitions, damage_on_brokers};
 pub use dead_letters::dead_letters;
 pub use declared_access::differing_declarations;

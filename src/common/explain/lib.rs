@@ -7,6 +7,7 @@ pub mod broker;
 pub mod capacity;
 pub mod client;
 pub mod client_state;
+pub mod clocks;
 pub mod cluster;
 pub mod damage;
 pub mod dead_letters;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use dohle_base::config::BrokerConfig;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{LeaderEpoch, ProducerId};
+use dohle_base::types::{LeaderEpoch, ProducerId, TimestampMs};
 use dohle_group::coordinator::{Coordinator, Growth, ReplyToken};
 
 pub use shard::{RunningShard, ShardOptions};
@@ -78,6 +78,9 @@ pub trait ShardMachine:
     fn next_expiry(_soft: &Self::Soft) -> Option<Tick> {
         None
     }
+
+    /// Sets the latest time by which the next scan may expire entries.
+    fn set_deletion_time(_soft: &mut Self::Soft, _time: TimestampMs) {}
 
     /// An estimate of the state's memory. The driver calls this after every decision, so it must use running totals.
     fn size_bytes(_hard: &Self::Hard, _soft: &Self::Soft) -> usize {

@@ -133,6 +133,10 @@ impl ShardMachine for GroupCoordinator {
         soft.next_expiry()
     }
 
+    fn set_deletion_time(soft: &mut GroupCoordinatorShard, time: TimestampMs) {
+        soft.deletion_time = time;
+    }
+
     /// A tombstone for the offset of a topic with an empty name, which cannot exist.
     fn nothing() -> Record {
         Record::tombstone_of_offset(&"".into(), &"".into(), 0)

@@ -115,6 +115,10 @@ impl ShardMachine for TxnCoordinator {
         soft.next_expiry()
     }
 
+    fn set_deletion_time(soft: &mut TxnCoordinatorShard, time: TimestampMs) {
+        soft.deletion_time = time;
+    }
+
     /// A tombstone for the empty transactional id, which no transaction has.
     fn nothing() -> Record {
         Record {

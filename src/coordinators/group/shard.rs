@@ -25,7 +25,7 @@ use crate::records::Record;
 use crate::server_assigned::{ExpiredTimer, listed};
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::{Now, Tick, Timers};
-use dohle_base::types::{Offset, ProducerId};
+use dohle_base::types::{Offset, ProducerId, TimestampMs};
 
 /// The soft state: the live classic groups, and the cluster metadata that consumer groups have processed.
 #[derive(Debug, Clone)]
@@ -42,6 +42,8 @@ pub struct GroupCoordinatorShard {
     pub(crate) description_bytes: usize,
     pub(crate) patterns: Arc<PatternCache>,
     pub(crate) topic_hashes: Arc<TopicHashes>,
+    /// Nothing expires by a later time than this, whatever the wall clock shows.
+    pub deletion_time: TimestampMs,
 }
 
 /// The coordinator of one partition, as a state machine.
@@ -126,6 +128,7 @@ impl GroupCoordinatorShard {
             description_bytes: 0,
             patterns: Arc::default(),
             topic_hashes: Arc::default(),
+            deletion_time: TimestampMs(i64::MAX),
         }
     }
 
@@ -637,8 +640,9 @@ impl GroupCoordinatorShard {
             return self.schedule_expiration(now);
         }
         out.splittable = true;
+        let wall = now.wall.min(self.deletion_time);
         let mut turn = DecisionContext {
-            now,
+            now: Now { wall, ..now },
             config: &self.config,
             timers: &mut self.timers,
             out,

@@ -49,6 +49,8 @@ pub struct TxnCoordinatorShard {
     last_epochs: BTreeMap<Arc<str>, ProducerEpoch>,
     markers: Markers,
     waiting: BTreeMap<Arc<str>, VecDeque<Waiting>>,
+    /// Nothing expires by a later time than this, whatever the wall clock shows.
+    pub deletion_time: TimestampMs,
 }
 
 /// The context of a decision in progress, other than the hard state.
@@ -195,6 +197,7 @@ impl TxnCoordinatorShard {
             last_epochs: BTreeMap::new(),
             markers: Markers::default(),
             waiting: BTreeMap::new(),
+            deletion_time: TimestampMs(i64::MAX),
         }
     }
 
@@ -550,7 +553,7 @@ impl TxnCoordinatorShard {
             splittable: true,
             ..TxnDecision::default()
         };
-        let before = now.wall.0.saturating_sub(idle_ms);
+        let before = now.wall.min(self.deletion_time).0.saturating_sub(idle_ms);
         for (id, known) in hard.iter() {
             if known.state.is_over() && known.updated.0 <= before && expires(id, known.updated) {
                 self.last_epochs.remove(id);

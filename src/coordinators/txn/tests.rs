@@ -555,3 +555,16 @@ fn an_operator_aborts_only_the_named_transaction() {
     assert_eq!(world.abort(1005), Ok(Answer::Done), "a retry");
     assert_eq!(world.call(commit), Err(FENCED));
 }
+
+#[test]
+fn an_id_expires_by_the_deletion_time_if_the_wall_clock_is_ahead() {
+    let (mut world, me) = ongoing(2);
+    let end = world.end(me, true, 2);
+    world.call(end).unwrap();
+    world.write_markers();
+    for (deletion_time, count) in [(0, 1), (i64::MAX, 0)] {
+        world.soft.deletion_time = dohle_base::types::TimestampMs(deletion_time);
+        world.pass(2_000_000);
+        assert_eq!(world.hard.iter().count(), count);
+    }
+}

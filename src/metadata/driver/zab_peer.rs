@@ -368,10 +368,7 @@ impl MetadataHandle {
 
     /// The ensemble, as its leader sees it.
     pub async fn describe_quorum(&self) -> Result<Quorum, SubmitError> {
-        match self.call_leader(LeaderRequest::DescribeQuorum).await? {
-            LeaderResponse::Quorum(quorum) => Ok(quorum),
-            _ => Err(SubmitError::Misunderstood),
-        }
+        Ok(self.quorum_and_clock().await?.0)
     }
 
     /// Returns once the change is committed.

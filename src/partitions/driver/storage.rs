@@ -2,6 +2,7 @@
 
 pub mod checkpoints;
 pub mod cold_reads;
+pub mod deletion_clock;
 pub mod descriptor_budget;
 pub mod directory_assignments;
 pub mod directory_failures;

@@ -62,6 +62,10 @@ impl TableWait {
             // A new leader's remote tier can reach beyond its high watermark.
             return Some(first);
         }
+        // The wait cannot begin before the deletion time is known.
+        if now == TimestampMs::NONE {
+            return Some(first);
+        }
         let since = *self.behind_since.get_or_insert(now);
         (now.0.saturating_sub(since.0).max(0) < self.limit_ms.saturating_sub(self.waited_ms))
             .then_some(first)

@@ -13,10 +13,10 @@ use dohle_coordinator_driver::{group_lag, txn_markers};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::ensemble::{balancer, cluster_events};
-use dohle_node::follower_probes;
 use dohle_node::hooks::Hooks;
 use dohle_node::links::Links;
 use dohle_node::monitoring::{rates, slow_replicas};
+use dohle_node::{follower_probes, peer_clocks};
 use dohle_partition_driver::storage::directory_reports;
 use dohle_partition_driver::{handover, isolation, isr_sender};
 use dohle_service::{Context, Service, Services, Stop, Task};
@@ -101,6 +101,7 @@ pub(crate) fn list(
             handover::run(node.replicas.clone(), stop)
         })),
         Arc::new(SlowReplicas),
+        Arc::new(PeerClocks),
         Arc::new(Task(|node, stop| {
             txn_markers::run(node.txn_context.clone(), stop)
         })),
@@ -133,6 +134,18 @@ impl Service for SlowReplicas {
     fn start(&self, context: &Context) -> io::Result<Stop> {
         slow_replicas::warn_if_default_is_unused(&context.node);
         Task(follower_probes::run).start(context)
+    }
+}
+
+struct PeerClocks;
+
+impl Service for PeerClocks {
+    fn hooks(&self, _config: &BrokerConfig, hooks: &mut Hooks) {
+        peer_clocks::register_handler(hooks);
+    }
+
+    fn start(&self, context: &Context) -> io::Result<Stop> {
+        Task(peer_clocks::run).start(context)
     }
 }
 

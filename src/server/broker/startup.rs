@@ -212,6 +212,7 @@ fn load_partitions(
     let partitions = Partitions::new(NodeId(config.node_id), logs, found, journal_bytes)
         .with_replica_lag(lag_ms, followers_serve, metadata.lease())
         .observing(config.observer_topics.clone());
+    partitions.deletion_clock().await_peers();
     Ok(Arc::new(partitions))
 }
 

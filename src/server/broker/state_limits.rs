@@ -15,7 +15,6 @@ use dohle_controller::MetadataImage;
 use dohle_controller::brokers::capacity::{Capacity, REPLICA_BYTES};
 use dohle_controller::brokers::stored_state::{Limits, Neighbors, StoredState};
 use dohle_host::task::spawn_blocking;
-use dohle_host::wall_clock;
 use dohle_node::Node;
 
 /// Nodes whose state grows at once can exceed their common limit by the growth of a few intervals.
@@ -138,7 +137,7 @@ pub(crate) async fn expire_early(node: &Node) {
             (Arc::clone(&node.partitions), Arc::clone(&node.transactions));
         let expired = spawn_blocking(move || {
             let (now, min_bytes) = (
-                wall_clock(),
+                partitions.deletion_clock().now().deletion,
                 pool().level().size_bytes / MIN_IDLE_IDS_DIVISOR,
             );
             expire_idle(excess(), 0, &mut |expires| {

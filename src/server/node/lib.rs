@@ -9,6 +9,7 @@ pub mod hooks;
 pub mod links;
 pub mod monitoring;
 mod node;
+pub mod peer_clocks;
 pub mod peer_requests;
 mod released;
 #[cfg(any(test, feature = "test-hooks"))]

@@ -68,6 +68,11 @@ pub trait CoordinatorLog: std::fmt::Debug + Send + Sync + 'static {
     fn sole_for(&self) -> Option<Duration>;
 
     fn max_batch_bytes(&self) -> usize;
+
+    /// The time by which entries may expire, if the node checks its wall clock.
+    fn deletion_time(&self) -> Option<TimestampMs> {
+        None
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -562,6 +567,9 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         let now = self.now();
         if now.tick < state.reachability.paused_until() {
             return;
+        }
+        if let Some(time) = self.log.deletion_time() {
+            M::set_deletion_time(&mut state.soft, time);
         }
         let sole_for = self.log.sole_for();
         let sole_since = sole_for.map(|time| now.tick.minus(time));

@@ -34,6 +34,7 @@ use dohle_host::long_work;
 use dohle_host::task::{boxed, spawn_blocking};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::partitions::Partitions;
+use dohle_partition_driver::storage::deletion_clock::DeletionClock;
 
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -43,6 +44,7 @@ const MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 pub struct LedPartition {
     partition: Arc<Partition>,
     reign: LeaderEpoch,
+    clock: Option<Arc<DeletionClock>>,
 }
 
 impl LedPartition {
@@ -50,6 +52,7 @@ impl LedPartition {
         Self {
             partition,
             reign: term_epoch,
+            clock: None,
         }
     }
 }
@@ -87,6 +90,10 @@ impl CoordinatorLog for LedPartition {
 
     fn sole_for(&self) -> Option<Duration> {
         self.partition.led_alone_for(self.reign)
+    }
+
+    fn deletion_time(&self) -> Option<TimestampMs> {
+        Some(self.clock.as_ref()?.now().deletion)
     }
 
     fn max_batch_bytes(&self) -> usize {
@@ -275,7 +282,10 @@ impl<M: ShardMachine> LedShards<M> {
         let Some(mut queued) = self.take_queued(index, term_epoch, None) else {
             return;
         };
-        let log = LedPartition::new(partition, term_epoch);
+        let log = LedPartition {
+            clock: Some(Arc::clone(self.partitions.deletion_clock())),
+            ..LedPartition::new(partition, term_epoch)
+        };
         let config = self.config.load();
         let (options, soft) = (M::options(&config), M::begin(&config, term_epoch));
         let shard = RunningShard::start(log, options, state, soft);

@@ -185,3 +185,22 @@ fn no_offset_expires_while_retention_is_on_hold() {
     harness.advance(retention_ms);
     assert!(fetched(&mut harness, None).is_empty());
 }
+
+#[test]
+fn offsets_expire_by_the_deletion_time_if_the_wall_clock_is_ahead() {
+    let mut harness = Harness::new(config());
+    let retention_ms = harness.config.offsets_retention_ms.unsigned_abs();
+    let mut image = cluster_of(&[(1, None)]);
+    make(&mut image, vec![topic("t", 1, 1)]);
+    let id = image.topic_id("t").unwrap();
+    harness.command(Command::Metadata(Arc::new(image)));
+    commit(&mut harness, "t", id);
+    for (deletion_time, count) in [
+        (harness.now.wall, 1),
+        (dohle_base::types::TimestampMs(i64::MAX), 0),
+    ] {
+        harness.soft.deletion_time = deletion_time;
+        harness.advance(2 * retention_ms);
+        assert_eq!(fetched(&mut harness, None).len(), count);
+    }
+}

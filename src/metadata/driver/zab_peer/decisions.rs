@@ -112,7 +112,8 @@ impl Driver {
             }
             LeaderRequest::DescribeQuorum => {
                 let (status, named) = (self.peer.status(), &self.options.voters);
-                LeaderResponse::Quorum(Quorum::of(&status, named, self.now()))
+                let wall = dohle_host::wall_clock();
+                LeaderResponse::Quorum(Quorum::of(&status, named, self.now()), Some(wall.0))
             }
             LeaderRequest::AddVoter(AddVoter {
                 node,

@@ -7,7 +7,8 @@ use minicbor::{Decode, Encode};
 use uuid::Uuid;
 
 use super::handovers::HandoverRequest;
-use dohle_base::types::{NodeId, Zxid};
+use super::{MetadataHandle, SubmitError};
+use dohle_base::types::{NodeId, TimestampMs, Zxid};
 use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::records::uuid_bytes;
@@ -41,8 +42,9 @@ pub(super) enum LeaderRequest {
 pub(super) enum LeaderResponse {
     #[n(0)]
     Reply(#[n(0)] Reply),
+    /// With the leader's wall clock in milliseconds, which earlier releases omit and ignore.
     #[n(1)]
-    Quorum(#[n(0)] Quorum),
+    Quorum(#[n(0)] Quorum, #[n(1)] Option<i64>),
     #[n(2)]
     VotersChanged(#[n(0)] Result<(), ApiError>),
     /// Nothing was proposed, because the command would end these undrained leadership terms. Sent only for a command that lists its drained terms, so
@@ -136,6 +138,16 @@ pub struct QuorumMember {
     /// Milliseconds since the leader last heard from the member.
     #[n(7)]
     pub silent_ms: Option<u64>,
+}
+
+impl MetadataHandle {
+    /// Like `describe_quorum`, with the leader's wall clock if its release reports it.
+    pub async fn quorum_and_clock(&self) -> Result<(Quorum, Option<TimestampMs>), SubmitError> {
+        match self.call_leader(LeaderRequest::DescribeQuorum).await? {
+            LeaderResponse::Quorum(quorum, wall_ms) => Ok((quorum, wall_ms.map(TimestampMs))),
+            _ => Err(SubmitError::Misunderstood),
+        }
+    }
 }
 
 impl Quorum {

@@ -12,6 +12,7 @@ use dohle_host::log_limit::LogLimit;
 use dohle_host::monotonic_clock;
 use dohle_log::cleaner::{Cleanable, CleaningPlan};
 use dohle_log::{AppendSource, Appender, Deletion, FilesToDelete, LogTask, ProducerRejection};
+use dohle_partition_logic::role::Role;
 
 /// A deletion pauses after a step that took longer than this.
 const SHORT_STEP: Duration = Duration::from_millis(1);
@@ -129,7 +130,9 @@ impl Partition {
         let Err(rejection) = state.log_mut().admit_producer(records, source, now) else {
             return Ok(());
         };
-        if rejection == ProducerRejection::MemoryFull && let Some(unlogged) = LINES.admit(Instant::now()) {
+        if rejection == ProducerRejection::MemoryFull
+            && let Some(unlogged) = LINES.admit(Instant::now())
+        {
             dohle_base::warn!(partition = %self, client = ?source.client, unlogged, "rejecting new producer ids: stored state has reached its memory limit. Reuse producers, or raise memory.budget.bytes; see `dohle explain memory`");
         }
         Err(ProduceError::Unavailable(ErrorCode::RequestTimedOut))
@@ -168,8 +171,14 @@ impl WriteGuard<'_> {
         let applies_retention = self.applies_retention() && !is_tiered;
         // The wait for a table does not keep segments that DeleteRecords or the tier has released.
         let released = self.log.log_start_offset().min(self.high_watermark);
-        let bound = self.cleanup_bound(now).max(released);
+        let mut bound = self.cleanup_bound(now).max(released);
+        // Only the leader decides what is too old. A follower that deleted more could become the leader, and pass its log start offset on.
+        let decides_age = self.role.leads() || matches!(self.role, Role::ObserverCopy(_));
         self.detached(|log| {
+            if applies_retention && !decides_age {
+                let (_, oversized_below) = log.retention_offsets(bound, now)?;
+                bound = released.max(oversized_below);
+            }
             log.release_unwanted_reserve()?;
             if may_roll {
                 log.roll_if_all_deleted()?;

@@ -252,6 +252,7 @@ impl Partition {
         Ok(Some(LeaderView {
             leader_epoch: state.assignment.term,
             now,
+            wall_lead_ms: 0,
             config: Arc::clone(&state.config),
             head: state
                 .tiering

@@ -199,15 +199,19 @@ impl LogCleaner {
 
     /// Returns whether there was a log to clean. Tests call this without a worker thread.
     pub(crate) fn clean_filthiest(&self, id: usize) -> bool {
-        let now = wall_clock();
-        let Some((partition, plan, delay_ms)) = self.take_filthiest(now) else {
+        let now = self.partitions.deletion_clock().now();
+        let Some((partition, mut plan, delay_ms)) = self.take_filthiest(now.deletion) else {
             return false;
         };
+        // A clock that is ahead would pass delete horizons early, and one that is behind would set them too early.
+        if !now.is_confirmed {
+            plan.suspend_expiry();
+        }
         let run = Run {
             cleaner: self,
             partition: &partition,
             plan: &plan,
-            now,
+            now: now.deletion,
         };
         self.complete(&run, id, delay_ms).is_ok()
     }
@@ -295,7 +299,8 @@ impl LogCleaner {
     /// Applies retention and DeleteRecords to compacted logs.
     fn delete_old_segments(&self) {
         for partition in self.compacted(LogTask::Retention) {
-            delete_old_segments_of(&self.partitions, &partition, wall_clock());
+            let now = self.partitions.deletion_clock().now();
+            delete_old_segments_of(&self.partitions, &partition, now.deletion);
         }
     }
 

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 
+use super::deletion_clock::DeletionClock;
 use crate::Replicas;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
@@ -141,9 +142,10 @@ fn start_deleter<'scope>(
 fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &MaintenanceStop) {
     let continues = || !*stop.stopping.lock();
     let checkpoint = |kind| replicas.partitions.checkpoint_changed(kind);
+    let now = || replicas.partitions.deletion_clock().now().deletion;
     match task {
         Task::Retention => {
-            delete_old_segments(&replicas.partitions, wall_clock(), |_| continues());
+            delete_old_segments(&replicas.partitions, now(), |_| continues());
             replicas.partitions.logs().close_idle_files();
         }
         Task::RecoveryPoints => {
@@ -154,7 +156,7 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
         Task::HighWatermarks => checkpoint(CheckpointKind::HighWatermark),
         Task::Producers => {
             let kept = i64::from(replicas.cluster.config().producer_id_expiration_ms);
-            expire_producers(&replicas.partitions, kept, wall_clock());
+            expire_producers(&replicas.partitions, kept, now());
         }
         Task::RemoveFiles => {
             replicas.partitions.recover_logs();
@@ -166,6 +168,10 @@ fn perform(replicas: &Replicas, metrics: &Metrics, task: Task, stop: &Maintenanc
 }
 
 impl Partitions {
+    pub fn deletion_clock(&self) -> &Arc<DeletionClock> {
+        &self.upkeep.clock
+    }
+
     /// Offers the producers that clients no longer retry for early expiry.
     pub fn visit_idle_producers(&self, now: TimestampMs, expires: IdleVisitor<'_>) {
         let silent_since = TimestampMs(now.0 - MIN_PRODUCER_EXPIRATION_MS);

@@ -12,7 +12,6 @@ use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::{LogDir, MinFree, Refused};
 use dohle_base::types::TimestampMs;
-use dohle_host::wall_clock;
 use dohle_log::LogTask;
 
 /// How often to try to free space in a directory that is too full.
@@ -34,7 +33,8 @@ pub fn run(replicas: &Replicas, stop: &MaintenanceStop) {
         );
         looked = now;
         if now - relieved >= RELIEVE_INTERVAL || next.became_full {
-            relieve(&replicas.partitions, wall_clock());
+            let time = replicas.partitions.deletion_clock().now();
+            relieve(&replicas.partitions, time.deletion);
             relieved = now;
         }
         if stop.wait_until(Instant::now() + next.look_again) {

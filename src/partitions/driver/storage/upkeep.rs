@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicU32;
 
 use parking_lot::Mutex;
 
+use super::deletion_clock::DeletionClock;
 use dohle_base::fairness::Pool;
 use dohle_base::memory::Budget;
 use dohle_base::types::{PartitionId, TopicId};
@@ -14,6 +15,7 @@ use dohle_log::{CheckpointKind, LogSchedule};
 #[derive(Debug)]
 pub(crate) struct Upkeep {
     pub schedule: Arc<LogSchedule>,
+    pub clock: Arc<DeletionClock>,
     /// The partitions that have changed since each kind of checkpoint was last updated.
     pub uncheckpointed: Mutex<HashMap<CheckpointKind, BTreeSet<(TopicId, PartitionId)>>>,
     /// See `Partitions::retry_cuts`.
@@ -26,6 +28,7 @@ impl Upkeep {
     pub fn new(budget: &Budget, pool: &Pool) -> Self {
         Self {
             schedule: Arc::new(LogSchedule::new(budget, pool)),
+            clock: Arc::default(),
             uncheckpointed: Mutex::default(),
             unsettled: Mutex::default(),
             remaining_sweeps: AtomicU32::new(0),

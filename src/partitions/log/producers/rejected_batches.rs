@@ -156,7 +156,10 @@ mod tests {
                 assert_eq!(leader.send(1, second + 1), Err(MayOvertake));
                 // The attempts of the others end.
                 leader.now += 2 * STALE_MS as i64;
-                assert_eq!(leader.send(1, first).or_else(|_| leader.send(1, first)), Ok(()));
+                assert_eq!(
+                    leader.send(1, first).or_else(|_| leader.send(1, first)),
+                    Ok(())
+                );
             }
         }
     }
@@ -177,7 +180,10 @@ mod tests {
         let mut leader = Leader::default();
         leader.send_while_full(1..2, 5);
         leader.now += 2 * STALE_MS as i64;
-        assert_eq!([leader.send(1, 9), leader.send(1, 9)], [Err(MayOvertake), Ok(())]);
+        assert_eq!(
+            [leader.send(1, 9), leader.send(1, 9)],
+            [Err(MayOvertake), Ok(())]
+        );
     }
 
     #[test]

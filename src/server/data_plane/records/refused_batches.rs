@@ -98,7 +98,8 @@ impl RefusedBatches {
         }
         let before = refused.remove(&target())?;
         let is_same_producer = before.batch.producer == batch.producer;
-        if is_same_producer && before.batch.next == batch.first && monotonic_clock() < before.until {
+        if is_same_producer && before.batch.next == batch.first && monotonic_clock() < before.until
+        {
             return Some(before.error);
         }
         if !is_same_producer || batch.first > before.batch.first {
@@ -126,7 +127,14 @@ impl RefusedBatches {
                 ErrorCode::NotEnoughReplicas | ErrorCode::KafkaStorageError => DELAYED_MS,
                 _ => IN_FLIGHT_MS,
             });
-            let replaced = refused.insert(target, RejectedBatch { batch, error, until });
+            let replaced = refused.insert(
+                target,
+                RejectedBatch {
+                    batch,
+                    error,
+                    until,
+                },
+            );
             if replaced.is_some_and(|replaced| replaced.batch.producer != batch.producer) {
                 self.forget();
             }

@@ -12,7 +12,7 @@ use dohle_coordinator_driver::internal_topics::missing_replicas;
 use dohle_explain::client_state::NameKind;
 use dohle_explain::diagnostics::{self, Question};
 use dohle_explain::{
-    damage, internal_topics, legacy_clients, low_space, memory, refusals, slow_replicas,
+    clocks, damage, internal_topics, legacy_clients, low_space, memory, refusals, slow_replicas,
     stalled_disk,
 };
 use dohle_host::{long_work, monotonic_clock};
@@ -31,6 +31,9 @@ pub fn register_handlers(hooks: &mut Hooks) {
     hooks.on_query(Report::<{ memory::TAG }>(visible_memory));
     hooks.on_query(Report::<{ stalled_disk::TAG }>(|node, _| {
         json(disk_monitor::stalled_disks(&node.replicas))
+    }));
+    hooks.on_query(Report::<{ clocks::TAG }>(|node, _| {
+        json(node.partitions.deletion_clock().report())
     }));
     hooks.on_query(Report::<{ low_space::TAG }>(|node, _| {
         json(disk_monitor::low_space(&node.replicas))
@@ -237,6 +240,7 @@ mod tests {
             (9420, "", "["),
             (9436, "", "["),
             (9436, "orders", "["),
+            (9424, "", "null"),
             (9461, "", "["),
             (9473, "", "{"),
             (9478, "", "{"),

@@ -189,6 +189,7 @@ async fn of_whole_cluster(state: &ConsoleState, viewer: &Viewer) -> Result<Answe
     let damaged = facts::damage_on_brokers(&client, &brokers).await;
     let findings = with_damage(viewer, damaged, findings);
     let findings = facts::with_low_space(&client, &brokers, &disks.0, findings).await;
+    let findings = facts::with_clocks(&client, &brokers, findings).await;
     let findings = facts::with_stalled_disks(&client, &brokers, findings).await;
     let mut findings = facts::with_memory(
         &client,
@@ -236,6 +237,7 @@ async fn explain(
             let found = [found];
             let findings = broker::offer_drains(&drainable(state, &found).await?, findings);
             let findings = facts::with_low_space(&client, &found, &[], findings).await;
+            let findings = facts::with_clocks(&client, &found, findings).await;
             let mut findings = facts::with_stalled_disks(&client, &found, findings).await;
             findings.extend(facts::slow_replicas(&client, id.parse().ok()).await);
             let mut findings = facts::with_memory(

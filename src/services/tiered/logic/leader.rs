@@ -21,7 +21,7 @@ use crate::sweep::{self, SweepSchedule};
 use crate::{ErrorKind, ObjectId, TierChange, TierError, TierHead, layout, succession};
 use dohle_base::backoff::Backoff;
 use dohle_base::state_machine::Tick;
-use dohle_base::types::Offset;
+use dohle_base::types::{Offset, TimestampMs};
 
 /// A round uploads, and verifies, at most this many segments at the same time.
 const BATCH_SEGMENTS: usize = 16;
@@ -514,7 +514,9 @@ impl<E: Environment> Round<'_, E> {
     /// Removes the expired segments from the list, and notes them for the grace period.
     async fn trim(&self, edit: &mut ListEdit) -> Result<(), TierError> {
         if let Some(grace) = self.env.grace().filter(|_| self.is_list_stale()) {
-            grace::note_expiry(self.env, &self.head, grace, self.view.now).await?;
+            // The later time, so that the grace period is never too short.
+            let time = TimestampMs(self.view.now.0.saturating_add(self.view.wall_lead_ms));
+            grace::note_expiry(self.env, &self.head, grace, time).await?;
         }
         edit.trim(self.env, self.head.start).await
     }

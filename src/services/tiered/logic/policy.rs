@@ -36,7 +36,10 @@ impl LocalSegment {
 pub struct LeaderView {
     /// The first epoch of the leadership term.
     pub leader_epoch: LeaderEpoch,
+    /// The time by which segments expire.
     pub now: TimestampMs,
+    /// How far the wall clock is ahead of `now`.
+    pub wall_lead_ms: i64,
     pub config: Arc<TopicConfig>,
     pub head: Option<Arc<TierHead>>,
     pub local_start: Offset,

@@ -78,7 +78,8 @@ pub(crate) async fn publish_period(node: &Node) {
 /// Records that were deleted after this time are kept.
 pub(crate) fn kept_since(node: &Node) -> Option<TimestampMs> {
     let period_ms = Some(period_ms(node)).filter(|ms| *ms > 0)?;
-    Some(TimestampMs(node.now().0.saturating_sub(period_ms)).max(PURGED))
+    let now = node.partitions.deletion_clock().now().deletion;
+    Some(TimestampMs(now.0.saturating_sub(period_ms)).max(PURGED))
 }
 
 pub(crate) fn of_partition(node: &Node, key: TierKey) -> Option<Grace> {

@@ -97,17 +97,22 @@ fn survey(
         .iter()
         .filter_map(|entry| Some((Arc::clone(entry), entry.tier_ahead_of_log()?)));
     let view = |partition: &Arc<Partition>| {
+        let now = node.partitions.deletion_clock().now();
         if partition.has_released_segments() {
-            delete_old_segments_of(&node.partitions, partition, node.now());
+            delete_old_segments_of(&node.partitions, partition, now.deletion);
         }
-        let view = partition.tier_view(node.now()).inspect_err(|error| {
+        let view = partition.tier_view(now.deletion).inspect_err(|error| {
             let error = TierError::new(
                 ErrorKind::Local,
                 format!("cannot use the local log: {error}"),
             );
             statuses.log_failure(&partition.to_string(), &error);
         });
-        Some((Arc::clone(partition), view.ok()??))
+        let view = LeaderView {
+            wall_lead_ms: now.lead_ms(),
+            ..view.ok()??
+        };
+        Some((Arc::clone(partition), view))
     };
     (tiered.iter().filter_map(view).collect(), behind.collect())
 }

@@ -392,7 +392,8 @@ impl Environment for Uploader {
             partition
                 .release_tiered(leader_epoch, offset)
                 .map_err(local_error)?;
-            delete_old_segments_of(&node.partitions, &partition, node.now());
+            let now = node.partitions.deletion_clock().now();
+            delete_old_segments_of(&node.partitions, &partition, now.deletion);
             Ok(())
         })
         .await

@@ -45,6 +45,7 @@ impl<L: CoordinatorLog> RunningShard<TxnCoordinator, L> {
                 })
             })
         };
+        soft.deletion_time = self.log.deletion_time().unwrap_or(soft.deletion_time);
         let decision = soft.decide_expiry(hard, MIN_ID_EXPIRATION_MS, &mut is_chosen, now);
         if !decision.records.is_empty() {
             budget().on_expired_early(Purpose::Coordinators, decision.records.len());

@@ -159,3 +159,26 @@ fn a_flush_wakes_its_waiters_after_it_releases_the_lock() {
     follower.flush();
     assert_eq!(*probe.1.lock(), [true, true]);
 }
+
+#[test]
+fn a_follower_deletes_by_age_only_what_its_leader_has_deleted() {
+    let follower = partition(&[("durable.acks", "false"), ("retention.ms", "1000")]);
+    let epoch = LeaderEpoch(1);
+    let mut state = PartitionState::alone(NodeId(2), epoch);
+    state.replicas = [2, 1].into_iter().map(NodeId).collect();
+    follower.on_metadata(&state, NodeId(1), &Arc::default());
+    let records = batch(0, 4, 1);
+    for (records, log_start) in [(&records[..], 0), (&[], 2), (&[], 4)] {
+        let sent = FromLeader {
+            leader_epoch: epoch,
+            records,
+            high_watermark: Offset(4),
+            log_start: Offset(log_start),
+        };
+        follower.append_fetched(sent, None, TimestampMs(0)).unwrap();
+        follower.flush();
+        let deleted = follower.delete_old_segments(TimestampMs(1 << 50)).unwrap();
+        assert_eq!(follower.offsets().log_start, Offset(log_start));
+        assert_eq!(deleted.is_some(), log_start == 4);
+    }
+}

@@ -163,6 +163,7 @@ impl Broker {
             applied: self.applied,
             first_term: self.first_term,
             now: TimestampMs(self.now),
+            deletion_time: TimestampMs(self.now),
             handover_ms: 10,
             covered: covered.map(|key| key.0).collect(),
             led: led.collect(),

@@ -66,6 +66,8 @@ pub struct Round {
     /// The backup term of the last takeover, or 0.
     pub first_term: u64,
     pub now: TimestampMs,
+    /// The time by which the records of a truncation expire.
+    pub deletion_time: TimestampMs,
     /// How long the pieces of a partition are kept after its leadership has moved, in case the leadership returns.
     pub handover_ms: i64,
     pub covered: BTreeSet<TopicId>,
@@ -451,7 +453,7 @@ impl Writer {
                     continue;
                 }
             }
-            truncations.retain(|truncation| round.now < truncation.expiry());
+            truncations.retain(|truncation| round.deletion_time < truncation.expiry());
             truncations.drain(..truncations.len().saturating_sub(MAX_TRUNCATIONS));
             let segments = reused_segments(index, index.drafts.get(&key).or(last), view);
             let is_current =
@@ -644,7 +646,7 @@ fn drop_obsolete(index: &mut Index, round: &Round) -> bool {
     }
     index.truncated.retain(|key, kept| {
         kept.retain(|(truncation, manifest)| {
-            keeps(key, manifest, round.now >= truncation.expiry())
+            keeps(key, manifest, round.deletion_time >= truncation.expiry())
         });
         !kept.is_empty()
     });

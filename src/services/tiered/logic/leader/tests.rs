@@ -21,6 +21,7 @@ fn view(store: &TestStore, start: i64) -> LeaderView {
         written: TimestampMs(1),
     };
     LeaderView {
+        wall_lead_ms: 0,
         leader_epoch: LeaderEpoch(0),
         now: TimestampMs(1_000_000),
         config: Arc::new(topic::resolve(&BrokerConfig::default(), &options)),

@@ -37,6 +37,7 @@ fn view(tiered_end: i64, options: &[(&str, &str)]) -> LeaderView {
         written: TimestampMs(index * 1000 + 1000),
     };
     LeaderView {
+        wall_lead_ms: 0,
         leader_epoch: LeaderEpoch(2),
         now: TimestampMs(5000),
         config: Arc::new(topic::resolve(&BrokerConfig::default(), &options)),

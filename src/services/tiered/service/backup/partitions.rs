@@ -137,6 +137,7 @@ impl Backup {
             applied: image.backup_term(),
             first_term: image.ownership().first_backup_term,
             now: self.node.now(),
+            deletion_time: self.node.partitions.deletion_clock().now().deletion,
             handover_ms: interval_ms.saturating_mul(HANDOVER_INTERVALS),
             covered: self
                 .kept_topics(image)
