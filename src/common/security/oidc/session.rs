@@ -150,17 +150,45 @@ pub fn is_console_token(token: &Token<'_>) -> bool {
 
 /// The sessions that have logged out on this broker. When the set is full, the session that expires first is evicted.
 #[derive(Debug, Default)]
-pub struct LoggedOut(BTreeSet<(i64, String)>);
+pub struct LoggedOut {
+    sessions: BTreeSet<(i64, String)>,
+    /// The latest expiry of an evicted session. Every session that expires by then counts as logged out.
+    evicted_through_ms: Option<i64>,
+}
 
 impl LoggedOut {
     pub fn insert(&mut self, user: SessionUser) {
-        self.0.insert((user.expires_ms, user.nonce));
-        if self.0.len() > MAX_LOGOUTS {
-            self.0.pop_first();
+        self.sessions.insert((user.expires_ms, user.nonce));
+        if self.sessions.len() > MAX_LOGOUTS {
+            let evicted = self.sessions.pop_first().map(|(expires_ms, _)| expires_ms);
+            self.evicted_through_ms = self.evicted_through_ms.max(evicted);
         }
     }
 
     pub fn contains(&self, user: &SessionUser) -> bool {
-        self.0.contains(&(user.expires_ms, user.nonce.clone()))
+        Some(user.expires_ms) <= self.evicted_through_ms
+            || self
+                .sessions
+                .contains(&(user.expires_ms, user.nonce.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_evicted_session_stays_logged_out() {
+        let user = |expires_ms: i64| SessionUser {
+            principal: Principal::user("alice"),
+            expires_ms,
+            nonce: expires_ms.to_string(),
+        };
+        let mut logged_out = LoggedOut::default();
+        (0..=MAX_LOGOUTS as i64).for_each(|n| logged_out.insert(user(2 * n)));
+        assert_eq!(
+            [0, 1, 2].map(|ms| logged_out.contains(&user(ms))),
+            [true, false, true]
+        );
     }
 }

@@ -12,8 +12,8 @@ use dohle_base::state_machine::Tick;
 use dohle_protocol::record_batch::BatchHeader;
 
 pub(crate) const MAX_REJECTED: usize = 10_000;
-/// A rejection is remembered at least this long, which covers the clients' default delivery timeouts.
-pub(crate) const REMEMBER_MS: u64 = 300_000;
+/// A rejection is remembered at least this long, which covers the clients' default retry backoffs. Forgetting one only costs another retry.
+pub(crate) const REMEMBER_MS: u64 = 10_000;
 
 /// The leader's end of one connection from a proxy.
 #[derive(Default)]
@@ -68,14 +68,12 @@ impl UnknownProducers {
         if batch.base_sequence <= 0 || self.rejected.contains(&key) {
             return Ok(());
         }
-        if self.by_age.len() >= MAX_REJECTED {
-            // Evicting a recent entry could reject the same batches forever.
-            let Some((_, oldest)) = self
+        // Evicting a recent entry could reject the same batches forever.
+        if self.by_age.len() >= MAX_REJECTED
+            && let Some((_, oldest)) = self
                 .by_age
                 .pop_front_if(|(since, _)| since.0 + REMEMBER_MS <= now.0)
-            else {
-                return Ok(());
-            };
+        {
             self.rejected.remove(&oldest);
         }
         // Retries of later batches may be pipelined behind this batch, and must not overtake it.
@@ -86,8 +84,10 @@ impl UnknownProducers {
         while let Some(&later) = self.rejected.range(key..=last).next() {
             self.rejected.remove(&later);
         }
-        self.rejected.insert(key);
-        self.by_age.push_back((now, key));
+        if self.by_age.len() < MAX_REJECTED {
+            self.rejected.insert(key);
+            self.by_age.push_back((now, key));
+        }
         // Clients retry after this error with the same epoch and sequence, and know that nothing was appended.
         Err(ErrorCode::NotEnoughReplicas)
     }

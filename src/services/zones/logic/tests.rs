@@ -611,7 +611,10 @@ fn a_batch_of_an_unknown_producer_is_accepted_when_retried() {
     };
     assert!(admits(0, 0));
     assert!((1..=MAX_REJECTED).all(|sequence| !admits(0, sequence)));
-    assert!(admits(1, MAX_REJECTED + 1), "the table is full");
+    assert!(
+        (1..3).all(|now| !admits(now, MAX_REJECTED + 1)),
+        "the table is full"
+    );
     assert!(admits(REMEMBER_MS, 1));
     assert!(!admits(REMEMBER_MS, MAX_REJECTED + 2));
     assert!(admits(REMEMBER_MS, MAX_REJECTED + 2));
