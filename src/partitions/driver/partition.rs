@@ -479,7 +479,6 @@ impl WriteGuard<'_> {
             if !NeedsRecovery::is_cause_of(error) {
                 dohle_base::warn!(%partition, %error, "failed to change the log; recovering it from its files");
             }
-            self.fail_waiters(ErrorCode::KafkaStorageError);
         } else if is_disk_full(error) {
             self.place.flusher.monitor().on_no_space();
             dohle_base::warn!(%partition, %error, "disk is full; the producer gets a retriable error");

@@ -23,6 +23,7 @@ use super::loader::{LoadError, Loader};
 use super::memory::{Holdings, loadable_bytes};
 use super::shard::{CoordinatorLog, LogAppend, RunningShard};
 use dohle_base::config::BrokerConfig;
+use dohle_base::disk::is_shortage;
 use dohle_base::disk::storage::read_exact_at;
 use dohle_base::error::ErrorCode;
 use dohle_base::fairness::Client;
@@ -32,12 +33,14 @@ use dohle_controller::topic_image::TopicImage;
 use dohle_group::partition_for;
 use dohle_host::long_work;
 use dohle_host::task::{boxed, spawn_blocking};
+use dohle_log::{NeedsRecovery, ReadError};
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_driver::storage::deletion_clock::DeletionClock;
 
 const CONFIRMATION_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A partition of an internal topic, during one leadership term.
@@ -271,6 +274,12 @@ impl<M: ShardMachine> LedShards<M> {
                 dohle_base::error!(%partition, "postponed loading a coordinator partition for lack of memory; its groups or transactions are unavailable. Add brokers, or give this broker more memory");
                 let fits = Box::new(move || loadable_bytes() > bytes + bytes / 4);
                 return self.load_when(index, term_epoch, MEMORY_POLL_INTERVAL, fits);
+            }
+            Err(LoadError::Io(error))
+                if is_shortage(&error) || NeedsRecovery::is_cause_of(&error) =>
+            {
+                dohle_base::warn!(%partition, %error, "cannot load a coordinator partition; retrying");
+                return self.load_when(index, term_epoch, RETRY_INTERVAL, Box::new(|| true));
             }
             Err(_) if had_damage || partition.collect_damage() => {
                 let is_repaired = Box::new(move || partition.damage_report().is_none());
@@ -542,15 +551,19 @@ fn read_in_chunks<M: ShardMachine>(
     let (mut next, end) = partition.with_log(|log| {
         // Every batch is verified, however recently it was written.
         log.distrust_files();
-        (log.log_start_offset(), log.log_end_offset())
-    });
+        log.active()
+            .map(|_| (log.log_start_offset(), log.log_end_offset()))
+    })?;
     let mut bytes = Vec::new();
     let _buffer = budget().charge(Purpose::Storage, CHUNK_BYTES);
     while next < end {
         before_chunk(&loader.state)?;
         let slice = partition
             .with_log(|log| log.read(next, CHUNK_BYTES, end, true))
-            .map_err(|error| LoadError::Read(error.to_string()))?;
+            .map_err(|error| match error {
+                ReadError::Io(error) => LoadError::Io(error),
+                error => LoadError::Read(error.to_string()),
+            })?;
         let Some(slice) = slice else {
             break;
         };

@@ -451,22 +451,25 @@ impl Partition {
         state: &mut WriteGuard<'_>,
         cut: impl FnOnce(&mut WriteGuard<'_>) -> Result<Option<CutLog>, FollowError>,
     ) -> Result<Position, FollowError> {
-        match cut(state) {
-            Ok(Some(cut)) => state.cut = TruncationState::NeedsSync(cut),
-            Ok(None) => {}
-            Err(FollowError::Disk(error)) => {
-                state.on_failed_write(self, &error);
-                return Err(error.into());
+        let cut = cut(state).inspect_err(|error| {
+            if let FollowError::Disk(error) = error {
+                state.on_failed_write(self, error);
             }
-            Err(error) => return Err(error),
-        }
+        })?;
         state.health.forget_refusal();
+        state.waiters.fail_commits(ErrorCode::NotLeaderOrFollower);
+        self.on_truncated(state, cut);
+        Ok(state.position())
+    }
+
+    pub(super) fn on_truncated(self: &Arc<Self>, state: &mut WriteGuard<'_>, cut: Option<CutLog>) {
+        if let Some(cut) = cut {
+            state.cut = TruncationState::NeedsSync(cut);
+        }
         self.note_damage(state);
         self.schedule_report(state);
-        state.waiters.fail_commits(ErrorCode::NotLeaderOrFollower);
         let log_start = state.log.log_start_offset();
         state.stored_start.on_truncated(log_start);
-        Ok(state.position())
     }
 }
 

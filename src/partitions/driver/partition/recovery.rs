@@ -6,7 +6,6 @@ use std::io;
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
-use super::following::FollowError;
 use super::{Partition, WriteGuard};
 use dohle_base::disk::is_shortage;
 use dohle_base::error::ErrorCode;
@@ -21,21 +20,24 @@ impl Partition {
         if state.role.closed().is_some() || !state.log.needs_recovery() {
             return;
         }
-        state.fail_waiters(ErrorCode::KafkaStorageError);
         if !state.log().is_ready_for_recovery() {
             return;
         }
-        let end = state.log.log_end_offset();
-        let acknowledged = state.log.durable_offset().max(state.high_watermark);
-        let dir = Arc::clone(&state.place.dir);
-        let recovered = state.detached(|log| logs.store_of(dir.path())?.recover(log));
+        let (end, intact_below) = (state.log.log_end_offset(), state.log().intact_below());
+        let acknowledged = intact_below.min(state.log.durable_offset().max(state.high_watermark));
+        let (dir, may_refetch) = (Arc::clone(&state.place.dir), state.role.follows());
+        let recovered = state.detached(|log| {
+            if may_refetch {
+                log.recreate_lost_directory()?;
+            }
+            logs.store_of(dir.path())?.recover(log)
+        });
         // Also after an error, because the log may have been replaced before a later step failed.
         self.compare_recovered(&mut state, acknowledged, end);
         match recovered {
             Ok(cut) => {
                 dohle_base::info!(partition = %self, log_end = %state.log.log_end_offset(), "recovered the log from its files");
-                // Only the closure's error can fail this call.
-                let _ = self.truncate_locked(&mut state, |_| Ok::<_, FollowError>(cut));
+                self.on_truncated(&mut state, cut);
                 state.wake_readers();
                 self.advance_high_watermark(&mut state);
             }
@@ -51,6 +53,9 @@ impl Partition {
         end: Offset,
     ) {
         let remaining = state.log.log_end_offset();
+        if remaining < end {
+            state.fail_waiters(ErrorCode::KafkaStorageError);
+        }
         if remaining < acknowledged {
             self.on_records_lost(state, acknowledged);
         }

@@ -7,8 +7,9 @@
 //!    would expose aborted records.
 //!
 //! The log is valid after every step. A truncation, a move or a compaction in between ends the deletion, and the next one deletes the rest.
-//! If a rename fails in step 3, the log is recovered from its files, because it no longer knows all of them.
+//! A deletion also ends at a segment that cannot be removed. Continuing would leave a gap, which recovery could take for the end of the log.
 
+use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::integrity::ManifestUpdate;
 use crate::producers::earlier_batches::EARLIER_BATCHES;
 use crate::producers::producer_recovery::sync_snapshot;
 use crate::segment::log_segment::{LogSegment, file_name};
+use dohle_base::disk::is_disk_full;
 use dohle_base::disk::storage::Storage;
 use dohle_base::types::{Offset, TimestampMs};
 
@@ -96,17 +98,21 @@ impl Deletion {
         self.files
     }
 
-    fn rename_all(&mut self, removed: Vec<LogSegment>) -> io::Result<()> {
-        for segment in removed {
-            for suffix in [".log", ".index", ".timeindex", ".snapshot"] {
-                self.rename(segment.base_offset(), suffix)?;
+    /// Leaves the segments whose `.log` file still exists in `segments`.
+    fn rename_all(&mut self, segments: &mut VecDeque<LogSegment>) -> io::Result<()> {
+        while let Some(segment) = segments.front() {
+            let (base_offset, has_aborted) = (segment.base_offset(), segment.has_aborted());
+            self.rename(base_offset, ".log")?;
+            segments.pop_front();
+            for suffix in [".index", ".timeindex", ".snapshot"] {
+                self.rename(base_offset, suffix)?;
             }
             // Not renamed, because earlier releases would not recognize the new name.
-            let earlier = file_name(segment.base_offset(), EARLIER_BATCHES);
+            let earlier = file_name(base_offset, EARLIER_BATCHES);
             remove_files(&*self.storage, &[self.dir.join(earlier)])?;
-            match segment.has_aborted() {
-                true => self.with_aborts.push(segment.base_offset()),
-                false => self.rename(segment.base_offset(), TRANSACTION_INDEX)?,
+            match has_aborted {
+                true => self.with_aborts.push(base_offset),
+                false => self.rename(base_offset, TRANSACTION_INDEX)?,
             }
         }
         Ok(())
@@ -117,7 +123,16 @@ impl Deletion {
         let (from, to) = (self.dir.join(&name), self.dir.join(name + DELETED));
         match self.storage.rename(&from, &to) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            renamed => renamed.map(|()| self.files.paths.push(to)),
+            // The new name needs space. Reads in progress keep their open file.
+            Err(error) if is_disk_full(&error) => remove_files(&*self.storage, &[from]),
+            Err(error) => Err(io::Error::new(
+                error.kind(),
+                format!("cannot rename {}: {error}", from.display()),
+            )),
+            Ok(()) => {
+                self.files.paths.push(to);
+                Ok(())
+            }
         }
     }
 }
@@ -221,16 +236,21 @@ impl Appender<'_> {
         if count == 0 {
             return Ok(false);
         }
-        let removed: Vec<_> = self.segments.drain(..count).collect();
-        self.retired_bytes -= removed
-            .iter()
-            .map(|segment| u64::from(segment.size()))
-            .sum::<u64>();
+        // A flush must not reopen these segments meanwhile, because that would create their files again.
+        let mut leaving: VecDeque<_> = self.segments.drain(..count).collect();
+        let bytes = |segments: &VecDeque<LogSegment>| -> u64 {
+            segments
+                .iter()
+                .map(|segment| u64::from(segment.size()))
+                .sum()
+        };
+        self.retired_bytes -= bytes(&leaving);
+        let renamed = self.unlocked(|| deletion.rename_all(&mut leaving));
+        self.retired_bytes += bytes(&leaving);
+        self.segments.splice(..0, leaving);
         let capacity = self.segments.len().next_power_of_two();
         self.segments.shrink_to(capacity);
         self.on_changed();
-        let renamed = self.unlocked(|| deletion.rename_all(removed));
-        renamed.inspect_err(|_| self.require_recovery())?;
-        Ok(true)
+        renamed.map(|()| true)
     }
 }

@@ -14,7 +14,8 @@ impl PartitionLog {
             mut state,
             unknown_from,
         } = replayed;
-        state.set_expiry_marker(state.expiry_marker().up_to(self.log_end));
+        // The state may have been merged from several sources.
+        state.set_expiry_marker(state.expiry_marker());
         state.decided_below(self.high_watermark.max(self.log_start));
         (self.producers, self.producers_unknown_from) = (state, unknown_from);
         self.on_changed();
@@ -55,7 +56,7 @@ impl PartitionLog {
             topic_id: _,
             // These describe the old log's files.
             storage: _,
-            withheld_storage: _,
+            closed: _,
             dir: _,
             segments: _,
             recent: _,

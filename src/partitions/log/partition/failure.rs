@@ -9,11 +9,12 @@ use std::sync::Arc;
 
 use super::partition_log::PartitionLog;
 use super::schedule::LogTask;
-use crate::directory::checkpoint::read_partition_metadata;
+use crate::directory::checkpoint::{PARTITION_METADATA, read_intact_metadata};
 use crate::directory::journal_replay::JournalContents;
 use crate::directory::replica_store::unless_full;
 use crate::startup::recovery::{self, OpenLog};
-use dohle_base::disk::storage::{DirEntry, File, Lock, OpenMode, Space, Storage};
+use dohle_base::disk::META_PROPERTIES;
+use dohle_base::disk::storage::{DirEntry, File, Lock, OpenMode, Space, Storage, write_atomically};
 use dohle_base::types::Offset;
 
 /// The error for any access to a log that needs recovery.
@@ -31,9 +32,23 @@ impl NeedsRecovery {
     }
 }
 
+#[derive(Debug)]
+pub(super) struct Closed {
+    /// The log's real storage.
+    pub storage: Arc<dyn Storage>,
+    intact_below: Offset,
+}
+
 impl PartitionLog {
     pub fn needs_recovery(&self) -> bool {
-        self.withheld_storage.is_some()
+        self.closed.is_some()
+    }
+
+    /// The offset below which a recovery must find every record. The failed operation was meant to remove the later ones.
+    pub fn intact_below(&self) -> Offset {
+        self.closed
+            .as_ref()
+            .map_or(self.log_end, |closed| closed.intact_below)
     }
 
     /// Closes the log until it is recovered. Does no disk I/O.
@@ -52,10 +67,12 @@ impl PartitionLog {
     }
 
     fn close_for_recovery(&mut self, intact_below: Offset) {
-        if !self.needs_recovery() {
-            let closed = Arc::new(ClosedStorage);
-            self.withheld_storage = Some(std::mem::replace(&mut self.storage, closed));
-        }
+        let intact_below = intact_below.min(self.intact_below());
+        let own = std::mem::replace(&mut self.storage, Arc::new(ClosedStorage));
+        self.closed = Some(Box::new(Closed {
+            storage: self.closed.take().map_or(own, |closed| closed.storage),
+            intact_below,
+        }));
         self.segments
             .iter()
             .for_each(|segment| segment.close_all_files());
@@ -74,6 +91,27 @@ impl PartitionLog {
         self.needs_recovery() && !self.is_flushing() && !self.is_being_cleaned()
     }
 
+    /// Lets the recovery continue with an empty log if another program has deleted the directory. Only for a replica that can fetch its records again.
+    pub fn recreate_lost_directory(&mut self) -> io::Result<()> {
+        let Some(Closed { storage, .. }) =
+            self.closed.as_deref().filter(|_| self.has_lost_directory())
+        else {
+            return Ok(());
+        };
+        // Otherwise, the whole disk may have been unmounted.
+        if storage.exists(&self.dir.with_file_name(META_PROPERTIES)) {
+            self.segments.clear();
+            storage.create_dir_all(&self.dir)?;
+            let metadata = self.metadata().to_string();
+            write_atomically(
+                &**storage,
+                &self.dir.join(PARTITION_METADATA),
+                metadata.as_bytes(),
+            )?;
+        }
+        Ok(())
+    }
+
     /// Recovers a future replica, if necessary. It has no journal entries and no checkpointed offsets beyond its start.
     pub fn recover_copy(&mut self) -> io::Result<()> {
         match self.needs_recovery() {
@@ -87,7 +125,10 @@ impl PartitionLog {
         &mut self,
         journal: &dyn Fn() -> io::Result<JournalContents>,
     ) -> io::Result<()> {
-        let storage = self.withheld_storage.clone();
+        let storage = self
+            .closed
+            .as_ref()
+            .map(|closed| Arc::clone(&closed.storage));
         let storage = storage.filter(|_| self.is_ready_for_recovery());
         let storage = storage.ok_or_else(NeedsRecovery::error)?;
         self.cancel_epochs_in_flight();
@@ -132,7 +173,7 @@ impl PartitionLog {
         let mut log = recovery::open(Arc::clone(storage), &self.dir, state, &|_| {})?;
         log.incarnation = self.incarnation.clone();
         // A reset may have failed after it has started a new incarnation.
-        if let Some(stored) = read_partition_metadata(&**storage, &self.dir)? {
+        if let Some(stored) = read_intact_metadata(&**storage, &self.dir)? {
             log.incarnation.after_checkpoint = stored.after_checkpoint;
         }
         Ok(log)

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use super::appender::Appender;
 use super::epoch_file::{EpochFile, EpochWrite, NewEpochs};
-use super::failure::NeedsRecovery;
+use super::failure::{Closed, NeedsRecovery};
 use super::flush::{FlushPoint, FlushesInFlight};
 use super::leader_epoch_cache::LeaderEpochCache;
 use super::log_config::LogConfig;
@@ -110,8 +110,8 @@ pub struct LogParts {
 #[derive(Debug)]
 pub struct PartitionLog {
     pub(crate) storage: Arc<dyn Storage>,
-    /// The real storage, while the log needs recovery.
-    pub(super) withheld_storage: Option<Arc<dyn Storage>>,
+    /// Set while the log needs recovery.
+    pub(super) closed: Option<Box<Closed>>,
     pub(crate) dir: Arc<Path>,
     pub(crate) topic_partition: TopicPartition,
     pub(super) topic_id: TopicId,
@@ -178,7 +178,7 @@ impl PartitionLog {
         let all: u64 = parts.segments.iter().map(|s| u64::from(s.size())).sum();
         let mut log = Self {
             storage: parts.storage,
-            withheld_storage: None,
+            closed: None,
             dir: parts.dir,
             topic_partition: parts.topic_partition,
             topic_id: parts.topic_id,
@@ -365,7 +365,11 @@ impl PartitionLog {
 
     /// Whether another program has deleted the directory. Blocks on the disk.
     pub fn has_lost_directory(&self) -> bool {
-        self.is_made() && !self.storage.exists(&self.dir)
+        let storage = self
+            .closed
+            .as_ref()
+            .map_or(&self.storage, |closed| &closed.storage);
+        self.is_made() && !storage.exists(&self.dir)
     }
 
     pub fn is_made(&self) -> bool {

@@ -67,6 +67,7 @@ impl PartitionLog {
         bound: Offset,
         min_one_batch: bool,
     ) -> Result<Option<FetchedSlice>, ReadError> {
+        self.active()?;
         if start < self.log_start || start > self.log_end {
             return Err(ReadError::OffsetOutOfRange {
                 offset: start,
@@ -116,6 +117,7 @@ impl PartitionLog {
     }
 
     fn find_aborted(&self, reads: Reads, from: Offset, to: Offset) -> io::Result<Vec<AbortedTxn>> {
+        self.active()?;
         let first = self
             .segments
             .partition_point(|segment| segment.base_offset() <= from)

@@ -101,7 +101,9 @@ impl PartitionLog {
         // Written first, so that a full disk fails the reset before anything is deleted.
         let stage = || StagedSnapshot::write(&*self.storage, &self.dir, &producers);
         let staged = (!producers.is_empty()).then(stage).transpose()?;
-        self.irreversibly(offset, |log| log.replace_files(offset, staged))?;
+        self.irreversibly(offset.min(self.log_start), |log| {
+            log.replace_files(offset, staged)
+        })?;
         self.set_producers(producers.into());
         Ok(())
     }
@@ -173,6 +175,7 @@ impl PartitionLog {
         self.cleaning.on_truncated(end);
         self.log_start = self.log_start.min(end);
         self.high_watermark = self.high_watermark.min(end);
+        self.producers.limit_expiry_marker(end);
         self.flushed = self.flushed.min(end);
         self.durable = self.durable.min(end);
         self.assert_offsets();

@@ -115,15 +115,17 @@ impl Appender<'_> {
             self.producers.set_expiry_marker(marker);
             self.on_changed();
         }
-        if self.is_expiry_stored() || !self.is_made() {
+        if self.is_expiry_stored() {
             return;
         }
         let (storage, path) = (Arc::clone(&self.storage), self.dir.join(EXPIRY_MARKER));
         let marker = self.expiry_marker();
         let bytes = marker.encode(self.topic_id());
-        let written = self.unlocked(|| {
-            let file = storage.open(&path, OpenMode::Create)?;
-            file.write_at(&mut [IoSlice::new(&bytes)], 0)
+        let written = self.create_directory().and_then(|()| {
+            self.unlocked(|| {
+                let file = storage.open(&path, OpenMode::Create)?;
+                file.write_at(&mut [IoSlice::new(&bytes)], 0)
+            })
         });
         match written {
             Ok(()) => self.stored_expiry = marker,

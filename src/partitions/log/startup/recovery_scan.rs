@@ -331,10 +331,15 @@ impl Recovery<'_> {
         (self.progress)(u64::from(batch.size));
         let (epoch, from) = (header.leader_epoch, header.base_offset);
         if self.epochs.epoch_of(from) != Some(epoch) {
-            // The checkpoint's entries from this offset on predate a truncation.
+            // The checkpoint's entries from this offset on predate a truncation, unless it only lacks the epochs below the log start. Those entries
+            // must stay, because they may be the only record of a damaged batch's epoch.
+            let (log_start, mut later) = (self.open.log_start, self.epochs.entries().to_vec());
+            later.retain(|(_, start)| from < log_start && *start >= log_start);
             self.epochs.truncate_from_end(from);
+            for (epoch, start) in [(epoch, from)].into_iter().chain(later) {
+                self.epochs.assign(epoch, start);
+            }
         }
-        self.epochs.assign(epoch, from);
         self.last_epoch = Some(epoch);
         segment.index_batch(
             batch.position,

@@ -6,9 +6,9 @@ use super::*;
 use crate::partition::following::FromLeader;
 use crate::partition::{Isolation, ReadRequest};
 use crate::testing::{ME, NOW, TestNode};
-use dohle_base::disk::fault::{EMFILE, ENOSPC, FaultStorage, Op};
+use dohle_base::disk::fault::{EMFILE, ENOSPC, EPERM, FaultStorage, Op};
 use dohle_base::disk::memory::MemStorage;
-use dohle_base::disk::storage::Storage;
+use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId};
 use dohle_controller::PartitionState;
 use dohle_controller::testing::cluster_of;
@@ -45,13 +45,14 @@ fn set_leader(partition: &Arc<Partition>, leader: NodeId) {
 }
 
 #[test]
-fn leader_serves_again_after_a_failed_deletion() {
+fn leader_serves_again_after_a_failed_roll() {
     let (disk, node, partition) = leader();
     partition
         .with_log(|log| log.delete_records_before(Offset(2)))
         .unwrap();
-    disk.fail("/a/t-0/00000000000000000001.log", Op::Rename, ENOSPC);
-    partition.delete_old_segments(NOW).unwrap_err();
+    append(&partition).unwrap();
+    disk.fail("/a/t-0/00000000000000000004.log", Op::Truncate, ENOSPC);
+    partition.with_log(|log| log.roll()).unwrap_err();
     let read = || {
         partition.read(ReadRequest::new(
             Offset(2),
@@ -68,7 +69,7 @@ fn leader_serves_again_after_a_failed_deletion() {
     disk.heal();
     node.partitions.recover_logs();
     assert_eq!(read().unwrap().slice.unwrap().first_offset, Offset(2));
-    assert_eq!(append(&partition), Ok(Offset(3)));
+    assert_eq!(append(&partition), Ok(Offset(4)));
     assert_eq!(partition.offsets().log_start, Offset(2));
     assert!(!partition.has_loss());
 }
@@ -136,4 +137,57 @@ fn leader_resigns_while_its_log_cannot_be_recovered() {
     disk.fail("/a", Op::List, EMFILE);
     node.partitions.recover_logs();
     assert!(partition.propose_isr(|_| true).unwrap().lacks.is_some());
+}
+
+#[test]
+fn failed_deletion_leaves_no_gap_and_keeps_the_log_open() {
+    let (disk, _node, partition) = leader();
+    let segment = |base: i64| format!("/a/t-0/{base:020}.log");
+    let remaining = || [0, 1, 2].map(|base| disk.exists(segment(base).as_ref()));
+    partition
+        .with_log(|log| log.delete_records_before(Offset(3)))
+        .unwrap();
+    disk.fail(segment(0), Op::Rename, ENOSPC);
+    disk.fail(segment(1), Op::Rename, EPERM);
+    let error = partition.delete_old_segments(NOW).unwrap_err();
+    assert!(error.to_string().contains(&segment(1)), "{error}");
+    assert_eq!(remaining(), [false, true, true]);
+    assert_eq!(append(&partition), Ok(Offset(3)));
+    disk.heal();
+    partition.delete_old_segments(NOW).unwrap();
+    assert_eq!(remaining(), [false; 3]);
+}
+
+#[test]
+fn failed_reset_is_no_loss() {
+    let (disk, node, partition) = leader();
+    set_leader(&partition, OTHER);
+    disk.fail("/a/t-0/00000000000000000001.log", Op::Remove, ENOSPC);
+    partition
+        .start_again_at(LeaderEpoch(5), Offset(9))
+        .unwrap_err();
+    disk.heal();
+    node.partitions.recover_logs();
+    assert!(!partition.has_loss());
+    let position = partition.start_again_at(LeaderEpoch(5), Offset(9)).unwrap();
+    assert_eq!(position.offset, Offset(9));
+}
+
+#[test]
+fn only_a_follower_recovers_from_a_deleted_directory() {
+    for leader_id in [ME, OTHER] {
+        let (disk, node, partition) = leader();
+        disk.open("/a/meta.properties".as_ref(), OpenMode::Create)
+            .unwrap();
+        set_leader(&partition, leader_id);
+        partition.with_log(|log| log.require_recovery());
+        disk.remove_dir_all("/a/t-0".as_ref()).unwrap();
+        node.partitions.recover_logs();
+        let follows = leader_id == OTHER;
+        assert_eq!(
+            (partition.is_online(), partition.has_loss()),
+            (follows, follows)
+        );
+        assert_eq!(partition.has_lost_directory(), !follows);
+    }
 }

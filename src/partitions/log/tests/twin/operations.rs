@@ -146,7 +146,7 @@ impl Run {
         if log.needs_recovery() {
             faults.take_calls();
             let (start, end) = (log.log_start_offset(), log.log_end_offset());
-            assert!(!matches!(log.read(start, 500, end, true), Ok(Some(_))));
+            assert!(log.read(start, 500, end, true).is_err());
             assert!(
                 log.roll().is_err() && log.begin_flush().is_err() && log.close_clean().is_err()
             );
@@ -241,6 +241,7 @@ impl Run {
             Kind::Compact => {
                 let found = self.node.log.cleanable(high_watermark, now()).unwrap();
                 plan.offset = found.filter(|found| found.is_due())?.first_uncleanable;
+                self.node.checkpoint(&[CheckpointKind::RecoveryPoint]);
             }
             Kind::Repair => self.damage(plan.flag)?,
             Kind::Move => {
