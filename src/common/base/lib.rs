@@ -7,6 +7,7 @@ pub mod config;
 pub mod disk;
 pub mod error;
 pub mod fairness;
+pub mod fallback;
 pub mod internal_topics;
 pub mod legacy;
 pub mod logging;

@@ -209,7 +209,7 @@ impl Connection {
         sockopt::set_socket_keepalive(socket, true)?;
         sockopt::set_tcp_keepidle(socket, Duration::from_secs(1))?;
         sockopt::set_tcp_keepintvl(socket, Duration::from_secs(1))?;
-        dohle_platform::set_ack_timeout(socket.as_fd(), Duration::from_secs(5))
+        dohle_base::fallback::set_ack_timeout(socket.as_fd(), Duration::from_secs(5))
     }
 
     /// From now on, a large response is read only after its buffer has been leased.

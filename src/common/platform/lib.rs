@@ -13,6 +13,8 @@ mod portable;
 pub use linux::*;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
+// Linux needs these too, where a file system or a sandbox lacks the faster call.
+pub use portable::{send_file as send_file_by_copying, sync_file_system as sync_each_file};
 
 use std::net::SocketAddr;
 

@@ -340,7 +340,7 @@ fn send_file(stream: &TcpStream, sending: &mut Sending) -> io::Result<usize> {
         ));
     };
     let mut position = range.position;
-    let sent = dohle_platform::send_file(stream.as_fd(), fd, &mut position, sending.ready_len())
+    let sent = dohle_base::fallback::send_file(stream.as_fd(), fd, &mut position, sending.ready_len())
         .inspect_err(|error| {
             // EIO comes from the file, since sockets return other errors.
             if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) {

@@ -10,6 +10,7 @@ use std::io::{self, IoSlice};
 use super::block_writer::BLOCK_BYTES;
 use super::log_dir_storage::{is_disk_full, is_unreadable};
 use super::storage::{File, read_exact_at};
+use crate::fallback::DIRECT_IO;
 
 /// Chunks end at multiples of this size, because the cache drops only whole folios, which can be this large.
 const CHUNK_BYTES: usize = 2 << 20;
@@ -49,7 +50,7 @@ pub(super) fn redo(cached: &dyn File, direct: Option<&dyn File>, from: u64) -> i
     if comparison.rewritten > 0 {
         cached.sync_data()?;
     }
-    Ok(direct.map_or(0, |_| comparison.rewritten))
+    Ok(comparison.direct.map_or(0, |_| comparison.rewritten))
 }
 
 struct Comparison<'a> {
@@ -84,8 +85,16 @@ impl Comparison<'_> {
         let (Some(direct), Some(stored)) = (self.direct, self.scratch.get_mut(aligned)) else {
             return false;
         };
-        let read = direct.read_at(stored, at);
-        read.is_ok_and(|len| stored.get(..len) == Some(bytes))
+        match direct.read_at(stored, at) {
+            Ok(len) => stored.get(..len) == Some(bytes),
+            // The file system has accepted `O_DIRECT`, but not this alignment. That is no sign of a failed write.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                DIRECT_IO.log_once(&error);
+                self.direct = None;
+                false
+            }
+            Err(_) => false,
+        }
     }
 
     /// Starts at the chunk's boundary, because a folio may begin before `at`. Those earlier bytes are stored or dirty.
@@ -190,6 +199,46 @@ mod tests {
         std::fs::write(&path, [7; 5000]).unwrap();
         let direct = FallsBack(RealStorage.open(&path, OpenMode::Write).unwrap());
         assert_eq!(redo(&*direct.0, Some(&direct), 0).unwrap(), 5000);
+    }
+
+    /// A file system that accepts `O_DIRECT`, and rejects every direct read.
+    #[derive(Debug)]
+    struct RejectsReads;
+
+    impl File for RejectsReads {
+        fn len(&self) -> io::Result<u64> {
+            Ok(0)
+        }
+
+        fn read_at(&self, _: &mut [u8], _: u64) -> io::Result<usize> {
+            Err(rustix::io::Errno::INVAL.into())
+        }
+
+        fn write_at(&self, _: &mut [IoSlice<'_>], _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn truncate(&self, _: u64) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn fd(&self) -> Option<std::os::fd::BorrowedFd<'_>> {
+            None
+        }
+    }
+
+    #[test]
+    fn a_rejected_direct_read_is_not_reported_as_a_failed_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
+        std::fs::write(&path, [7; 5000]).unwrap();
+        let file = RealStorage.open(&path, OpenMode::Write).unwrap();
+        assert_eq!(redo(&*file, Some(&RejectsReads), 0).unwrap(), 0);
+        assert_eq!(std::fs::read(&path).unwrap(), [7; 5000]);
     }
 
     #[test]

@@ -13,12 +13,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use dohle_platform::set_direct;
+use dohle_platform::{USES_FALLBACKS, set_direct};
 use rustix::io::Errno;
 
 use super::open_files::OpenFiles;
 use super::{failed_writes, private};
 use crate::cold::ColdSort;
+use crate::fallback::{self, DIRECT_IO, FREE_SPACE, uninterrupted};
 use crate::types::TimestampMs;
 
 /// How `Storage::open` treats existing and missing files.
@@ -256,7 +257,8 @@ struct RealFileSystem(fs::File, PathBuf);
 
 impl FileSystem for RealFileSystem {
     fn sync(&self) -> io::Result<()> {
-        dohle_platform::sync_file_system(&self.0, &self.1)
+        let synced = dohle_platform::sync_file_system(&self.0, &self.1);
+        fallback::after_sync_file_system(synced, &self.0, &self.1)
     }
 }
 
@@ -268,8 +270,8 @@ impl Storage for RealStorage {
             .create(mode == OpenMode::Create)
             .truncate(false)
             .open(path)?;
-        if mode == OpenMode::Unbuffered {
-            set_direct(&file, true);
+        if mode == OpenMode::Unbuffered && !set_direct(&file, true) && !USES_FALLBACKS {
+            DIRECT_IO.log_once(&"the file system rejects O_DIRECT");
         }
         Ok(Arc::new(RealFile(file)))
     }
@@ -342,7 +344,7 @@ impl Storage for RealStorage {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        fs::File::open(dir)?.sync_all()
+        fallback::after_sync_dir(fs::File::open(dir)?.sync_all())
     }
 
     fn redo_failed_writes(&self, path: &Path, from: u64) -> io::Result<u64> {
@@ -383,7 +385,11 @@ impl Storage for RealStorage {
     }
 
     fn space(&self, dir: &Path) -> io::Result<Space> {
-        let stat = rustix::fs::statvfs(dir)?;
+        let stat = rustix::io::retry_on_intr(|| rustix::fs::statvfs(dir)).inspect_err(|error| {
+            if *error == Errno::NOSYS {
+                FREE_SPACE.log_once(error);
+            }
+        })?;
         Ok(Space {
             total: stat.f_frsize * stat.f_blocks,
             usable: stat.f_frsize * stat.f_bavail,
@@ -397,11 +403,11 @@ impl File for RealFile {
     }
 
     fn read_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        self.0.read_at(buf, position)
+        uninterrupted(|| self.0.read_at(buf, position))
     }
 
     fn read_cached_at(&self, buf: &mut [u8], position: u64) -> io::Result<usize> {
-        dohle_platform::read_cached_at(&self.0, buf, position)
+        fallback::read_cached_at(dohle_platform::read_cached_at, &self.0, buf, position)
     }
 
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
@@ -415,7 +421,7 @@ impl File for RealFile {
             let buf = scratch
                 .get_mut(..wanted.min(READ_IN_STEP_BYTES))
                 .unwrap_or_default();
-            match self.0.read_at(buf, at)? {
+            match self.read_at(buf, at)? {
                 0 => break,
                 read => at += read as u64,
             }
@@ -432,7 +438,10 @@ impl File for RealFile {
                 Ok(written) => written,
                 Err(Errno::INTR) => continue,
                 // Direct I/O does not support this alignment or this file system. Retry through the page cache.
-                Err(Errno::INVAL) if set_direct(&self.0, false) => continue,
+                Err(Errno::INVAL) if set_direct(&self.0, false) => {
+                    DIRECT_IO.log_once(&Errno::INVAL);
+                    continue;
+                }
                 Err(error) => return Err(error.into()),
             };
             done += written as u64;
@@ -450,12 +459,10 @@ impl File for RealFile {
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
-        match dohle_platform::preallocate(&self.0, len) {
-            // The file system does not support preallocation.
-            Err(Errno::OPNOTSUPP) => Ok(()),
+        match rustix::io::retry_on_intr(|| dohle_platform::preallocate(&self.0, len)) {
             // ext4 keeps the blocks that it has allocated before the failure.
             Err(Errno::NOSPC | Errno::DQUOT) => self.truncate(self.len()?),
-            other => Ok(other?),
+            allocated => fallback::after_preallocation(allocated.map_err(io::Error::from)),
         }
     }
 

@@ -53,6 +53,7 @@ const MOVED: &[(&str, &str)] = &[
         "dohle_partition_driver::storage::directory_reports",
         "dohle::runtime::directory_assignments",
     ),
+    ("dohle_base::fallback", "dohle::runtime::fallback"),
     ("dohle_api::cluster", "dohle::api"),
     ("dohle_api::configs", "dohle::api"),
     ("dohle_api::topics", "dohle::api"),

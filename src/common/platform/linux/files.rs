@@ -6,7 +6,7 @@ use std::io::{self, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -47,15 +47,11 @@ pub fn has_reliable_direct_reads(file: BorrowedFd<'_>) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|found| matches!(found.f_type, 0xEF53 | 0x5846_5342))
 }
 
-/// Fails with `WouldBlock` if the data is not in the page cache.
+/// Fails with `WouldBlock` if the data is not in the page cache. Some kernels return 0 before the end of the file.
 #[inline]
 pub fn read_cached_at(file: &File, buf: &mut [u8], position: u64) -> io::Result<usize> {
     let mut slices = [IoSliceMut::new(buf)];
-    match rustix::io::preadv2(file, &mut slices, position, ReadWriteFlags::NOWAIT) {
-        // Some file systems and kernels do not support non-blocking reads.
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => file.read_at(buf, position),
-        other => Ok(other?),
-    }
+    Ok(rustix::io::preadv2(file, &mut slices, position, ReadWriteFlags::NOWAIT)?)
 }
 
 /// Hints that a range will be read soon. A `len` of 0 extends to the end of the file.

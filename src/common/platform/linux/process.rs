@@ -14,7 +14,7 @@ use rustix::process::{
     pidfd_open, pidfd_send_signal, setrlimit,
 };
 
-use crate::ProcessUsage;
+use crate::{ProcessUsage, portable};
 
 /// Whether the system's allocator is glibc's, which reads `MALLOC_ARENA_MAX`.
 pub const HAS_MALLOC_ARENAS: bool = true;
@@ -108,12 +108,27 @@ fn boot_time() -> Option<f64> {
 #[derive(Debug, Clone)]
 pub struct Process {
     pub pid: Pid,
-    handle: Arc<OwnedFd>,
+    handle: Handle,
+}
+
+#[derive(Debug, Clone)]
+enum Handle {
+    Descriptor(Arc<OwnedFd>),
+    /// Linux before 5.3 and some sandboxes have no pidfd.
+    Portable(portable::Process),
 }
 
 impl Process {
     pub fn open(pid: Pid) -> Option<Self> {
-        let handle = Arc::new(pidfd_open(pid, PidfdFlags::empty()).ok()?);
+        Self::from_descriptor(pid, pidfd_open(pid, PidfdFlags::empty()))
+    }
+
+    fn from_descriptor(pid: Pid, opened: Result<OwnedFd, Errno>) -> Option<Self> {
+        let handle = match opened {
+            Ok(descriptor) => Handle::Descriptor(Arc::new(descriptor)),
+            Err(Errno::NOSYS | Errno::PERM | Errno::NODEV) => Handle::Portable(portable::Process::open(pid)?),
+            Err(_) => return None,
+        };
         Some(Self { pid, handle })
     }
 
@@ -127,7 +142,11 @@ impl Process {
 
     /// Succeeds if the process has exited.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
-        match pidfd_send_signal(&*self.handle, signal) {
+        let descriptor = match &self.handle {
+            Handle::Descriptor(descriptor) => descriptor,
+            Handle::Portable(process) => return process.signal(signal),
+        };
+        match pidfd_send_signal(descriptor, signal) {
             Err(Errno::SRCH) => Ok(()),
             sent => Ok(sent?),
         }
@@ -135,15 +154,36 @@ impl Process {
 
     /// Returns whether the process has exited and closed its files within `timeout`.
     pub fn wait_for_exit(&self, timeout: Duration) -> io::Result<bool> {
+        let descriptor = match &self.handle {
+            Handle::Descriptor(descriptor) => descriptor,
+            Handle::Portable(process) => return process.wait_for_exit(timeout),
+        };
         let until = Instant::now() + timeout;
         loop {
             let remaining = until.saturating_duration_since(Instant::now());
             let remaining = Timespec::try_from(remaining).map_err(io::Error::other)?;
-            let mut exited = [PollFd::new(&*self.handle, PollFlags::IN)];
+            let mut exited = [PollFd::new(descriptor, PollFlags::IN)];
             match poll(&mut exited, Some(&remaining)) {
                 Err(Errno::INTR) => {}
                 ready => return Ok(ready? > 0),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_is_found_and_killed_without_pidfd() {
+        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let pid = Pid::from_child(&child);
+        assert!(Process::from_descriptor(pid, Err(Errno::SRCH)).is_none());
+        let process = Process::from_descriptor(pid, Err(Errno::NOSYS)).unwrap();
+        assert!(!process.wait_for_exit(Duration::ZERO).unwrap());
+        process.signal(Signal::KILL).unwrap();
+        assert!(process.wait_for_exit(Duration::from_secs(30)).unwrap());
+        child.wait().unwrap();
     }
 }

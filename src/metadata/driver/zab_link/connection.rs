@@ -47,7 +47,7 @@ pub(super) fn configure(tcp: &TcpStream, silence: Duration) -> io::Result<()> {
     rustix::net::sockopt::set_tcp_keepidle(tcp, probe)?;
     rustix::net::sockopt::set_tcp_keepintvl(tcp, probe)?;
     rustix::net::sockopt::set_tcp_keepcnt(tcp, 2)?;
-    dohle_platform::set_ack_timeout(tcp.as_fd(), silence)
+    dohle_base::fallback::set_ack_timeout(tcp.as_fd(), silence)
 }
 
 /// Reads a handshake frame.
