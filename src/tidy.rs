@@ -6,6 +6,7 @@
 mod dependencies;
 mod logging;
 mod platform;
+mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -426,3 +426,54 @@ async fn a_streams_member_revokes_in_a_rebalance_and_is_unknown_after_an_evictio
     let unknown = ErrorCode::UnknownMemberId.code();
     assert_eq!(member.heartbeat().await, Err(unknown));
 }
+
+/// Runs `work` as a task that broker `id` needs, and waits until that broker has closed its port.
+async fn fail_task(kafka: &Embedded, id: i32, work: impl Future<Output = ()> + Send + 'static) {
+    let broker = kafka.broker(id).unwrap();
+    let _ = tokio::spawn(broker.node.supervisor().until_shutdown("test", work)).await;
+    assert_eq!(broker.readiness.describe()["status"], "internal error");
+    wait::until_some("the port is closed", async || {
+        TcpStream::connect(broker.listeners[0].address).err()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_broker_whose_task_panics_stops_and_recovers_as_after_a_crash() {
+    let mut kafka = Embedded::builder().start().unwrap();
+    assert_eq!(produce(&kafka).await, 0);
+    fail_task(&kafka, 1, async { panic!("on purpose") }).await;
+    assert_eq!(
+        kafka.stop(1).unwrap_err().to_string(),
+        "broker 1 has stopped: task test panicked (this is a bug): on purpose"
+    );
+    assert!(
+        !kafka
+            .log_dir(1)
+            .unwrap()
+            .join(CLEAN_SHUTDOWN_MARKER)
+            .exists()
+    );
+    kafka.restart(1).unwrap();
+    assert_eq!(produce(&kafka).await, 1);
+    kafka.stop(1).unwrap();
+}
+
+#[tokio::test]
+async fn other_brokers_take_over_from_a_leader_whose_task_has_returned() {
+    let builder = Embedded::builder().brokers(3);
+    let mut kafka = builder
+        .set("default.replication.factor", 3)
+        .start()
+        .unwrap();
+    assert_eq!(produce(&kafka).await, 0);
+    let leader = leader_with_isr(&kafka, 3).await;
+    fail_task(&kafka, leader, async {}).await;
+    assert_ne!(leader_with_isr(&kafka, 2).await, leader);
+    assert_eq!(produce(&kafka).await, 1);
+    let error = kafka.kill(leader).unwrap_err().to_string();
+    assert!(
+        error.contains("task test returned before shutdown"),
+        "{error}"
+    );
+}

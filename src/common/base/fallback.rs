@@ -62,7 +62,9 @@ impl Fallback {
         replacement: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         match result {
-            Err(error) if Errno::from_io_error(&error).is_some_and(|code| unsupported.contains(&code)) => {
+            Err(error)
+                if Errno::from_io_error(&error).is_some_and(|code| unsupported.contains(&code)) =>
+            {
                 // If the replacement fails too, the fault is in the arguments or the file.
                 replacement().inspect(|_| _ = self.log_once(&error))
             }
@@ -74,7 +76,8 @@ impl Fallback {
 /// The errors of a call that the kernel or the file system lacks.
 const UNSUPPORTED: &[Errno] = &[Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL];
 /// Also the error of a seccomp filter. A flush must not use this list, because it can return that error for a failed write.
-const UNSUPPORTED_OR_FILTERED: &[Errno] = &[Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL, Errno::PERM];
+const UNSUPPORTED_OR_FILTERED: &[Errno] =
+    &[Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL, Errno::PERM];
 
 /// Repeats a call that a signal has interrupted, which is possible on network and FUSE file systems.
 pub(crate) fn uninterrupted<T>(mut call: impl FnMut() -> io::Result<T>) -> io::Result<T> {
@@ -122,8 +125,14 @@ pub fn send_file(
 }
 
 /// Completes `dohle_platform::sync_file_system`, whose result is `synced`.
-pub(crate) fn after_sync_file_system(synced: io::Result<()>, dir: &File, path: &Path) -> io::Result<()> {
-    SYNC_FILE_SYSTEM.or_else(synced, UNSUPPORTED, || dohle_platform::sync_each_file(dir, path))
+pub(crate) fn after_sync_file_system(
+    synced: io::Result<()>,
+    dir: &File,
+    path: &Path,
+) -> io::Result<()> {
+    SYNC_FILE_SYSTEM.or_else(synced, UNSUPPORTED, || {
+        dohle_platform::sync_each_file(dir, path)
+    })
 }
 
 /// Completes the flush of a directory. Some network and shared file systems have no such operation.

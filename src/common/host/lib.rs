@@ -1,4 +1,4 @@
-//! What the machine provides to every part of a node: clocks, timers, wake-ups, threads for long work, limits that applications share, listening sockets, limits on repeated log lines, and `DOHLE_LEGACY`.
+//! What the machine provides to every part of a node: clocks, timers, wake-ups, threads for long work, the supervisor of tasks, limits that applications share, listening sockets, limits on repeated log lines, and `DOHLE_LEGACY`.
 
 pub mod clock;
 pub mod legacy;
@@ -7,6 +7,7 @@ pub mod log_limit;
 pub mod long_work;
 pub mod sharing;
 pub mod step_clock;
+pub mod supervisor;
 pub mod task;
 pub mod timer;
 pub mod wakeups;

@@ -258,7 +258,8 @@ impl GroupCoordinators {
         }
 
         if concerns_groups(delta) {
-            self.shards.broadcast(&Command::Metadata(Arc::clone(image)));
+            self.shards
+                .broadcast_metadata(&Command::Metadata(Arc::clone(image)));
         }
         // Delete the offsets in steps: there may be millions, and they are already invisible to clients because the metadata no longer has their
         // topic.

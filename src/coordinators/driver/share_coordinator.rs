@@ -21,7 +21,6 @@ use dohle_group::share::coordinator::{
     Command, Record, Reply, Request, ShareCoordinator, ShareCoordinatorConfig,
     ShareCoordinatorShard, ShareKey, ShareState, StateOperation,
 };
-use dohle_host::task::boxed;
 use dohle_partition_driver::partitions::Partitions;
 use dohle_protocol::compression::Compression;
 
@@ -139,10 +138,9 @@ impl ShareCoordinators {
             shards: LedShards::new(me, Arc::clone(&config), Arc::clone(&partitions)),
             partitions,
         });
-        tokio::spawn(boxed(prune_periodically(
-            Arc::downgrade(&coordinators),
-            config,
-        )));
+        let pruning = prune_periodically(Arc::downgrade(&coordinators), config);
+        let supervisor = coordinators.partitions.supervisor();
+        tokio::spawn(supervisor.until_done("share-state-pruning", pruning));
         coordinators
     }
 
@@ -168,7 +166,8 @@ impl ShareCoordinators {
             self.shards.broadcast(&Command::DeleteTopics(deleted));
         }
         if !delta.topics.is_empty() {
-            self.shards.broadcast(&Command::Metadata(Arc::clone(image)));
+            self.shards
+                .broadcast_metadata(&Command::Metadata(Arc::clone(image)));
         }
     }
 

@@ -44,7 +44,6 @@ use dohle_group::share::session::{SessionKey, ShareSessions};
 use dohle_group::share::{LOADED_PARTITION_BYTES, limits};
 use dohle_host::clock;
 use dohle_host::log_limit::LogLimit;
-use dohle_host::task::boxed;
 use dohle_partition_driver::partition::Partition;
 
 /// The `share.version` level that enables dead letter queues.
@@ -116,7 +115,10 @@ impl SharePartitions {
             before.fence(ErrorCode::NotLeaderOrFollower);
         }
         let (shares, context) = (Arc::clone(self), Arc::clone(owner.share_context()));
-        tokio::spawn(boxed(Arc::clone(&begun).run(shares, context)));
+        let supervisor = context.cluster.metadata.supervisor().clone();
+        tokio::spawn(
+            supervisor.until_done("share-partition", Arc::clone(&begun).run(shares, context)),
+        );
         Ok(begun)
     }
 

@@ -190,7 +190,8 @@ impl TxnCoordinators {
         }
         if begins || delta.features {
             let version = image.feature(TRANSACTION_VERSION);
-            self.shards.broadcast(&Command::TransactionVersion(version));
+            self.shards
+                .broadcast_metadata(&Command::TransactionVersion(version));
         }
     }
 

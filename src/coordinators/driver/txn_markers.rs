@@ -21,7 +21,6 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
 use dohle_group::coordinator::TransactionEnd;
 use dohle_host::long_work;
-use dohle_host::task::boxed;
 use dohle_host::wall_clock;
 use dohle_partition_driver::partition::CommitOutcome;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
@@ -41,10 +40,14 @@ pub fn run(
         let Some(mut begun) = context.transactions.begun() else {
             return;
         };
+        let supervisor = context.cluster.metadata.supervisor();
         loop {
             tokio::select! {
                 shard = begun.recv() => match shard {
-                    Some(shard) => drop(tokio::spawn(boxed(serve(Arc::clone(&context), shard)))),
+                    Some(shard) => {
+                        let serving = serve(Arc::clone(&context), shard);
+                        tokio::spawn(supervisor.until_done("transaction-markers", serving));
+                    }
                     None => return,
                 },
                 _ = shutdown.wait_for(|stops| *stops) => return,
@@ -54,11 +57,12 @@ pub fn run(
 }
 
 async fn serve(context: Arc<TxnContext>, shard: Arc<Shard<TxnCoordinator>>) {
+    let supervisor = context.cluster.metadata.supervisor();
     // An unloaded shard responds with an error.
     while let Ok(Answer::Markers(markers)) = shard.request(Request::TakeMarkers).await {
         for (leader, markers) in by_leader(&context.cluster.metadata(), &markers) {
             let (context, shard) = (Arc::clone(&context), Arc::clone(&shard));
-            tokio::spawn(async move {
+            tokio::spawn(supervisor.until_done("transaction-markers", async move {
                 let written = match leader {
                     Some(leader) => send(&context, leader, markers).await,
                     None => markers
@@ -68,7 +72,7 @@ async fn serve(context: Arc<TxnContext>, shard: Arc<Shard<TxnCoordinator>>) {
                 };
                 // If the shard was unloaded, its successor writes the markers again.
                 let _ = shard.request(Request::MarkersWritten(written)).await;
-            });
+            }));
         }
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::net::unix::pipe::Receiver;
 
-use dohle_host::task::boxed;
+use dohle_host::supervisor::Supervisor;
 
 /// Items that were queued before the relay is dropped are still delivered.
 #[derive(Debug)]
@@ -21,11 +21,15 @@ pub(crate) struct WakeupRelay<T> {
 
 impl<T: Send + 'static> WakeupRelay<T> {
     /// Spawns a task on the caller's runtime that calls `handler` for each item, in order.
-    pub(crate) fn start(handler: impl FnMut(T) + Send + 'static) -> io::Result<Self> {
+    pub(crate) fn start(
+        supervisor: &Supervisor,
+        handler: impl FnMut(T) + Send + 'static,
+    ) -> io::Result<Self> {
         let (reader, pipe) = io::pipe()?;
         let reader = Receiver::from_owned_fd(OwnedFd::from(reader))?;
         let queue = Arc::default();
-        tokio::spawn(boxed(listen(reader, Arc::clone(&queue), handler)));
+        let listening = listen(reader, Arc::clone(&queue), handler);
+        tokio::spawn(supervisor.until_done("metadata-responses", listening));
         Ok(Self { queue, pipe })
     }
 
@@ -74,7 +78,7 @@ mod tests {
 
     fn relay() -> (WakeupRelay<u32>, mpsc::UnboundedReceiver<u32>) {
         let (to, heard) = mpsc::unbounded_channel();
-        let relay = WakeupRelay::start(move |news| {
+        let relay = WakeupRelay::start(&Supervisor::default(), move |news| {
             let _ = to.send(news);
         });
         (relay.unwrap(), heard)

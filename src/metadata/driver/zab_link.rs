@@ -51,7 +51,7 @@ pub use outbound::{Closed, Outbound};
 use dohle_base::metrics::{Collect, Metrics, Samples, table};
 use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
-use dohle_host::task::boxed;
+use dohle_host::supervisor::Supervisor;
 use dohle_security::server_certificate::NoServer;
 use dohle_zab::{Hello, Message, Voters};
 
@@ -126,6 +126,7 @@ pub struct ZabLink {
     targets: watch::Sender<BTreeMap<NodeId, Vec<Address>>>,
     stop: watch::Sender<bool>,
     tasks: parking_lot::Mutex<Vec<JoinHandle<()>>>,
+    pub(crate) supervisor: Supervisor,
 }
 
 /// State shared by all tasks.
@@ -138,6 +139,7 @@ struct Shared<E> {
     links: Arc<Links>,
     stop: watch::Receiver<bool>,
     metrics: Arc<Metrics>,
+    supervisor: Supervisor,
 }
 
 impl ZabLink {
@@ -160,6 +162,7 @@ impl ZabLink {
         let (stop, stopped) = watch::channel(false);
         let (targets, dialled) = watch::channel(BTreeMap::new());
         metrics.register_collector(Arc::new(Arc::downgrade(&links)));
+        let supervisor = Supervisor::default();
         let shared = Arc::new(Shared {
             options,
             identity: Arc::clone(&identity),
@@ -168,15 +171,23 @@ impl ZabLink {
             links,
             stop: stopped,
             metrics,
+            supervisor: supervisor.clone(),
         });
-        let mut tasks = vec![tokio::spawn(boxed(dial::run(Arc::clone(&shared), dialled)))];
-        tasks.extend(socket.map(|socket| tokio::spawn(boxed(accept::run(shared, socket)))));
+        let dialing = dial::run(Arc::clone(&shared), dialled);
+        let mut tasks = vec![tokio::spawn(supervisor.until_done("peer-dialers", dialing))];
+        if let Some(socket) = socket {
+            let accepting = accept::run(shared, socket);
+            tasks.push(tokio::spawn(
+                supervisor.until_done("peer-listener", accepting),
+            ));
+        }
         Ok(Self {
             address,
             identity,
             targets,
             stop,
             tasks: parking_lot::Mutex::new(tasks),
+            supervisor,
         })
     }
 
@@ -204,7 +215,7 @@ impl ZabLink {
         self.stop.send_replace(true);
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
-            // A panic has already been reported.
+            // The supervisor has reported a panic.
             let _ = task.await;
         }
     }

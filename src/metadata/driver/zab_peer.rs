@@ -23,6 +23,7 @@ mod preview;
 mod published_state;
 mod requests;
 mod snapshots;
+mod thread;
 pub mod view;
 mod waiting;
 
@@ -65,6 +66,7 @@ use dohle_controller::sessions::Sessions;
 use dohle_controller::snapshot::{RecordsError, decode_records};
 use dohle_controller::{Command, ConfigSchema, MetadataDelta, MetadataImage, Reply, Settings};
 use dohle_host::monotonic_clock;
+use dohle_host::supervisor::Supervisor;
 use dohle_security::token_bucket::Buckets;
 use dohle_zab::founding::{self, Conflict};
 use dohle_zab::{self as zab, EnsembleError, Peer, PeerOptions, Status, Voters};
@@ -213,6 +215,7 @@ pub struct MetadataHandle {
     thread: Arc<Mutex<Option<JoinHandle<()>>>>,
     /// The runtime of the metadata thread.
     pub runtime: tokio::runtime::Handle,
+    supervisor: Supervisor,
     incarnation: Uuid,
 }
 
@@ -439,6 +442,11 @@ impl MetadataHandle {
         }
     }
 
+    /// Supervises the tasks and threads of this node.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
+    }
+
     /// Stops the thread and waits for it. If there is a leader, earlier commands complete first.
     pub async fn close(&self) {
         if self.queue.send(Message::Close).await.is_ok() {
@@ -571,11 +579,17 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
             let _ = queue.blocking_send(Message::Written(written));
         }
     };
-    let log = LogWriter::start(log, Arc::clone(&options.metrics), on_written)
-        .map_err(ZabPeerError::Thread)?;
+    let supervisor = Supervisor::default();
+    let log = LogWriter::start(
+        log,
+        Arc::clone(&options.metrics),
+        supervisor.clone(),
+        on_written,
+    )
+    .map_err(ZabPeerError::Thread)?;
     let mut sessions = Sessions::default();
     sessions.on_connected(options.node, incarnation);
-    let mut driver = Driver {
+    let driver = Driver {
         peer,
         incarnation,
         log,
@@ -611,6 +625,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         snapshots: Snapshots::new(
             options.snapshot_after_bytes.max(snapshot_bytes),
             queue.downgrade(),
+            supervisor.clone(),
         ),
         cluster_known: cluster_id.is_some(),
         founding,
@@ -621,50 +636,23 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
         memory: budget().charge(Purpose::Metadata, 0),
         scratch: Default::default(),
         unsent_responses: Vec::new(),
-        relay: WakeupRelay::start(Response::send_reply).map_err(ZabPeerError::Thread)?,
+        relay: WakeupRelay::start(&supervisor, Response::send_reply)
+            .map_err(ZabPeerError::Thread)?,
         closing: None,
+        supervisor: supervisor.clone(),
         options,
     };
     let runtime = driver::runtime().map_err(ZabPeerError::Thread)?;
     let (events, handle) = (queue.clone(), runtime.handle().clone());
     let (linked_sender, linked) = oneshot::channel();
-    let thread = std::thread::Builder::new()
-        .name("zab-peer".into())
-        .spawn(move || {
-            if let Err(error) = runtime.block_on(driver.link(events)) {
-                // Release the directory before reporting the error.
-                drop(driver);
-                // Here and below, the caller may have stopped waiting.
-                let _ = linked_sender.send(Err(error));
-                return;
-            }
-            let _ = linked_sender.send(Ok(()));
-            // Run the driver as a task, like the connection tasks that wake it. If it were the future passed to `block_on`, tokio would poll all
-            // sockets each time before resuming it.
-            let served = runtime.spawn(async move {
-                let ended = driver.run(messages, incoming).await;
-                driver.unlink().await;
-                (driver, ended)
-            });
-            let Ok((driver, ended)) = runtime.block_on(served) else {
-                // The task panicked, which has already been reported.
-                return;
-            };
-            // Do not wait for pending DNS lookups.
-            runtime.shutdown_background();
-            let ended = match ended {
-                Ok(()) => State::Closed,
-                Err(error) => {
-                    dohle_base::error!("metadata thread failed: {error}");
-                    State::Failed(error.to_string().into())
-                }
-            };
-            // Finish the queued writes before announcing the exit.
-            drop(driver);
-            // There may be no receiver left.
-            let _ = state_sender.send(ended);
-        })
-        .map_err(ZabPeerError::Thread)?;
+    let channels = thread::Channels {
+        events,
+        messages,
+        incoming,
+        linked_sender,
+        state_sender,
+    };
+    let thread = thread::start(runtime, driver, channels).map_err(ZabPeerError::Thread)?;
     // A thread that panicked is reported as stopped.
     let mut guard = CloseOnCancel(Some(&queue));
     if let Ok(linked) = linked.await {
@@ -674,6 +662,7 @@ pub async fn start(options: ZabPeerOptions) -> Result<MetadataHandle, ZabPeerErr
     drop(guard);
     Ok(MetadataHandle {
         runtime: handle,
+        supervisor,
         image,
         queue,
         driver_requests,

@@ -19,7 +19,6 @@ use dohle_base::types::NodeId;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::handover::{LeadershipTerm, TermsByLeader};
 use dohle_controller::image::MetadataImage;
-use dohle_host::task::boxed;
 use dohle_host::{long_work, monotonic_clock};
 use dohle_metadata_driver::zab_peer::{HandoverRequest, SubmitError};
 use dohle_partition_logic::admission::HandoverId;
@@ -161,8 +160,8 @@ pub async fn run(replicas: Arc<Replicas>, mut shutdown: watch::Receiver<bool>) {
         let Some((submitter, request)) = next else {
             return;
         };
-        let replicas = Arc::clone(&replicas);
-        serving.spawn(boxed(async move {
+        let (supervisor, replicas) = (replicas.partitions.supervisor(), Arc::clone(&replicas));
+        serving.spawn(supervisor.until_done("handover", async move {
             replicas.serve_handover(request).await;
             replicas.cluster.metadata.complete_handover(submitter).await;
         }));

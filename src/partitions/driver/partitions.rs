@@ -46,6 +46,7 @@ use dohle_controller::records::ConfigResourceType;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_controller::topic_restore::ClosedTopic;
 use dohle_controller::topics::is_internal;
+use dohle_host::supervisor::Supervisor;
 use dohle_log::{FoundLog, LogConfig, LogManager, PartitionLog};
 use dohle_metadata_driver::lease::HeldLease;
 
@@ -192,6 +193,11 @@ impl Partitions {
 
     pub fn isr_changes(&self) -> &Arc<IsrChanges> {
         &self.isr_changes
+    }
+
+    /// Supervises the storage threads, and the work of the coordinators.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.dirs.supervisor
     }
 
     pub fn mover(&self) -> &ReplicaMover {

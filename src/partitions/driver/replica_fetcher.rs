@@ -28,7 +28,6 @@ use dohle_base::types::{LeaderEpoch, NodeId, PartitionId, TopicId};
 use dohle_controller::delta::{MetadataDelta, TopicDelta};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
-use dohle_host::task::boxed;
 use dohle_metadata_driver::peers::broker_connection::OwnKeys;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_partition_logic::fetcher::FollowedPartition;
@@ -194,9 +193,13 @@ impl ReplicaFetchers {
             table.tasks.entry(task).or_insert_with(|| {
                 let (sender, changes) = mpsc::unbounded_channel();
                 let task = Task::new(self.parts.clone(), task, changes);
+                let (run, supervisor) = (
+                    task.run(sender.downgrade()),
+                    self.parts.partitions.supervisor(),
+                );
                 table
                     .running
-                    .spawn_on(boxed(task.run(sender.downgrade())), &self.runtime);
+                    .spawn_on(supervisor.until_done("replica-fetcher", run), &self.runtime);
                 sender
             });
             let has_stale_alert = partition.take_stale_alert();

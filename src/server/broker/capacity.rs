@@ -17,7 +17,6 @@ use dohle_base::types::{NodeId, TopicId, TopicPartition};
 use dohle_controller::MetadataImage;
 use dohle_controller::brokers::capacity::{self, Capacity, REPLICA_BYTES};
 use dohle_controller::command::{ChangeBroker, Command};
-use dohle_host::task::boxed;
 use dohle_log::LogManager;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_node::Node;
@@ -163,7 +162,8 @@ pub(crate) async fn wait_for_deletions(
         .serve_temporarily(&node, stopping.clone())
         .map_err(BrokerError::Thread)?;
     // This node may be the active controller of brokers that are running.
-    tokio::spawn(boxed(balancer::run(Arc::clone(&node), stopping)));
+    let balancing = balancer::run(Arc::clone(&node), stopping);
+    tokio::spawn(node.supervisor().until_done("balancer", balancing));
     let (mut epoch, mut elected) = (node.metadata.epoch(), Instant::now());
     loop {
         report_admin_only(&node).await;

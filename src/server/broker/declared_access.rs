@@ -27,7 +27,7 @@ use dohle_base::error::ErrorCode;
 use dohle_controller::MetadataImage;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::security_image::SecurityImage;
-use dohle_host::task::{boxed, spawn_blocking};
+use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
 use dohle_node::clients::audit_trail;
 use dohle_service::records::{self, OpaqueRecord};
@@ -75,7 +75,7 @@ pub(crate) async fn start(node: &Arc<Node>, mut shutdown: watch::Receiver<bool>)
     if reconciler.is_active_controller() {
         reconciler.round().await;
     }
-    tokio::spawn(boxed(async move {
+    tokio::spawn(node.supervisor().until_done("declared-access", async move {
         tokio::select! {
             () = reconciler.run() => {}
             _ = shutdown.wait_for(|stopping| *stopping) => {}

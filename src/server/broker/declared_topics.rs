@@ -11,7 +11,6 @@ use dohle_base::config::declared_topics::{self, DeclaredTopic};
 use dohle_base::error::ErrorCode;
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::declared_topics::{Step, creatable, next_step};
-use dohle_host::task::boxed;
 use dohle_node::Node;
 use dohle_node::clients::audit_trail;
 use dohle_node::monitoring::readiness::Readiness;
@@ -48,8 +47,9 @@ pub(crate) async fn start(
         return;
     }
     readiness.wait_for_topics(is_single_broker(node));
+    let supervisor = node.supervisor();
     let (node, readiness) = (Arc::clone(node), Arc::clone(readiness));
-    tokio::spawn(boxed(async move {
+    tokio::spawn(supervisor.until_done("declared-topics", async move {
         tokio::select! {
             () = retry(&node, &readiness, pending) => {}
             _ = shutdown.wait_for(|stopping| *stopping) => {}

@@ -13,8 +13,9 @@ impl Broker {
     /// Stops the node without a leadership handover, checkpoints or a clean shutdown marker. `runtime` must be the runtime that
     /// started the node. Blocks, so it must not be called from async code.
     pub fn kill(self, runtime: Runtime) {
+        self.node.supervisor().begin_shutdown();
         // The threads stop first, because some of them use the runtime's timers.
-        self.stop_services.kill();
+        self.running.take_stop().kill();
         // Cancelling the tasks closes every client connection without a response.
         let handle = runtime.handle().clone();
         runtime.shutdown_timeout(BLOCKED_TASKS_TIMEOUT);

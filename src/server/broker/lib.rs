@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use tokio::sync::watch;
 
 use dohle_api::APIS;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig};
@@ -16,7 +15,6 @@ use dohle_base::logging::LogLevels;
 use dohle_base::memory::{self, Purpose};
 use dohle_base::metrics::Metrics;
 use dohle_host::listen::{listen, resolve};
-use dohle_host::task::boxed;
 use dohle_log::OpenError;
 use dohle_metadata_driver::zab_peer::ZabPeerError;
 use dohle_net::http::HttpState;
@@ -25,7 +23,6 @@ use dohle_node::Node;
 use dohle_node::hooks::faults::FaultHook;
 use dohle_node::monitoring::readiness::{Phase, Readiness};
 use dohle_partition_driver::storage::descriptor_budget::FileShares;
-use dohle_service::Stop;
 
 mod absent_brokers;
 mod absent_services;
@@ -43,6 +40,7 @@ mod metadata_repair;
 pub mod offline_audit;
 mod option_drift;
 mod registration;
+mod running;
 mod security;
 mod services;
 mod startup;
@@ -61,6 +59,7 @@ pub use check::{Findings, examine};
 pub use declared_access::{declares_users, preview_declared_access};
 use listeners::ClientListeners;
 pub use registration::is_broker;
+use running::{Running, ShutdownSignal};
 use security::SecurityError;
 pub use services::{Assembly, ServiceList};
 pub use stored_metadata::stored_metadata;
@@ -105,8 +104,7 @@ pub struct Broker {
     /// The bound address of `schema.registry.listen`.
     pub schema_registry: Option<SocketAddr>,
     pub readiness: Arc<Readiness>,
-    shutdown: watch::Sender<bool>,
-    stop_services: Stop,
+    running: Arc<Running>,
 }
 
 /// The accept backlog of the HTTP listener.
@@ -235,23 +233,20 @@ async fn open_and_start(
         install(&config, &shown);
     }
     let _guard = UnfinishedStart(&shown);
-    let (shutdown, _) = watch::channel(false);
+    let supervisor = shown.readiness.supervisor();
+    let shutdown = ShutdownSignal::new(supervisor);
     let schema_registry = registry.and_then(|socket| {
         let (address, stop) = (socket.local_addr().ok(), shutdown.subscribe());
         let (tls, routes) = (pages.clone(), added.registry_routes);
         let served = dohle_net::http::serve_routes(socket, tls, shown.clone(), routes, stop);
-        tokio::spawn(boxed(served));
+        tokio::spawn(supervisor.until_shutdown("schema-registry-listener", served));
         address
     });
     let http = http.map(|socket| {
         let address = socket.local_addr().ok();
-        tokio::spawn(boxed(dohle_net::http::serve(
-            socket,
-            pages,
-            shown.clone(),
-            services.routes(&shown),
-            shutdown.subscribe(),
-        )));
+        let (routes, stop) = (services.routes(&shown), shutdown.subscribe());
+        let served = dohle_net::http::serve(socket, pages, shown.clone(), routes, stop);
+        tokio::spawn(supervisor.until_shutdown("http-listener", served));
         address
     });
     let parts = startup::Parts {
@@ -260,24 +255,41 @@ async fn open_and_start(
         absent: assembly.absent,
         links: added.links,
     };
-    let (context, bound) =
-        startup::start_node(&config, &parts, &shown, shutdown.subscribe()).await?;
-    offline_audit::record(&context.node);
-    declared_access::start(&context.node, shutdown.subscribe()).await;
-    declared_topics::start(&context.node, &shown.readiness, shutdown.subscribe()).await;
+    let (context, bound) = start_core(&config, &parts, &shown, &shutdown).await?;
     let stop_services = services.start(&context).map_err(BrokerError::Thread)?;
     // This cannot fail, because the cell is set only once per node.
     let _ = shown.node.set(Arc::clone(&context.node));
     shown.readiness.enter(Phase::Ready);
     Ok(Broker {
+        running: Running::start(&context, shutdown, stop_services),
         node: context.node,
         listeners: bound,
         http: http.flatten(),
         schema_registry,
         readiness: Arc::clone(&shown.readiness),
-        shutdown,
-        stop_services,
     })
+}
+
+/// Starts everything that precedes the services. Fails as soon as a task does, because the start may be waiting for that task.
+async fn start_core(
+    config: &BrokerConfig,
+    parts: &startup::Parts<'_>,
+    http: &HttpState,
+    shutdown: &ShutdownSignal,
+) -> Result<(dohle_service::Context, Vec<BoundListener>), BrokerError> {
+    let starting = async {
+        let (context, bound) =
+            startup::start_node(config, parts, http, shutdown.subscribe()).await?;
+        offline_audit::record(&context.node);
+        declared_access::start(&context.node, shutdown.subscribe()).await;
+        declared_topics::start(&context.node, &http.readiness, shutdown.subscribe()).await;
+        Ok((context, bound))
+    };
+    tokio::select! {
+        biased;
+        failure = http.readiness.supervisor().failed() => Err(BrokerError::Thread(std::io::Error::other(failure))),
+        started = Box::pin(starting) => started,
+    }
 }
 
 /// Nodes that share a process share its budget, and the options of the node that starts last apply.
@@ -309,11 +321,12 @@ fn share_files(config: &BrokerConfig) -> FileShares {
 }
 
 impl Broker {
-    /// Resolves when the metadata or the logs cannot continue, because their disk has failed. The node must then stop.
+    /// Resolves when a task has failed, or when the metadata or the logs cannot continue because their disk has failed. The node must then stop.
     pub async fn failed(&self) -> String {
         let dirs = self.node.partitions.log_dirs();
         let reason = tokio::select! {
             biased;
+            failure = self.node.supervisor().failed() => return failure.to_string(),
             reason = dirs.failed() => reason,
             stopped = self.node.metadata.stopped() => {
                 // The metadata log may be the first to notice that its whole log directory is gone.

@@ -18,7 +18,6 @@ use tokio::task::JoinSet;
 use super::{BoundListener, BrokerError, reason};
 use crate::registration::{endpoints, report_endpoints};
 use crate::security::{self, Certificates, SecurityError};
-use crate::stop::join_listeners;
 use dohle_api::cluster::controller_port;
 use dohle_base::backoff::Backoff;
 use dohle_base::config::{BrokerConfig, Listener as ListenerConfig, SecurityProtocol};
@@ -26,7 +25,6 @@ use dohle_base::metrics::{Collect as _, Samples};
 use dohle_connections::listener::{ConnectionCounts, ConnectionSource, Listener, OwnConnections};
 use dohle_data_plane::advertised_listener;
 use dohle_host::listen::{listen, resolve};
-use dohle_host::task::boxed;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::listener_security::{ListenerSecurity, Secured};
 use dohle_node::Node;
@@ -277,12 +275,8 @@ impl ClientListeners {
             self.files,
         );
         let (config_changes, changed) = watch::channel(());
-        tokio::spawn(boxed(security::refresh(
-            Arc::clone(node),
-            secured,
-            changed,
-            stopping,
-        )));
+        let refresh = security::refresh(Arc::clone(node), secured, changed, stopping);
+        tokio::spawn(node.supervisor().until_done("certificates", refresh));
         Ok(async move {
             listeners.close().await;
             drop(config_changes);
@@ -307,14 +301,14 @@ impl Service for ClientListeners {
         let (metadata, secured) = (node.metadata.clone(), Arc::clone(self.secured()));
         let listeners = Listeners::new(Arc::clone(node), metadata, open, secured, self.files);
         let (changed, shutdown) = (context.config_changed.clone(), context.shutdown.clone());
-        tokio::spawn(boxed(security::refresh(
-            Arc::clone(node),
-            Arc::clone(self.secured()),
-            changed.clone(),
-            shutdown.clone(),
-        )));
-        let task = tokio::spawn(boxed(listeners.run(changed, shutdown)));
-        Ok(Stop::new(join_listeners(task)))
+        let (supervisor, secured) = (node.supervisor(), Arc::clone(self.secured()));
+        let refresh =
+            security::refresh(Arc::clone(node), secured, changed.clone(), shutdown.clone());
+        tokio::spawn(supervisor.until_shutdown("certificates", refresh));
+        let task =
+            tokio::spawn(supervisor.until_shutdown("listeners", listeners.run(changed, shutdown)));
+        // The supervisor has reported a panic.
+        Ok(Stop::new(async move { drop(task.await) }))
     }
 
     fn collect(&self, _: &Node, samples: &mut Samples) {
@@ -371,7 +365,11 @@ impl Listeners {
         self.serve_tools(shutdown.clone());
         let in_process =
             dohle_connections::in_process::serve(Arc::clone(&self.node), shutdown.clone());
-        self.tasks.spawn(in_process);
+        self.tasks.spawn(
+            self.node
+                .supervisor()
+                .until_shutdown("in-process-listener", in_process),
+        );
         let mut retries: u32 = 0;
         loop {
             let is_settled = tokio::select! {
@@ -400,11 +398,7 @@ impl Listeners {
         for listener in &self.running {
             listener.stop.send_replace(true);
         }
-        while let Some(ended) = self.tasks.join_next().await {
-            if ended.is_err() {
-                dohle_base::error!("listener task panicked");
-            }
-        }
+        while self.tasks.join_next().await.is_some() {}
     }
 
     /// Returns whether the listeners now match the config.
@@ -523,7 +517,12 @@ impl Listeners {
         };
         let drain = u64::try_from(self.node.config().shutdown_timeout_ms / 2).unwrap_or(0);
         let drain = Duration::from_millis(drain);
-        self.tasks.spawn(boxed(listener.run(stopping, drain)));
+        // A change of the options can close a listener.
+        self.tasks.spawn(
+            self.node
+                .supervisor()
+                .until_done("listener", listener.run(stopping, drain)),
+        );
     }
 
     fn maintain(&self) {

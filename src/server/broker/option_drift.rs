@@ -27,7 +27,7 @@ use dohle_base::types::NodeId;
 use dohle_controller::MetadataImage;
 use dohle_explain::options::{Difference, Subject, TAG};
 use dohle_host::monotonic_clock;
-use dohle_host::task::{boxed, spawn_blocking};
+use dohle_host::task::spawn_blocking;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
 use dohle_node::peer_requests::{PeerRequest, QueryHandler, Sender};
@@ -56,12 +56,17 @@ impl Service for OptionDrift {
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let (service, node) = (self.clone(), Arc::clone(&context.node));
         let mut shutdown = context.shutdown.clone();
-        tokio::spawn(boxed(async move {
-            tokio::select! {
-                () = monitor(&service, &node) => {}
-                _ = shutdown.wait_for(|stopping| *stopping) => {}
-            }
-        }));
+        tokio::spawn(
+            context
+                .node
+                .supervisor()
+                .until_shutdown("option-drift", async move {
+                    tokio::select! {
+                        () = monitor(&service, &node) => {}
+                        _ = shutdown.wait_for(|stopping| *stopping) => {}
+                    }
+                }),
+        );
         Ok(Stop::default())
     }
 }

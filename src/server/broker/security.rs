@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
+use tokio::task::JoinError;
 
 use dohle_base::config::{self, BrokerConfig, PAGES};
 use dohle_base::metrics::{Collect, Samples, table};
@@ -16,7 +17,8 @@ use dohle_controller::command::{Command, Reply};
 use dohle_controller::records::SecurityProtocol;
 use dohle_controller::security_changes::{BeginSecurity, SecurityCommand, SecurityReply};
 use dohle_controller::security_image::{ScramRecord, ServerKeyRecord};
-use dohle_host::task::{boxed, spawn_blocking};
+use dohle_host::supervisor::Supervisor;
+use dohle_host::task::spawn_blocking;
 use dohle_log::ZAB_DIR;
 use dohle_metadata_driver::peers::broker_connection::OwnKeys;
 use dohle_metadata_driver::zab_peer::{MetadataHandle, SubmitError};
@@ -167,7 +169,8 @@ pub(crate) async fn begin(
             node = older.0,
             "the cluster's internal authentication key will be created once the older node is upgraded or unregistered"
         );
-        tokio::spawn(boxed(begin_later(metadata.clone(), command)));
+        let later = begin_later(metadata.clone(), command);
+        tokio::spawn(metadata.supervisor().until_done("cluster-key", later));
         return Ok(());
     }
     match metadata.submit(command).await {
@@ -209,7 +212,7 @@ pub(crate) async fn refresh(
     let mut authorities = Authorities::default();
     loop {
         let secured = listeners.load_full();
-        authorities.follow(&secured);
+        authorities.follow(&secured, node.supervisor());
         let has_ensemble = node.config().ensemble_tls_certificate_file.is_some();
         if has_ensemble || secured.iter().any(|(_, security)| has_something(security)) {
             let (checked, secured) = (Arc::clone(&node), Arc::clone(&secured));
@@ -254,7 +257,7 @@ impl WarningTimes {
 struct Authorities(Vec<Weak<Authority>>);
 
 impl Authorities {
-    fn follow(&mut self, listeners: &Secured) {
+    fn follow(&mut self, listeners: &Secured, supervisor: &Supervisor) {
         self.0.retain(|known| known.strong_count() > 0);
         for (listener, security) in listeners {
             let sasl = security.sasl.as_ref();
@@ -263,7 +266,10 @@ impl Authorities {
             };
             let bearers = Arc::downgrade(bearers);
             if !self.0.iter().any(|known| known.ptr_eq(&bearers)) {
-                tokio::spawn(boxed(keep_keys(listener.clone(), bearers.clone())));
+                // The issuer's responses must not stop the node at once, and a refresh replaces all keys or none.
+                let (listener, authority) = (listener.clone(), bearers.clone());
+                let start = move || keep_keys(listener.clone(), authority.clone());
+                tokio::spawn(supervisor.restarting("oauth-keys", start));
                 self.0.push(bearers);
             }
         }
@@ -278,9 +284,11 @@ async fn keep_keys(listener: String, authority: Weak<Authority>) {
             refresh_keys(&name, &bearers, &mut warned);
             (warned, bearers.wait())
         });
-        let Ok((until_now, wait)) = refresh.await else {
-            dohle_base::error!(%listener, "OAUTHBEARER key refresh panicked");
-            return;
+        let (until_now, wait) = match refresh.await.map_err(JoinError::try_into_panic) {
+            Ok(refreshed) => refreshed,
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down.
+            Err(Err(_)) => return,
         };
         warned = until_now;
         tokio::time::sleep(wait.clamp(SOON, REFRESH_INTERVAL)).await;

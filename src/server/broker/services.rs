@@ -78,31 +78,31 @@ pub(crate) fn list(
         Arc::new(Fetchers),
     ];
     let tasks: Vec<Arc<dyn Service>> = vec![
-        Arc::new(Task(|node, stop| {
+        Arc::new(Task("directory-reports", |node, stop| {
             directory_reports::run(node.replicas.clone(), stop)
         })),
-        Arc::new(Task(registration::keep)),
-        Arc::new(Task(crate::capacity::keep_reported)),
+        Arc::new(Task("registration", registration::keep)),
+        Arc::new(Task("capacity-reports", crate::capacity::keep_reported)),
         Arc::new(Balancer),
         Arc::new(DeclarationGuard),
         Arc::new(OptionDrift::default()),
-        Arc::new(Task(cluster_events::run)),
-        Arc::new(Task(|node, stop| async move {
+        Arc::new(Task("cluster-events", cluster_events::run)),
+        Arc::new(Task("group-lag", |node, stop| async move {
             group_lag::run(&node.group_lag, &node.share_context, stop).await;
         })),
-        Arc::new(Task(rates::run)),
-        Arc::new(Task(|node, stop| {
+        Arc::new(Task("rates", rates::run)),
+        Arc::new(Task("isr-sender", |node, stop| {
             isr_sender::run(node.replicas.clone(), stop)
         })),
-        Arc::new(Task(|node, stop| {
+        Arc::new(Task("isolation-checks", |node, stop| {
             isolation::run(node.replicas.clone(), stop)
         })),
-        Arc::new(Task(|node, stop| {
+        Arc::new(Task("handovers", |node, stop| {
             handover::run(node.replicas.clone(), stop)
         })),
         Arc::new(SlowReplicas),
         Arc::new(PeerClocks),
-        Arc::new(Task(|node, stop| {
+        Arc::new(Task("transaction-markers", |node, stop| {
             txn_markers::run(node.txn_context.clone(), stop)
         })),
     ];
@@ -120,7 +120,7 @@ impl Service for Balancer {
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
-        Task(balancer::run).start(context)
+        Task("balancer", balancer::run).start(context)
     }
 }
 
@@ -133,7 +133,7 @@ impl Service for SlowReplicas {
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
         slow_replicas::warn_if_default_is_unused(&context.node);
-        Task(follower_probes::run).start(context)
+        Task("follower-probes", follower_probes::run).start(context)
     }
 }
 
@@ -145,7 +145,7 @@ impl Service for PeerClocks {
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
-        Task(peer_clocks::run).start(context)
+        Task("peer-clocks", peer_clocks::run).start(context)
     }
 }
 

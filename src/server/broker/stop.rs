@@ -14,8 +14,14 @@ use dohle_log::CheckpointKind;
 use dohle_partition_driver::partitions::Partitions;
 
 impl Broker {
-    /// Shuts down cleanly. Blocks on the disk.
+    /// Shuts down cleanly, unless a task has failed. The next start then recovers the logs as after a crash. Blocks on the disk.
     pub async fn stop(self) {
+        let supervisor = self.node.supervisor();
+        supervisor.begin_shutdown();
+        if supervisor.failure().is_some() {
+            self.running.halt();
+            return self.node.metadata.close().await;
+        }
         // Take a log directory offline if it was replaced while the node ran, so that no checkpoint is written into the replacement.
         self.node.partitions.log_dirs().fail_displaced();
         self.hand_over().await;
@@ -23,15 +29,17 @@ impl Broker {
         self.node.groups.retire();
         self.node.share_coordinators.retire();
         self.node.give_up_waits();
-        self.shutdown.send_replace(true);
+        self.running.signal_shutdown();
         if self.node.metadata.leader().is_none() {
             // Fails the requests that wait for a controller, so that their connections can close.
             self.node.metadata.close().await;
         }
-        self.stop_services.run().await;
-        let image = self.node.metadata();
-        let registered = image.broker(self.node.id);
-        close_logs(&self.node.partitions, registered.map(|broker| broker.epoch));
+        self.running.take_stop().run().await;
+        if supervisor.failure().is_none() {
+            let image = self.node.metadata();
+            let registered = image.broker(self.node.id);
+            close_logs(&self.node.partitions, registered.map(|broker| broker.epoch));
+        }
         self.node.metadata.close().await;
     }
 
@@ -64,20 +72,6 @@ impl Broker {
             Err(_) => dohle_base::warn!(
                 "leadership handover is incomplete: the controller did not respond in time"
             ),
-        }
-    }
-}
-
-pub(crate) async fn join_listeners(task: tokio::task::JoinHandle<()>) {
-    if task.await.is_err() {
-        dohle_base::error!("listener manager task panicked");
-    }
-}
-
-pub(crate) fn join_threads(threads: Vec<std::thread::JoinHandle<()>>) {
-    for thread in threads {
-        if thread.join().is_err() {
-            dohle_base::error!("background thread panicked");
         }
     }
 }

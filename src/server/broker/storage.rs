@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 
 use crate::startup::changes_broker_config;
-use crate::stop::join_threads;
 use dohle_base::metrics::{Collect as _, Samples};
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_node::Node;
@@ -87,38 +86,38 @@ impl Threads {
         let places = context.node.partitions.log_dirs().places();
         for place in places {
             let (flusher, place) = (Arc::clone(&place.flusher), place.clone());
-            self.spawn("log-flusher", move |node, _| flusher.run(&node.metrics))?;
-            self.spawn("log-dir-probe", move |node, stop| {
+            self.start_thread("log-flusher", move |node, _| flusher.run(&node.metrics))?;
+            self.start_thread("log-dir-probe", move |node, stop| {
                 disk_monitor::run_probes(&node.replicas, &place, stop);
             })?;
         }
-        self.spawn("log-maker", |node, _| node.partitions.maker().run())?;
-        self.spawn("log-dir-failures", |node, _| {
+        self.start_thread("log-maker", |node, _| node.partitions.maker().run())?;
+        self.start_thread("log-dir-failures", |node, _| {
             directory_failures::handle_failures(&node.partitions);
         })?;
         let movers = self.node.config().num_replica_alter_log_dirs_threads;
         let movers = movers.and_then(|count| usize::try_from(count).ok());
         for _ in 0..movers.unwrap_or(places.len()) {
             let runtime = Handle::current();
-            self.spawn("log-mover", move |node, _| {
+            self.start_thread("log-mover", move |node, _| {
                 node.partitions.mover().run(&node.replicas, &runtime);
             })?;
         }
         let runtime = Handle::current();
-        self.spawn("log-dir-health", move |node, stop| {
+        self.start_thread("log-dir-health", move |node, stop| {
             let disconnect_clients = || node.clients.disconnect_all();
             disk_monitor::run(&node.replicas, &disconnect_clients, &runtime, stop);
         })?;
-        self.spawn("log-dir-space", |node, stop| {
+        self.start_thread("log-dir-space", |node, stop| {
             space_watch::run(&node.replicas, stop);
         })?;
-        self.spawn("log-maintenance", |node, stop| {
+        self.start_thread("log-maintenance", |node, stop| {
             maintenance::run(&node.replicas, &node.metrics, stop);
         })?;
         let cleaner = Arc::clone(&self.cleaner);
-        self.spawn("log-cleaner", move |_, _| cleaner.run())?;
+        self.start_thread("log-cleaner", move |_, _| cleaner.run())?;
         let (fetchers, runtime) = (Arc::clone(&context.fetchers), Handle::current());
-        self.spawn("log-repairs", move |node, _| {
+        self.start_thread("log-repairs", move |node, _| {
             repairs::run(&node.replicas, &fetchers, &runtime);
         })?;
         self.handles
@@ -126,20 +125,23 @@ impl Threads {
         Ok(())
     }
 
-    fn spawn(
+    fn start_thread(
         &mut self,
-        name: &str,
+        name: &'static str,
         run: impl FnOnce(&Arc<Node>, &MaintenanceStop) + Send + 'static,
     ) -> io::Result<()> {
         let (node, stop) = (Arc::clone(&self.node), Arc::clone(&self.maintenance));
         let thread = std::thread::Builder::new().name(name.into());
         // Boxed, so that the code that spawns a thread is compiled once.
         let run: Box<dyn FnOnce() + Send> = Box::new(move || run(&node, &stop));
-        self.handles.push(thread.spawn(run)?);
+        let supervisor = self.node.supervisor().clone();
+        self.handles
+            .push(thread.spawn(move || supervisor.run_until_shutdown(name, run))?);
         Ok(())
     }
 
     fn stop(self) {
+        self.node.supervisor().begin_shutdown();
         let partitions = &self.node.partitions;
         self.maintenance.stop();
         self.cleaner.stop();
@@ -150,6 +152,9 @@ impl Threads {
         partitions.maker().stop();
         partitions.logs().failures().close();
         partitions.mover().stop();
-        join_threads(self.handles);
+        for thread in self.handles {
+            // The supervisor has reported a panic.
+            let _ = thread.join();
+        }
     }
 }

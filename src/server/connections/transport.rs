@@ -340,13 +340,14 @@ fn send_file(stream: &TcpStream, sending: &mut Sending) -> io::Result<usize> {
         ));
     };
     let mut position = range.position;
-    let sent = dohle_base::fallback::send_file(stream.as_fd(), fd, &mut position, sending.ready_len())
-        .inspect_err(|error| {
-            // EIO comes from the file, since sockets return other errors.
-            if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) {
-                range.file.read_failed(error);
-            }
-        })?;
+    let sent =
+        dohle_base::fallback::send_file(stream.as_fd(), fd, &mut position, sending.ready_len())
+            .inspect_err(|error| {
+                // EIO comes from the file, since sockets return other errors.
+                if error.raw_os_error() == Some(rustix::io::Errno::IO.raw_os_error()) {
+                    range.file.read_failed(error);
+                }
+            })?;
     if sent == 0 {
         // The log was truncated after the response's length was sent, so the response cannot be completed.
         return Err(io::ErrorKind::UnexpectedEof.into());

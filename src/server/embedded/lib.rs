@@ -46,6 +46,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Brokers listen on free loopback ports and store their data in a temporary directory, so any number of instances can run at
 /// once. Dropping the value stops the brokers and deletes the directory.
 ///
+/// A bug that ends one of a broker's background tasks stops that broker as in a crash, and never the process. The next [`stop`](Self::stop),
+/// [`kill`](Self::kill) or [`restart`](Self::restart) of the broker returns the cause as an error.
+///
 /// All methods block until they are done. They can be called from `#[test]` and from `#[tokio::test]`.
 ///
 /// ```ignore

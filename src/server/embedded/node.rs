@@ -9,6 +9,7 @@ use std::time::Duration;
 use dohle_base::config::BrokerConfig;
 use dohle_base::logging::LogLevels;
 use dohle_broker::Broker;
+use dohle_node::monitoring::readiness::Readiness;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
@@ -69,9 +70,15 @@ impl Node {
         self.running.as_ref().map(|(broker, _)| broker)
     }
 
-    /// The broker, unless it is stopped or paused.
+    /// The broker, unless it is stopped or paused, or has failed.
     pub(super) fn responsive(&self) -> Option<&Broker> {
-        self.broker().filter(|_| self.pause.is_none())
+        self.broker()
+            .filter(|_| self.pause.is_none() && self.check_tasks().is_ok())
+    }
+
+    fn check_tasks(&self) -> Result<(), EmbeddedError> {
+        self.broker()
+            .map_or(Ok(()), |broker| check_tasks(self.id(), &broker.readiness))
     }
 
     fn stopped_error(&self) -> EmbeddedError {
@@ -79,6 +86,7 @@ impl Node {
     }
 
     pub(super) fn pause(&mut self) -> Result<(), EmbeddedError> {
+        self.check_tasks()?;
         let (broker, runtime) = self.running.as_ref().ok_or_else(|| self.stopped_error())?;
         if self.pause.is_some() {
             return Ok(());
@@ -163,12 +171,12 @@ impl Node {
         Ok(())
     }
 
-    /// Returns once the broker has released its ports and log directories.
+    /// Returns once the broker has released its ports and log directories. Then reports the failure of one of its tasks.
     pub(super) fn shut_down(&mut self, shutdown: Shutdown) -> Result<(), EmbeddedError> {
         let Some((broker, runtime)) = self.running.take() else {
             return Ok(());
         };
-        let id = self.id();
+        let (id, readiness) = (self.id(), Arc::clone(&broker.readiness));
         self.control.remove_broker(id);
         self.control.brokers.lock().handles.remove(&id);
         // A paused broker must run in order to stop, but a crash must not handle the requests that have arrived.
@@ -182,19 +190,28 @@ impl Node {
             }
             Shutdown::Crash => broker.kill(runtime),
         });
-        wait_for(&format!("broker {id} to stop"), || stopping.is_finished())?;
+        wait_for(&format!("broker {id} to stop"), || stopping.is_finished())
+            .or_else(|timeout| check_tasks(id, &readiness).and(Err(timeout)))?;
         let stopped = stopping.join();
         stopped.map_err(|_| EmbeddedError(format!("broker {id} panicked while stopping")))?;
         wait_for(
             &format!("broker {id} to unlock its log directories"),
             || !self.is_locked(),
-        )
+        )?;
+        check_tasks(id, &readiness)
     }
 
     fn is_locked(&self) -> bool {
         let log_dirs = &self.config.log_dirs;
         let zab_dir = log_dirs.first().map(|dir| dir.join(dohle_log::ZAB_DIR));
         log_dirs.iter().chain(&zab_dir).any(|dir| is_locked(dir))
+    }
+}
+
+fn check_tasks(id: i32, readiness: &Readiness) -> Result<(), EmbeddedError> {
+    match readiness.supervisor().failure() {
+        Some(failure) => Err(EmbeddedError(format!("broker {id} has stopped: {failure}"))),
+        None => Ok(()),
     }
 }
 

@@ -122,6 +122,7 @@ pub async fn serve_routes(
     let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
     let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
     let hooks = state.access.hooks.clone();
+    let supervisor = state.readiness.supervisor().clone();
     let proxied = middleware::map_request_with_state(
         Arc::clone(&state.access),
         crate::external_url::normalize,
@@ -158,7 +159,7 @@ pub async fn serve_routes(
                 .await
         }
         Some(tls) => {
-            let socket = HttpsListener::new(socket, tls, hooks)?;
+            let socket = HttpsListener::new(socket, tls, hooks, &supervisor)?;
             axum::serve(Limited::new(socket, |peer| peer.from.ip()), pages)
                 .with_graceful_shutdown(stopping)
                 .await

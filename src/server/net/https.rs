@@ -17,6 +17,7 @@ use crate::listener_security::ListenerSecurity;
 use crate::login_audit;
 use dohle_audit_events::{Actor, Via};
 use dohle_host::sharing::{Application, Slots};
+use dohle_host::supervisor::Supervisor;
 use dohle_host::task::boxed;
 use dohle_node::hooks::Hooks;
 
@@ -36,10 +37,12 @@ impl HttpsListener {
         socket: TcpListener,
         security: Arc<ListenerSecurity>,
         hooks: Arc<Hooks>,
+        supervisor: &Supervisor,
     ) -> io::Result<Self> {
         let address = socket.local_addr()?;
         let (sender, completed_handshakes) = mpsc::channel(BACKLOG);
-        tokio::spawn(boxed(tls_handshake(socket, security, hooks, sender)));
+        let accepting = tls_handshake(socket, security, hooks, sender);
+        tokio::spawn(supervisor.until_done("https-listener", accepting));
         Ok(Self {
             address,
             completed_handshakes,

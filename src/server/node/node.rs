@@ -41,6 +41,7 @@ use dohle_coordinator_driver::txn_coordinator::TxnCoordinators;
 use dohle_coordinator_driver::{ShareContext, TxnContext};
 use dohle_explain::diagnostics::Health;
 use dohle_host::clock::wall_clock;
+use dohle_host::supervisor::Supervisor;
 use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::Cluster;
 use dohle_metadata_driver::peers::broker_connection::{
@@ -149,6 +150,7 @@ impl Node {
             own_keys,
             links,
         } = parts;
+        partitions.supervisor().report_to(metadata.supervisor());
         let options = config.load_full();
         let slots = options.max_incremental_fetch_session_cache_slots;
         let windows = Windows::of(options.quota_window_num, options.quota_window_size_seconds);
@@ -206,6 +208,11 @@ impl Node {
             metadata,
             check_listeners,
         }
+    }
+
+    /// Wraps every task and thread that this node needs.
+    pub fn supervisor(&self) -> &Supervisor {
+        self.metadata.supervisor()
     }
 
     /// Ends all long polls, on shutdown.

@@ -44,7 +44,7 @@ pub trait Service: Send + Sync {
     /// Must not block: the node applies no further metadata until this method returns.
     fn on_metadata(&self, _node: &Node, _image: &Arc<MetadataImage>, _delta: &MetadataDelta) {}
 
-    /// Spawns the service's tasks and threads. The logs are open, and the broker is registered. An error aborts the node's startup.
+    /// Spawns the service's tasks and threads, each wrapped by `Node::supervisor`. The logs are open, and the broker is registered. An error aborts the node's startup.
     fn start(&self, _context: &Context) -> io::Result<Stop> {
         Ok(Stop::default())
     }
@@ -121,15 +121,22 @@ impl Stop {
     }
 }
 
-/// A service that consists of one task, which returns on `Context::shutdown`. The node does not wait for the task.
-pub struct Task<F>(pub fn(Arc<Node>, watch::Receiver<bool>) -> F);
+/// A service that consists of one supervised task: its name, and a function that returns only on `Context::shutdown`. The node does not wait for the task.
+pub struct Task<F>(
+    pub &'static str,
+    pub fn(Arc<Node>, watch::Receiver<bool>) -> F,
+);
 
 impl<F: Future<Output = ()> + Send + 'static> Service for Task<F> {
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let (node, shutdown) = (Arc::clone(&context.node), context.shutdown.clone());
-        // Boxed, so that all services share one copy of tokio's task code.
-        let task: Pin<Box<dyn Future<Output = ()> + Send>> = Box::pin((self.0)(node, shutdown));
-        tokio::spawn(task);
+        let Self(name, run) = self;
+        tokio::spawn(
+            context
+                .node
+                .supervisor()
+                .until_shutdown(name, run(node, shutdown)),
+        );
         Ok(Stop::default())
     }
 }
@@ -176,6 +183,7 @@ impl Services {
             match service.start(context) {
                 Ok(stop) => stop_all = stop.then(stop_all),
                 Err(error) => {
+                    context.node.supervisor().begin_shutdown();
                     stop_all.kill();
                     return Err(error);
                 }

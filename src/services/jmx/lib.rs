@@ -30,7 +30,6 @@ use dohle_base::memory::{Purpose, budget};
 use dohle_base::metrics::Samples;
 use dohle_base::metrics::events::{Event, EventSink};
 use dohle_host::log_limit::LogLimit;
-use dohle_host::task::boxed;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_net::http::HttpState;
 use dohle_node::Node;
@@ -60,7 +59,12 @@ pub fn install(config: &BrokerConfig, http: &HttpState) {
         threads: Default::default(),
         omissions: LogLimit::seldom(),
     });
-    tokio::spawn(boxed(update_rates(Arc::downgrade(&metrics))));
+    let updating = update_rates(Arc::downgrade(&metrics));
+    tokio::spawn(
+        http.readiness
+            .supervisor()
+            .until_done("jmx-rates", updating),
+    );
     http.metrics.events().connect(metrics);
 }
 

@@ -378,6 +378,11 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         let failed = wait_for_stop(&broker, &mut signals).await;
         broker.readiness.enter(Phase::ShuttingDown);
         broker::supervisor::stopping();
+        let supervisor = broker.node.supervisor().clone();
+        if let Some(failure) = supervisor.failure() {
+            // The other threads may wait forever for the failed one.
+            end_unfinished(&failure.to_string());
+        }
         dohle_base::info!("stopping; press Ctrl-C again to exit immediately");
         on_next_ctrl_c(|| end_unfinished("shutdown interrupted"));
         let limit_ms = u64::try_from(broker.node.config().shutdown_timeout_ms).unwrap_or(0);
@@ -389,7 +394,8 @@ fn serve(config: BrokerConfig) -> Result<(), String> {
         drop(stopped);
         let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
         dohle_base::info!(ms, "stopped");
-        failed.map_or(Ok(()), Err)
+        let failure = supervisor.failure().map(|failure| failure.to_string());
+        failed.or(failure).map_or(Ok(()), Err)
     });
     // Do not wait for blocking tasks that are still running.
     runtime.shutdown_background();

@@ -21,7 +21,11 @@ fn code<T>(result: io::Result<T>) -> Option<Errno> {
 fn a_fallback_is_logged_once_and_only_if_it_works() {
     let fallback = Fallback::new("a", "b");
     let unsupported = || Err::<(), _>(Errno::INVAL.into());
-    assert!(fallback.or_else(unsupported(), UNSUPPORTED, unsupported).is_err());
+    assert!(
+        fallback
+            .or_else(unsupported(), UNSUPPORTED, unsupported)
+            .is_err()
+    );
     assert_eq!([(); 2].map(|()| fallback.log_once(&"c")), [true, false]);
 }
 
@@ -50,7 +54,10 @@ fn only_an_unsupported_cached_read_becomes_a_blocking_read() {
 fn an_interrupted_read_is_repeated() {
     let results = Cell::new(Err(Errno::INTR));
     let read = |_: &File, _: &mut [u8], _| Ok(results.replace(Ok(1))?);
-    assert_eq!(read_cached_at(read, &file_with(b""), &mut [0], 0).unwrap(), 1);
+    assert_eq!(
+        read_cached_at(read, &file_with(b""), &mut [0], 0).unwrap(),
+        1
+    );
 }
 
 /// sendfile(2) returns EINVAL for an output with `O_APPEND`.
@@ -77,7 +84,10 @@ fn each_file_is_flushed_without_syncfs() {
     let dir = File::open(temp.path()).unwrap();
     let sync = |error: Errno, path: &Path| after_sync_file_system(Err(error.into()), &dir, path);
     sync(Errno::NOSYS, temp.path()).unwrap();
-    assert_eq!(code(sync(Errno::NOSYS, &temp.path().join("missing"))), Some(Errno::NOENT));
+    assert_eq!(
+        code(sync(Errno::NOSYS, &temp.path().join("missing"))),
+        Some(Errno::NOENT)
+    );
     assert_eq!(code(sync(Errno::IO, temp.path())), Some(Errno::IO));
 }
 
@@ -96,7 +106,10 @@ fn preallocation_is_optional() {
     for error in [Errno::NOSYS, Errno::OPNOTSUPP, Errno::INVAL, Errno::PERM] {
         after_preallocation(Err(error.into())).unwrap();
     }
-    assert_eq!(code(after_preallocation(Err(Errno::IO.into()))), Some(Errno::IO));
+    assert_eq!(
+        code(after_preallocation(Err(Errno::IO.into()))),
+        Some(Errno::IO)
+    );
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! Each operation takes one short lock. Wakers and caches are called without it.
 
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
@@ -155,7 +156,10 @@ impl Budget {
         for cache in self.0.caches.in_turn() {
             let excess = self.0.state.lock().ledger.excess();
             if excess > 0 {
-                cache.shrink(excess);
+                // One thread serves every node of the process, and has no state that a panic could damage. Requests would wait forever without it.
+                if catch_unwind(AssertUnwindSafe(|| cache.shrink(excess))).is_err() {
+                    crate::error!("shrinking a cache panicked (this is a bug)");
+                }
             }
         }
     }
@@ -351,6 +355,26 @@ mod tests {
             let remaining = lease.bytes().saturating_sub(bytes);
             lease.resize(remaining);
         }
+    }
+
+    struct Panics;
+
+    impl Cache for Panics {
+        fn shrink(&self, _: usize) {
+            panic!("on purpose");
+        }
+    }
+
+    #[test]
+    fn a_cache_that_panics_does_not_stop_the_others_from_shrinking() {
+        let budget = Budget::new(8000);
+        let cache = Arc::new(Mutex::new(budget.charge(Purpose::Indexes, 9000)));
+        let panics = Arc::new(Panics);
+        // The first round starts with the second cache.
+        budget.0.caches.add(Arc::<Mutex<Lease>>::downgrade(&cache));
+        budget.0.caches.add(Arc::<Panics>::downgrade(&panics));
+        budget.shrink_caches();
+        assert!(cache.lock().bytes() < 9000);
     }
 
     #[test]

@@ -55,6 +55,7 @@ metric_table! {
     PARTITION_CAPACITY_USED: Gauge "dohle_partition_capacity_used_bytes" [] "The part of the partition capacity that existing topics use";
     CERTIFICATE_ENDS: Gauge "dohle_certificate_end_time_seconds" ["listener"] "Expiration time of a listener's certificate, as a Unix timestamp. The listener ensemble stands for peer connections";
     READY: Gauge "dohle_ready" [] "1 if the node is fully able to serve clients, so that /health/ready returns 200";
+    TASK_RESTARTS: Counter "dohle_task_restarts_total" ["task"] "Restarts of a background task after an internal error. Each is a bug, and the log has its cause";
     RECOVERY_LOGS: Gauge "dohle_recovery_logs_left" [] "Logs that remain to be opened before this node starts serving";
     RECOVERY_BYTES: Gauge "dohle_recovery_bytes_left" [] "Log bytes that remain to be read for recovery before this node starts serving";
     FETCH_SESSIONS: Gauge "dohle_fetch_sessions" [] "Cached incremental fetch sessions";
@@ -121,7 +122,7 @@ metric_table! {
     CLEANER_MAX_COMPACTION_DELAY: Gauge "dohle_log_cleaner_max_compaction_delay_seconds" [] "Delay of compaction beyond max.compaction.lag.ms: the maximum over the latest run of each compaction thread";
     CLEANER_MAX_DIRTY: Gauge "dohle_log_cleaner_max_dirty_percent" [] "Highest percentage of uncompacted data in any compacted log";
     CLEANER_TIME_SINCE_LAST_RUN: Gauge "dohle_log_cleaner_time_since_last_run_seconds" [] "Time since the log cleaner last checked for logs to compact";
-    CLEANER_DEAD_THREADS: Gauge "dohle_log_cleaner_dead_threads" [] "Compaction threads that have stopped because of an internal error";
+    CLEANER_DEAD_THREADS: Gauge "dohle_log_cleaner_dead_threads" [] "Compaction threads that could not be started";
     CLEANER_UNCLEANABLE_PARTITIONS: Gauge "dohle_log_cleaner_uncleanable_partitions" ["directory"] "Partitions that the log cleaner skips because their compaction failed";
     CLEANER_UNCLEANABLE_BYTES: Gauge "dohle_log_cleaner_uncleanable_bytes" ["directory"] "Uncompacted bytes in partitions whose compaction failed";
     GROUPS: Gauge "dohle_groups" ["state"] "Groups coordinated by this broker, by state";

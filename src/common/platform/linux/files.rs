@@ -51,7 +51,12 @@ pub fn has_reliable_direct_reads(file: BorrowedFd<'_>) -> bool {
 #[inline]
 pub fn read_cached_at(file: &File, buf: &mut [u8], position: u64) -> io::Result<usize> {
     let mut slices = [IoSliceMut::new(buf)];
-    Ok(rustix::io::preadv2(file, &mut slices, position, ReadWriteFlags::NOWAIT)?)
+    Ok(rustix::io::preadv2(
+        file,
+        &mut slices,
+        position,
+        ReadWriteFlags::NOWAIT,
+    )?)
 }
 
 /// Hints that a range will be read soon. A `len` of 0 extends to the end of the file.

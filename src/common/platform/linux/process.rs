@@ -126,7 +126,9 @@ impl Process {
     fn from_descriptor(pid: Pid, opened: Result<OwnedFd, Errno>) -> Option<Self> {
         let handle = match opened {
             Ok(descriptor) => Handle::Descriptor(Arc::new(descriptor)),
-            Err(Errno::NOSYS | Errno::PERM | Errno::NODEV) => Handle::Portable(portable::Process::open(pid)?),
+            Err(Errno::NOSYS | Errno::PERM | Errno::NODEV) => {
+                Handle::Portable(portable::Process::open(pid)?)
+            }
             Err(_) => return None,
         };
         Some(Self { pid, handle })
@@ -177,7 +179,10 @@ mod tests {
 
     #[test]
     fn a_process_is_found_and_killed_without_pidfd() {
-        let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
         let pid = Pid::from_child(&child);
         assert!(Process::from_descriptor(pid, Err(Errno::SRCH)).is_none());
         let process = Process::from_descriptor(pid, Err(Errno::NOSYS)).unwrap();

@@ -13,6 +13,7 @@
 
 mod direct;
 mod holdings;
+mod lock;
 #[cfg(any(test, feature = "test-hooks"))]
 mod manual;
 
@@ -116,6 +117,8 @@ struct State<M: ShardMachine> {
     reachability: Reachability,
     memory: ShardMemory,
     unloaded: bool,
+    /// A panic has interrupted a change, so the shard is unloaded and must be loaded again.
+    is_discarded: bool,
 }
 
 #[derive(Debug)]
@@ -131,7 +134,7 @@ pub struct RunningShard<M: ShardMachine, L> {
 }
 
 impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
-    /// Activates a partition's loaded state, and starts the shard's task.
+    /// Activates a partition's loaded state, and starts the shard's task without a supervisor. A node uses `LedShards` instead.
     pub fn start(log: L, options: ShardOptions, hard: M::Hard, soft: M::Soft) -> Arc<Self> {
         let shard = Arc::new(Self::new(log, options, hard, soft));
         tokio::spawn(boxed(Arc::clone(&shard).run_task()));
@@ -152,6 +155,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
                 reachability: Reachability::default(),
                 memory: ShardMemory::default(),
                 unloaded: false,
+                is_discarded: false,
             }),
             options,
             config: OnceLock::new(),
@@ -190,7 +194,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         client: Option<Client<'_>>,
         request: M::Request,
     ) -> Option<oneshot::Receiver<M::Reply>> {
-        let mut state = long_work::lock(&self.state);
+        let mut state = self.lock();
         if state.unloaded {
             return None;
         }
@@ -214,7 +218,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// Submits a command that has no reply.
     pub fn command(&self, command: M::Command) {
-        let mut state = long_work::lock(&self.state);
+        let mut state = self.lock();
         if !state.unloaded {
             self.decide(&mut state, command);
         }
@@ -222,7 +226,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
     /// Called on loss of leadership. Fails all waiting requests, and stops writing.
     pub fn unload(&self) {
-        let mut state = long_work::lock(&self.state);
+        let mut state = self.lock();
         for held in std::mem::take(&mut state.held) {
             for (token, reply) in held.replies {
                 state.answer(token, M::failed(reply, ErrorCode::NotCoordinator));
@@ -235,7 +239,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     /// Called on shutdown. Redirects parked and new requests to another coordinator. Requests whose records are already appended get their
     /// reply on commit.
     pub fn retire(&self) {
-        let mut state = long_work::lock(&self.state);
+        let mut state = self.lock();
         if state.unloaded {
             return;
         }
@@ -481,11 +485,11 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         });
     }
 
-    async fn run_task(self: Arc<Self>) {
+    pub(super) async fn run_task(self: Arc<Self>) {
         let mut watched: Option<(oneshot::Receiver<Result<(), ErrorCode>>, Tick)> = None;
         loop {
             let deadline = {
-                let mut state = long_work::lock(&self.state);
+                let mut state = self.lock();
                 if state.unloaded {
                     state.release_done();
                 }
@@ -539,7 +543,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     }
 
     fn head_ended(&self, outcome: Outcome) {
-        let mut state = long_work::lock(&self.state);
+        let mut state = self.lock();
         if state.unloaded {
             // The shard is unloaded, so there is no follow-up work.
             state.answer_head(outcome);
@@ -563,7 +567,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     }
 
     fn fire(&self) {
-        let mut state = long_work::lock(&self.state);
+        let mut state = self.lock();
         let now = self.now();
         if now.tick < state.reachability.paused_until() {
             return;

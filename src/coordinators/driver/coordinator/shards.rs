@@ -7,6 +7,8 @@
 //! Invariants: a partition has at most one shard; a shard never outlives its leadership term; the result of a load from an earlier term is
 //! discarded.
 
+mod reload;
+
 use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Semaphore, oneshot};
 
@@ -32,6 +34,7 @@ use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId, PartitionId, Timestam
 use dohle_controller::topic_image::TopicImage;
 use dohle_group::partition_for;
 use dohle_host::long_work;
+use dohle_host::supervisor::Supervisor;
 use dohle_host::task::{boxed, spawn_blocking};
 use dohle_log::{NeedsRecovery, ReadError};
 use dohle_partition_driver::partition::Partition;
@@ -139,6 +142,8 @@ pub struct LedShards<M: ShardMachine> {
     retired: AtomicBool,
     loads: Arc<Semaphore>,
     steps: Arc<Semaphore>,
+    /// The last command of `broadcast_metadata`.
+    metadata: Mutex<Option<M::Command>>,
 }
 
 impl<M: ShardMachine> LedShards<M> {
@@ -160,6 +165,7 @@ impl<M: ShardMachine> LedShards<M> {
             retired: AtomicBool::new(false),
             loads: Arc::new(Semaphore::new(concurrent_loads())),
             steps: Arc::new(Semaphore::new(1)),
+            metadata: Mutex::new(None),
         })
     }
 
@@ -242,7 +248,8 @@ impl<M: ShardMachine> LedShards<M> {
 
     /// Runs `work` on a blocking thread, once it has a permit from `turns`.
     fn run_blocking(&self, turns: &Arc<Semaphore>, work: impl FnOnce() + Send + 'static) {
-        spawn_with_permit(&self.runtime, Arc::clone(turns), Box::new(work));
+        let supervisor = self.partitions.supervisor().clone();
+        run_with_permit(&self.runtime, supervisor, Arc::clone(turns), Box::new(work));
     }
 
     /// Rebuilds a partition's state, and activates it unless the leadership term has ended meanwhile.
@@ -297,7 +304,8 @@ impl<M: ShardMachine> LedShards<M> {
         };
         let config = self.config.load();
         let (options, soft) = (M::options(&config), M::begin(&config, term_epoch));
-        let shard = RunningShard::start(log, options, state, soft);
+        let shard = Arc::new(RunningShard::new(log, options, state, soft));
+        self.start_task(index, &shard);
         shard.config.get_or_init(|| Arc::clone(&self.config));
         shard.restore_holdings(holdings, self.replicas.load(Ordering::Relaxed));
         loop {
@@ -320,20 +328,24 @@ impl<M: ShardMachine> LedShards<M> {
         interval: Duration,
         is_ready: Box<dyn Fn() -> bool + Send>,
     ) {
-        self.runtime.clone().spawn(boxed(async move {
-            while self
-                .slots
-                .read()
-                .get(&index)
-                .is_some_and(|slot| slot.reign == term_epoch)
-            {
-                tokio::time::sleep(interval).await;
-                if is_ready() {
-                    let this = Arc::clone(&self);
-                    return self.run_blocking(&self.loads, move || this.load(index, term_epoch));
+        let supervisor = self.partitions.supervisor().clone();
+        self.runtime
+            .clone()
+            .spawn(supervisor.until_done("coordinator-load", async move {
+                while self
+                    .slots
+                    .read()
+                    .get(&index)
+                    .is_some_and(|slot| slot.reign == term_epoch)
+                {
+                    tokio::time::sleep(interval).await;
+                    if is_ready() {
+                        let this = Arc::clone(&self);
+                        return self
+                            .run_blocking(&self.loads, move || this.load(index, term_epoch));
+                    }
                 }
-            }
-        }));
+            }));
     }
 
     /// Takes the commands queued for a loading shard, or returns `None` if its leadership term has ended. Activates `ready` once the queue is empty.
@@ -382,6 +394,12 @@ impl<M: ShardMachine> LedShards<M> {
         for shard in self.queue_for_loading(std::slice::from_ref(command)) {
             shard.command(command.clone());
         }
+    }
+
+    /// Like `broadcast`, for the metadata that a shard needs besides its records. A shard that is loaded again gets the last such command.
+    pub(crate) fn broadcast_metadata(&self, command: &M::Command) {
+        *self.metadata.lock() = Some(command.clone());
+        self.broadcast(command);
     }
 
     /// Like `broadcast`, for slow work that is not urgent. A background thread sends the commands, and requests can run between them.
@@ -491,8 +509,9 @@ impl<M: ShardMachine> Slot<M> {
     }
 }
 
-fn spawn_with_permit(
+fn run_with_permit(
     runtime: &tokio::runtime::Handle,
+    supervisor: Supervisor,
     turns: Arc<Semaphore>,
     work: Box<dyn FnOnce() + Send>,
 ) {
@@ -500,7 +519,7 @@ fn spawn_with_permit(
         // The semaphore is never closed.
         let turn = turns.acquire_owned().await;
         spawn_blocking(move || {
-            work();
+            supervisor.run_until_done("coordinator-load", work);
             drop(turn);
         });
     }));
@@ -519,7 +538,7 @@ fn read_within_budget<M: ShardMachine>(
     empty: &M::Soft,
     holdings: &mut Holdings,
 ) -> (Result<M::Hard, LoadError>, usize) {
-    static LARGE_LOAD: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+    static LARGE_LOAD: Mutex<()> = Mutex::new(());
     let large_bytes = budget().limit_bytes() / 8 / concurrent_loads();
     let (mut memory, mut turn) = (budget().charge(Purpose::Coordinators, 0), None);
     let result = read_in_chunks::<M>(partition, holdings, |state| {

@@ -204,6 +204,26 @@ async fn a_new_leader_knows_what_was_committed() {
     assert_eq!(node.offsets("a").await, [201]);
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_is_loaded_again_after_a_request_has_panicked() {
+    let node = Coordinators::start().await;
+    node.commit("a", TopicId::ZERO, 7).await;
+    let (shards, index) = (&node.groups.shards, node.groups.partition_of("a"));
+    let before = shards.shard(index).unwrap();
+    let request = || before.submit_with(|_, _, _, _| panic!("on purpose"));
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(request)).is_err());
+    assert!(request().is_none(), "the discarded shard decides nothing");
+    while !shards
+        .shard(index)
+        .is_ok_and(|shard| !Arc::ptr_eq(&shard, &before))
+    {
+        assert_eq!(node.broker.partitions.supervisor().failure(), None);
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    assert_eq!(node.offsets("a").await, [7]);
+    assert_eq!(node.commit("a", TopicId::ZERO, 8).await, ErrorCode::None);
+}
+
 /// A leader gets a new epoch when a follower is replaced, for example.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_epoch_of_the_same_leader_loads_nothing_again() {

@@ -23,7 +23,7 @@ use dohle_group::share::coordinator::{
     Answer, Refused, ShareKey, StateOperation, Write as StateWrite, merged,
 };
 use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Write};
-use dohle_host::task::{boxed, spawn_blocking};
+use dohle_host::task::spawn_blocking;
 use dohle_host::wall_clock;
 use dohle_partition_driver::fetch_waiter::FetchWaiter;
 use dohle_partition_driver::partition::Partition;
@@ -249,8 +249,9 @@ impl LedShare {
                     }
                 }
                 Step::WriteDeadLetters(dead) => {
+                    let supervisor = context.cluster.metadata.supervisor();
                     let (share, context) = (Arc::clone(&self), Arc::clone(&context));
-                    tokio::spawn(boxed(async move {
+                    tokio::spawn(supervisor.until_done("dead-letters", async move {
                         share.write_dead_letters(&context, dead).await;
                         share.state.lock().is_writing_dead_letters = false;
                         share.look_again();

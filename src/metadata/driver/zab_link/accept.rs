@@ -106,7 +106,10 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
                         drop(place);
                         match welcomed {
                             Ok(Some((claim, theirs, stream))) => {
-                                shared.serve(claim, theirs.hello, stream).await;
+                                // Only an authenticated peer's connection is supervised, so that a stranger's bytes cannot stop the node.
+                                let supervisor = shared.supervisor.clone();
+                                let served = async move { shared.serve(claim, theirs.hello, stream).await };
+                                supervisor.until_done("peer-connection", served).await;
                             }
                             Ok(None) => {}
                             Err((node, failure)) => {

@@ -17,7 +17,6 @@ use super::outbound::Closed;
 use super::{Address, LinkEvent, LinkOptions, Shared, owner, pairs};
 use dohle_base::backoff::Backoff;
 use dohle_base::types::NodeId;
-use dohle_host::task::boxed;
 
 /// The time allowed from the first byte until the connection is established.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -102,7 +101,8 @@ pub(super) async fn run<E: From<LinkEvent> + Send + 'static>(
         let wanted: Vec<NodeId> = targets.borrow_and_update().keys().copied().collect();
         for node in wanted {
             if node != shared.own_id() && running.insert(node) {
-                dialers.spawn(boxed(dialer(Arc::clone(&shared), node, targets.clone())));
+                let dialing = dialer(Arc::clone(&shared), node, targets.clone());
+                dialers.spawn(shared.supervisor.until_done("peer-dialer", dialing));
             }
         }
         tokio::select! {

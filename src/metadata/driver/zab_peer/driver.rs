@@ -44,6 +44,7 @@ use dohle_controller::snapshot::decode_records;
 use dohle_controller::{MetadataDelta, MetadataImage};
 use dohle_host::clock::clock_with_sleep;
 use dohle_host::log_limit::LogLimit;
+use dohle_host::supervisor::Supervisor;
 use dohle_security::token_bucket::Buckets;
 use dohle_zab::{Event, Hello, Input, Peer, Proposal, ProposalKind, Ready};
 use dohle_zab_log::ZabLogError;
@@ -58,6 +59,7 @@ const CLOSE_TIMEOUT_MS: i64 = 1000;
 pub(super) struct Driver {
     pub(super) peer: Peer,
     pub(super) options: ZabPeerOptions,
+    pub(super) supervisor: Supervisor,
     pub(super) incarnation: Uuid,
     pub(super) log: LogWriter,
     pub(super) links: Option<ZabLink>,

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use dohle_base::metrics::Metrics;
 use dohle_base::types::{NodeId, Zxid};
+use dohle_host::supervisor::Supervisor;
 use dohle_zab::{Persist, Receipt, Write};
 use dohle_zab_log::{SnapshotWriter, ZabLog, ZabLogError};
 
@@ -49,12 +50,15 @@ impl LogWriter {
     pub(super) fn start(
         log: ZabLog,
         metrics: Arc<Metrics>,
+        supervisor: Supervisor,
         on_written: impl Fn(Written) + Send + 'static,
     ) -> std::io::Result<Self> {
         log.wait_out_shortages();
         let (work, queue) = channel();
         let thread = std::thread::Builder::new().name("zab-log".into());
-        let thread = thread.spawn(move || run(log, &queue, &metrics, on_written))?;
+        let thread = thread.spawn(move || {
+            supervisor.run_until_done("zab-log", || run(log, &queue, &metrics, on_written))
+        })?;
         Ok(Self {
             work: Some(work),
             thread: Some(thread),
@@ -95,10 +99,9 @@ impl Drop for LogWriter {
     /// Waits until all queued writes are done.
     fn drop(&mut self) {
         self.work = None;
-        if let Some(thread) = self.thread.take()
-            && thread.join().is_err()
-        {
-            dohle_base::error!("the metadata log thread panicked");
+        if let Some(thread) = self.thread.take() {
+            // The supervisor has reported a panic.
+            let _ = thread.join();
         }
     }
 }
@@ -261,7 +264,7 @@ mod tests {
         let (sender, heard) = channel();
         let metrics = Arc::new(Metrics::new([]).unwrap());
         let on_written = move |written| sender.send(written).unwrap();
-        let log = LogWriter::start(open().log, metrics, on_written).unwrap();
+        let log = LogWriter::start(open().log, metrics, Supervisor::default(), on_written).unwrap();
         log.persist(Persist {
             writes: vec![
                 Write::AcceptedEpoch(1),

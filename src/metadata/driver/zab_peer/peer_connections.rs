@@ -29,6 +29,7 @@ impl Driver {
             let metrics = Arc::clone(&self.options.metrics);
             let image = Arc::clone(&self.published);
             let links = ZabLink::start(options, self.identity(), image, events, metrics).await?;
+            links.supervisor.report_to(&self.supervisor);
             self.links = Some(links);
         }
         Ok(())

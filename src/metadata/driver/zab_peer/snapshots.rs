@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use super::Message;
 use dohle_controller::records::ConfigResourceType::{Broker, Topic};
 use dohle_controller::{MetadataDelta, MetadataImage, TopicDelta};
+use dohle_host::supervisor::Supervisor;
 use dohle_zab::{Snapshot, Voters};
 use dohle_zab_log::SnapshotWriter;
 
@@ -30,10 +31,15 @@ pub(super) struct Snapshots {
     /// No snapshot for a rollback is due before the configs change.
     is_postponed: bool,
     to_itself: mpsc::WeakSender<Message>,
+    supervisor: Supervisor,
 }
 
 impl Snapshots {
-    pub(super) fn new(after_bytes: u64, to_itself: mpsc::WeakSender<Message>) -> Self {
+    pub(super) fn new(
+        after_bytes: u64,
+        to_itself: mpsc::WeakSender<Message>,
+        supervisor: Supervisor,
+    ) -> Self {
         Self {
             at_least: after_bytes,
             after_bytes,
@@ -44,6 +50,7 @@ impl Snapshots {
             removes_sets: false,
             is_postponed: false,
             to_itself,
+            supervisor,
         }
     }
 
@@ -102,7 +109,7 @@ impl Snapshots {
                 let _ = queue.blocking_send(Message::SnapshotWritten(snapshot.zxid, written));
             }
         };
-        self.taking = spawn("zab-snapshot", work);
+        self.taking = start_thread("zab-snapshot", &self.supervisor, work);
         self.taking
     }
 
@@ -137,7 +144,7 @@ impl Snapshots {
     /// Takes a snapshot to send to a learner.
     pub(super) fn take(&self, image: Arc<MetadataImage>) {
         let to_itself = self.to_itself.clone();
-        spawn("zab-snap", move || {
+        start_thread("zab-snap", &self.supervisor, move || {
             let body = image.to_snapshot();
             if let Some(queue) = to_itself.upgrade() {
                 // A closed peer has no learners.
@@ -157,8 +164,16 @@ fn lower_priority() {
     }
 }
 
-fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> bool {
-    let spawned = std::thread::Builder::new().name(name.into()).spawn(work);
+fn start_thread(
+    name: &'static str,
+    supervisor: &Supervisor,
+    work: impl FnOnce() + Send + 'static,
+) -> bool {
+    let (thread, supervisor) = (
+        std::thread::Builder::new().name(name.into()),
+        supervisor.clone(),
+    );
+    let spawned = thread.spawn(move || supervisor.run_until_done(name, work));
     if let Err(error) = &spawned {
         dohle_base::warn!("failed to start the metadata snapshot thread: {error}");
     }
@@ -183,7 +198,7 @@ mod tests {
         let (queue, mut messages) = mpsc::channel(1);
         let (log, writer) = std::sync::mpsc::channel();
         log.send(open(temp.path()).log.snapshot_writer()).unwrap();
-        let mut snapshots = Snapshots::new(1000, queue.downgrade());
+        let mut snapshots = Snapshots::new(1000, queue.downgrade(), Supervisor::default());
         snapshots.log_bytes = 1001;
         assert!(snapshots.is_due(|| false));
         assert!(snapshots.begin(Arc::default(), Voters::of([]), writer));
@@ -219,7 +234,7 @@ mod tests {
     #[test]
     fn the_snapshot_for_a_rollback_waits_for_the_option_and_survives_a_failure() {
         let (queue, _messages) = mpsc::channel(1);
-        let mut snapshots = Snapshots::new(1000, queue.downgrade());
+        let mut snapshots = Snapshots::new(1000, queue.downgrade(), Supervisor::default());
         let mut delta = MetadataDelta::default();
         delta.configs.insert(ConfigResource::new(Topic, "t"));
         snapshots.has_stored_sets = true;

@@ -34,6 +34,7 @@ use super::subscribers::Subscribers;
 use super::waiters::Waiters;
 use dohle_base::disk::short_lock::ShortLock;
 use dohle_base::types::Offset;
+use dohle_host::supervisor::{Cause, PanicWatch};
 use dohle_host::{long_work, wakeups};
 use dohle_log::{FlushPoint, FlushWork, JournalPart, LockedLog, PartitionLog, Reads};
 use dohle_partition_logic::flush_state::FlushState;
@@ -118,6 +119,7 @@ impl StateLock {
             state,
             written: &self.written,
             may_have_changed: false,
+            panic: PanicWatch::start(),
             forbids_io: Some(ShortLock::acquired()),
             _wakeups: wakeups::delay(),
         }
@@ -171,6 +173,7 @@ pub(super) struct FlushGuard<'a> {
     state: MutexGuard<'a, State>,
     written: &'a Condvar,
     may_have_changed: bool,
+    panic: PanicWatch,
     forbids_io: Option<ShortLock>,
     /// Dropped after `state`, so that a woken thread finds the lock free.
     _wakeups: wakeups::Delay,
@@ -236,9 +239,15 @@ impl Drop for FlushGuard<'_> {
         if !self.may_have_changed {
             return;
         }
+        // The holder may be a request, whose own task is not supervised.
+        if self.panic.has_panicked() {
+            let supervisor = &self.state.place.flusher.supervisor;
+            return supervisor.fail("change of a partition", Cause::InterruptedChange);
+        }
         self.state.publish();
         if !thread::panicking() {
-            self.assert_offsets();
+            let supervisor = &self.state.place.flusher.supervisor;
+            supervisor.run_until_done("partition-invariants", || self.assert_offsets());
         }
     }
 }
@@ -351,6 +360,15 @@ mod tests {
             assert!(!implements!(State: Deref));
             assert!(!implements!(LogSlot: Deref));
         }
+    }
+
+    #[test]
+    fn a_panic_during_a_change_stops_the_node() {
+        let partition = undurable();
+        let change = || partition.with_log(|_| panic!("on purpose"));
+        assert!(catch_unwind(AssertUnwindSafe(change)).is_err());
+        let failure = partition.state.lock().place.flusher.supervisor.failure();
+        assert_eq!(failure.unwrap().cause, Cause::InterruptedChange);
     }
 
     #[test]

@@ -51,10 +51,17 @@ impl Partitions {
     /// Called after a commit that deleted topics.
     pub(super) fn schedule_renames(&self) {
         let (deleted, logs) = (Arc::clone(&self.deleted), Arc::clone(&self.logs));
-        let rename = move || rename_all(&deleted, &logs);
+        let (rename, supervisor) = (
+            move || rename_all(&deleted, &logs),
+            self.supervisor().clone(),
+        );
         let thread = std::thread::Builder::new().name("log-delete".into());
         let is_few = self.deleted.lock().len() < MANY_LOGS;
-        if is_few || thread.spawn(rename).is_err() {
+        if is_few
+            || thread
+                .spawn(move || supervisor.run_until_done("log-delete", rename))
+                .is_err()
+        {
             self.rename_deleted();
         }
     }

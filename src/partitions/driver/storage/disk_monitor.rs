@@ -46,9 +46,13 @@ fn in_ms(ms: u64) -> Instant {
 pub fn run_probes(replicas: &Replicas, place: &Place, stop: &MaintenanceStop) {
     let (timeout_ms, monitor) = (timeout_ms(replicas), place.flusher.monitor());
     let mut file = None;
-    while timeout_ms > 0 && !stop.wait_until(in_ms(StallDetector::probe_interval_ms(timeout_ms))) {
+    let interval_ms = match timeout_ms {
+        0 => SPACE_ONLY_TICK_MS,
+        _ => StallDetector::probe_interval_ms(timeout_ms),
+    };
+    while !stop.wait_until(in_ms(interval_ms)) {
         let is_wanted = has_peers(replicas) || monitor.status().health.speed != Speed::Normal;
-        if !is_wanted || !place.dir.is_online() {
+        if timeout_ms == 0 || !is_wanted || !place.dir.is_online() {
             continue;
         }
         let has_room = place.dir.space().usable() >= PROBE_MIN_FREE_BYTES;

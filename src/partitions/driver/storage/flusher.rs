@@ -35,6 +35,7 @@ use dohle_base::disk::LogDir;
 use dohle_base::disk::open_files::max_held_files;
 use dohle_base::metrics::Metrics;
 use dohle_host::long_work::processors;
+use dohle_host::supervisor::Supervisor;
 use dohle_host::wakeups::{self, Wakeup};
 use dohle_log::{Journal, JournalPart};
 
@@ -77,6 +78,7 @@ pub struct Flusher {
     pub(crate) write_window: Arc<WriteWindow>,
     /// Takes the report of a replica that fails on its own.
     pub(crate) assignments: Arc<DirectoryAssignments>,
+    pub(crate) supervisor: Supervisor,
 }
 
 impl Flusher {
@@ -89,9 +91,10 @@ impl Flusher {
     }
 
     /// Background work on the directory's disk then yields to the journal.
-    pub(crate) fn in_dir(self, dir: &Arc<LogDir>) -> Self {
+    pub(crate) fn in_dir(self, dir: &Arc<LogDir>, supervisor: &Supervisor) -> Self {
         Self {
             dir: Some(Arc::clone(dir)),
+            supervisor: supervisor.clone(),
             ..self
         }
     }
@@ -153,14 +156,20 @@ impl Flusher {
             let _stops = StopThreads(self);
             self.segments.set_has_thread(self.journal.is_some());
             if named("segment-writer")
-                .spawn_scoped(scope, || self.segments.run(disk))
+                .spawn_scoped(scope, || {
+                    self.supervisor
+                        .run_until_done("segment-writer", || self.segments.run(disk))
+                })
                 .is_err()
             {
                 self.segments.set_has_thread(false);
             }
             let spawn = || {
                 named("segment-flusher")
-                    .spawn_scoped(scope, || self.files.run(disk, progress))
+                    .spawn_scoped(scope, || {
+                        self.supervisor
+                            .run_until_done("segment-flusher", || self.files.run(disk, progress))
+                    })
                     .is_ok()
             };
             let mut gathered = Instant::now();

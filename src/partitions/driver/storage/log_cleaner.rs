@@ -42,7 +42,7 @@ struct State {
     /// Counts config changes, which wake waiting workers.
     changes: u64,
     running: HashSet<usize>,
-    /// Workers that panicked. They are not restarted until the config changes.
+    /// Workers whose thread could not be started. They are retried when the config changes.
     dead: HashSet<usize>,
 }
 
@@ -116,7 +116,7 @@ impl LogCleaner {
         usize::try_from(config.log_cleaner_threads).unwrap_or(0)
     }
 
-    /// The supervisor loop, which keeps the configured number of workers running.
+    /// Keeps the configured number of workers running.
     pub fn run(self: &Arc<Self>) {
         let mut threads: Vec<JoinHandle<()>> = Vec::new();
         loop {
@@ -146,7 +146,7 @@ impl LogCleaner {
             threads.extend(missing.into_iter().filter_map(|id| self.start_worker(id)));
         }
         for thread in threads {
-            // A worker that panicked is already counted as dead.
+            // A worker catches its panics.
             let _ = thread.join();
         }
     }
@@ -155,8 +155,15 @@ impl LogCleaner {
         let this = Arc::clone(self);
         let thread = std::thread::Builder::new().name(format!("log-cleaner-{id}"));
         let spawned = thread.spawn(move || {
-            let _life = WorkerGuard { cleaner: &this, id };
-            this.work(id);
+            // A worker has no state of its own, and `Unfinished` excludes the log that caused the panic.
+            let wait = |delay| {
+                let changes = this.state.lock().changes;
+                this.wait(delay, changes);
+            };
+            this.partitions
+                .supervisor()
+                .run_restarting("log-cleaner", &|| this.work(id), &wait);
+            this.on_worker_exit(id);
         });
         spawned
             .inspect_err(|error| {
@@ -166,6 +173,14 @@ impl LogCleaner {
                 state.dead.insert(id);
             })
             .ok()
+    }
+
+    fn on_worker_exit(&self, id: usize) {
+        let mut state = self.state.lock();
+        // After a failure, a replacement would only panic again.
+        state.stopping |= self.partitions.supervisor().failure().is_some();
+        state.running.remove(&id);
+        self.wakeup.notify_all();
     }
 
     fn work(&self, id: usize) {
@@ -350,23 +365,6 @@ impl Replicas {
             now,
         };
         cleaner.complete(&run, 0, 0)
-    }
-}
-
-/// Notifies the supervisor when a worker exits, even by a panic.
-struct WorkerGuard<'a> {
-    cleaner: &'a LogCleaner,
-    id: usize,
-}
-
-impl Drop for WorkerGuard<'_> {
-    fn drop(&mut self) {
-        let mut state = self.cleaner.state.lock();
-        state.running.remove(&self.id);
-        if std::thread::panicking() {
-            state.dead.insert(self.id);
-        }
-        self.cleaner.wakeup.notify_all();
     }
 }
 

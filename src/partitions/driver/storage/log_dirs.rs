@@ -22,6 +22,7 @@ use dohle_base::error::ErrorCode;
 use dohle_base::types::TopicPartition;
 use dohle_controller::command::ApiError;
 use dohle_controller::records::DirectoryId;
+use dohle_host::supervisor::Supervisor;
 use dohle_log::{LogManager, ReplicaStore};
 
 /// A log directory and its flusher.
@@ -48,6 +49,7 @@ pub struct LogDirs {
     identities: Vec<(Arc<LogDir>, Arc<dyn File>)>,
     fatal: watch::Sender<Option<String>>,
     pub(crate) assignments: Arc<DirectoryAssignments>,
+    pub(crate) supervisor: Supervisor,
     /// The directories that AlterReplicaLogDirs requested for logs that do not exist yet.
     preferred: Mutex<HashMap<TopicPartition, Arc<LogDir>>>,
 }
@@ -56,13 +58,14 @@ impl LogDirs {
     /// `journal_bytes` is the size of a journal file. 0 disables journals.
     pub fn new(logs: &LogManager, journal_bytes: u64) -> Self {
         let assignments = Arc::default();
+        let supervisor = Supervisor::default();
         let place = |store: &ReplicaStore| {
             let journal = (journal_bytes > 0).then(|| store.begin_journal(journal_bytes));
             Place {
                 dir: Arc::clone(store.dir()),
                 flusher: Arc::new(
                     Flusher::new(journal)
-                        .in_dir(store.dir())
+                        .in_dir(store.dir(), &supervisor)
                         .reporting_to(&assignments),
                 ),
             }
@@ -79,6 +82,7 @@ impl LogDirs {
             places,
             identities: identities.collect(),
             fatal: watch::Sender::new(None),
+            supervisor,
             preferred: Mutex::default(),
             assignments,
         }

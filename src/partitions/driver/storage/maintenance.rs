@@ -17,6 +17,7 @@ use dohle_base::disk::LogDir;
 use dohle_base::fairness::IdleVisitor;
 use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
+use dohle_host::supervisor::Supervisor;
 use dohle_host::wall_clock;
 use dohle_log::{CheckpointKind, LogTask, MIN_PRODUCER_EXPIRATION_MS, ReplicaStore};
 
@@ -109,7 +110,13 @@ pub fn run(replicas: &Replicas, metrics: &Metrics, stop: &MaintenanceStop) {
                             store.set_gradual_deletion(
                                 replicas.cluster.config().log_segment_delete_gradually,
                             );
-                            start_deleter(scope, deleter, store, stop);
+                            start_deleter(
+                                scope,
+                                deleter,
+                                store,
+                                stop,
+                                replicas.partitions.supervisor(),
+                            );
                         }
                     }
                 }
@@ -124,6 +131,7 @@ fn start_deleter<'scope>(
     deleter: &mut Option<ScopedJoinHandle<'scope, ()>>,
     store: &'scope ReplicaStore,
     stop: &'scope MaintenanceStop,
+    supervisor: &'scope Supervisor,
 ) {
     let now = wall_clock();
     if deleter.as_ref().is_none_or(ScopedJoinHandle::is_finished) && store.has_due_removals(now) {
@@ -132,7 +140,9 @@ fn start_deleter<'scope>(
         };
         let thread = thread::Builder::new().name("log-deleter".into());
         *deleter = thread
-            .spawn_scoped(scope, remove)
+            .spawn_scoped(scope, move || {
+                supervisor.run_until_done("log-deleter", remove)
+            })
             .inspect_err(|_| remove())
             .ok();
     }

@@ -196,7 +196,11 @@ fn review<'scope>(
         let own = Arc::clone(partition);
         let thread = std::thread::Builder::new().name("log-repair".into());
         // The partition logs the outcome.
-        match thread.spawn_scoped(scope, move || drop(repair(replicas, runtime, &own, None))) {
+        let attempt = move || drop(repair(replicas, runtime, &own, None));
+        let supervisor = replicas.partitions.supervisor();
+        match thread.spawn_scoped(scope, move || {
+            supervisor.run_until_done("log-repair", attempt)
+        }) {
             Ok(repair) => running.push(repair),
             Err(_) => drop(repair(replicas, runtime, partition, None)),
         }

@@ -2,7 +2,7 @@
 //!
 //! A node is ready while it can serve every kind of client request. A node that has lost the quorum or is fenced is not ready, but it still
 //! serves reads (`/health/reads`), and a restart would not help (`/health/live`). A node whose disk hangs or is far slower than its peers'
-//! is not ready either.
+//! is not ready either. A node that has lost a background task serves nothing.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use dohle_base::disk::Refused;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_controller::disk_health::Speed;
+use dohle_host::supervisor::Supervisor;
 use dohle_log::RecoveryProgress;
 use dohle_metadata_driver::zab_peer::{Contact, MetadataHandle};
 use dohle_partition_driver::partitions::Partitions;
@@ -36,6 +37,7 @@ pub struct Readiness {
     pub recovery: Arc<RecoveryProgress>,
     partitions: OnceLock<Weak<Partitions>>,
     metadata: OnceLock<MetadataHandle>,
+    supervisor: Supervisor,
 }
 
 /// The status string of `/health/ready`.
@@ -73,14 +75,21 @@ impl Readiness {
         let _ = self.partitions.set(Arc::downgrade(partitions));
     }
 
-    /// Adds the node's contact with its cluster to the report.
+    /// The node's supervisor, which exists before any of its tasks.
+    pub fn supervisor(&self) -> &Supervisor {
+        &self.supervisor
+    }
+
+    /// Adds the node's contact with its cluster, and the failures of its tasks, to the report.
     pub fn show_contact(&self, metadata: &MetadataHandle) {
+        metadata.supervisor().report_to(&self.supervisor);
         let _ = self.metadata.set(metadata.clone());
     }
 
     fn status(&self) -> &'static str {
         let contact = self.metadata.get().map(MetadataHandle::contact);
         match status(self.phase(), contact.unwrap_or_default()) {
+            _ if self.supervisor.failure().is_some() => "internal error",
             _ if self.lacks_capacity.load(Ordering::Acquire) => "over partition capacity",
             READY if self.has_degraded_disk() => "stalled disk",
             READY if self.lacks_topics.load(Ordering::Acquire) => "waiting for declared topics",
@@ -102,7 +111,7 @@ impl Readiness {
 
     /// Whether the node serves reads, even if other operations fail.
     pub fn serves_readers(&self) -> bool {
-        self.phase() == Phase::Ready
+        self.phase() == Phase::Ready && self.supervisor.failure().is_none()
     }
 
     pub fn phase(&self) -> Phase {
@@ -162,6 +171,7 @@ impl Readiness {
 impl Collect for Readiness {
     fn collect(&self, samples: &mut Samples) {
         samples.push(table::READY, &[], f64::from(u8::from(self.is_ready())));
+        self.supervisor.collect(samples);
         let recovery = self.recovery.state();
         let logs = recovery.logs.saturating_sub(recovery.logs_done);
         samples.push(table::RECOVERY_LOGS, &[], logs as f64);
@@ -185,6 +195,15 @@ mod tests {
         ] {
             assert_eq!(status(phase, contact), expected);
         }
+    }
+
+    #[test]
+    fn a_node_without_one_of_its_threads_is_not_ready() {
+        let readiness = Readiness::default();
+        readiness.enter(Phase::Ready);
+        readiness.supervisor().run_until_shutdown("a", || {});
+        assert_eq!(readiness.describe()["status"], "internal error");
+        assert!(!readiness.is_ready() && !readiness.serves_readers());
     }
 
     #[test]

@@ -12,6 +12,7 @@ use std::thread::{self, JoinHandle};
 
 use crate::backlog::{Backlog, RETRY_INTERVAL, WRITE_INTERVAL};
 use crate::stream::Stream;
+use dohle_host::supervisor::Supervisor;
 
 const DEFAULT_MODE: u32 = 0o600;
 /// An operator may let a group read the file. All other permissions are removed.
@@ -31,26 +32,30 @@ pub(crate) struct FileWriter {
 }
 
 impl FileWriter {
-    pub fn start(path: &Path, limits: Limits, backlog: Backlog) -> io::Result<Self> {
+    pub fn start(
+        path: &Path,
+        limits: Limits,
+        backlog: Backlog,
+        supervisor: Supervisor,
+    ) -> io::Result<Self> {
         let destination = match Stream::from_path(path) {
             Some(stream) => Destination::Stream(stream),
             None => Destination::File(LogFile::open(path, limits)?),
         };
         let (stop, stopping) = mpsc::channel();
         let builder = thread::Builder::new().name("dohle-audit".to_owned());
-        let thread = Some(builder.spawn(move || run(destination, backlog, &stopping))?);
+        let thread = Some(builder.spawn(move || {
+            supervisor.run_until_done("audit-file", || run(destination, backlog, &stopping))
+        })?);
         Ok(Self { stop, thread })
     }
 }
 
 impl Drop for FileWriter {
     fn drop(&mut self) {
-        // Fails only if the thread has panicked, which `join` reports.
+        // Both fail only after a panic, which the supervisor has reported.
         let _ = self.stop.send(());
-        let joined = self.thread.take().map(JoinHandle::join);
-        if joined.is_some_and(|joined| joined.is_err()) {
-            dohle_base::error!("audit file writer panicked");
-        }
+        let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 

@@ -21,6 +21,7 @@ use backlog::Backlog;
 use dohle_audit_events::Event;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
+use dohle_host::supervisor::Supervisor;
 use dohle_node::Node;
 use dohle_node::hooks::{EventHook as _, Hooks};
 use dohle_service::{Context, Service, Stop};
@@ -37,6 +38,7 @@ pub struct AuditLog {
     queues: Arc<Queues>,
     /// `Service::start` moves the writer into the service's `Stop`.
     file_writer: Mutex<Option<FileWriter>>,
+    supervisor: Supervisor,
 }
 
 impl AuditLog {
@@ -46,6 +48,7 @@ impl AuditLog {
         let options = AuditOptions::of(config);
         let queues = Arc::new(Queues::new(config, &options));
         queues.on_event(&Event::lifecycle("started"));
+        let supervisor = Supervisor::default();
         let file_writer = match (&options.audit_log_file, &queues.file) {
             (Some(path), Some(queue)) => {
                 let limits = file::Limits {
@@ -56,6 +59,7 @@ impl AuditLog {
                     path,
                     limits,
                     Backlog::new("file", queue),
+                    supervisor.clone(),
                 )?)
             }
             _ => None,
@@ -63,6 +67,7 @@ impl AuditLog {
         Ok(Self {
             queues,
             file_writer: Mutex::new(file_writer),
+            supervisor,
         })
     }
 }
@@ -78,6 +83,7 @@ impl Service for AuditLog {
     }
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
+        self.supervisor.report_to(context.node.supervisor());
         let file_writer = self.file_writer.lock().take();
         let stop_file = Stop::threads(move || drop(file_writer));
         let Some(queue) = &self.queues.topic else {
@@ -86,12 +92,14 @@ impl Service for AuditLog {
         // Do not use `Context::shutdown`, because requests cause events until the listeners have stopped.
         let (stop, stopping) = oneshot::channel::<()>();
         let (node, backlog) = (Arc::clone(&context.node), Backlog::new("topic", queue));
-        let task = tokio::spawn(topic::run(node, backlog, stopping));
+        let task = tokio::spawn(
+            self.supervisor
+                .until_shutdown("audit-topic", topic::run(node, backlog, stopping)),
+        );
         let stop_topic = Stop::new(async move {
             let _ = stop.send(());
-            if task.await.is_err() {
-                dohle_base::error!("audit topic writer panicked");
-            }
+            // The supervisor has reported a panic.
+            let _ = task.await;
         });
         Ok(stop_topic.then(stop_file))
     }

@@ -40,7 +40,6 @@ use catalog::Catalogs;
 use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
 use dohle_controller::{MetadataDelta, MetadataImage};
-use dohle_host::task::boxed;
 use dohle_iceberg_logic::{ErrorKind, Result, TableError};
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
@@ -159,7 +158,13 @@ impl Service for Tables {
         }
         options::check(&config)?;
         self.engine.enable(&context.node);
-        let supervisor = tokio::spawn(boxed(supervisor::run(self.clone())));
+        let starting = supervisor::run(self.clone());
+        let supervisor = tokio::spawn(
+            context
+                .node
+                .supervisor()
+                .until_done("tables-start", starting),
+        );
         let engine = Arc::clone(&self.engine);
         Ok(Stop::threads(move || {
             supervisor.abort();

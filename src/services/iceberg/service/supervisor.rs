@@ -95,20 +95,18 @@ pub(crate) async fn run(tables: Tables) {
         }
         sleep(RETRY_INTERVAL).await;
     };
+    let (supervisor, runtime) = (engine.node.supervisor(), &engine.runtime);
     if engine.ownership.uses_token() {
         // A committer needs the token before it creates a table.
         while engine.ownership.refresh(false).await.is_err() {
             sleep(OWNER_INTERVAL).await;
         }
-        engine.runtime.spawn(boxed(keep_owner(Arc::clone(&engine))));
+        runtime.spawn(supervisor.until_shutdown("tables-owner", keep_owner(Arc::clone(&engine))));
     }
-    engine.runtime.spawn(boxed(keep_records(
-        Arc::clone(&engine),
-        Arc::clone(&tables.changes),
-    )));
-    engine
-        .runtime
-        .spawn(boxed(keep_tasks(Arc::clone(&engine), tables)));
+    let records = keep_records(Arc::clone(&engine), Arc::clone(&tables.changes));
+    runtime.spawn(supervisor.until_shutdown("tables-records", records));
+    let tasks = keep_tasks(Arc::clone(&engine), tables);
+    runtime.spawn(supervisor.until_shutdown("tables", tasks));
 }
 
 async fn keep_owner(engine: Arc<Engine>) {
@@ -146,18 +144,30 @@ async fn keep_tasks(engine: Arc<Engine>, tables: Tables) {
             }
         }
         for table in topics.into_iter().filter_map(own) {
-            running.entry(table.topic.id).or_insert_with(|| {
-                let task = TableTask::new(&engine, &tables.statuses, &table);
-                let changed = Arc::<Notify>::default();
-                let task = tokio::spawn(boxed(task.run(Arc::clone(&changed))));
-                Running {
-                    topic: Arc::clone(&table.topic.name),
-                    table: table.name,
-                    changed,
-                    task,
-                }
-            });
+            running
+                .entry(table.topic.id)
+                .or_insert_with(|| start_table(&engine, &tables, table));
         }
+    }
+}
+
+/// After a panic, a new task resumes from the catalog, as it does on another broker.
+fn start_table(engine: &Arc<Engine>, tables: &Tables, table: TopicTable) -> Running {
+    let (topic, name) = (Arc::clone(&table.topic.name), table.name.clone());
+    let changed = Arc::<Notify>::default();
+    let start = {
+        let (engine, statuses, changed) = (
+            Arc::clone(engine),
+            Arc::clone(&tables.statuses),
+            Arc::clone(&changed),
+        );
+        move || TableTask::new(&engine, &statuses, &table).run(Arc::clone(&changed))
+    };
+    Running {
+        topic,
+        table: name,
+        changed,
+        task: tokio::spawn(engine.node.supervisor().restarting("table", start)),
     }
 }
 

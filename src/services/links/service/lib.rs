@@ -66,7 +66,6 @@ use dohle_client::{Client, ClientError};
 use dohle_controller::command::{Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, Note, Notes, Promote};
-use dohle_host::task::boxed;
 use dohle_links_logic::link_lifecycle::is_same_link;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
@@ -158,7 +157,13 @@ impl Service for ClusterLinks {
 
     fn start(&self, context: &Context) -> io::Result<Stop> {
         let (node, shutdown) = (Arc::clone(&context.node), context.shutdown.clone());
-        tokio::spawn(boxed(self.clone().run(node, shutdown)));
+        let running = self.clone().run(node, shutdown);
+        tokio::spawn(
+            context
+                .node
+                .supervisor()
+                .until_shutdown("cluster-links", running),
+        );
         Ok(Stop::default())
     }
 
@@ -309,9 +314,9 @@ async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::
     let state = &service.state;
     state.is_running.store(true, Ordering::Relaxed);
     let mut running: SmallMap<String, Running> = SmallMap::new();
-    let mut always = JoinSet::new();
-    always.spawn(boxed(sealing::run(Arc::clone(&node))));
-    always.spawn(boxed(imported::run(Arc::clone(&node))));
+    let (supervisor, mut always) = (node.supervisor(), JoinSet::new());
+    always.spawn(supervisor.until_shutdown("link-sealing", sealing::run(Arc::clone(&node))));
+    always.spawn(supervisor.until_shutdown("link-imports", imported::run(Arc::clone(&node))));
     loop {
         let image = node.metadata();
         let links = image.links();
@@ -330,18 +335,21 @@ async fn supervise(service: ClusterLinks, node: Arc<Node>, mut shutdown: watch::
                 state.clients.lock().remove(&link.name);
                 let mut tasks = JoinSet::new();
                 for part in Part::ALL {
-                    tasks.spawn(boxed(run_with_restarts(
-                        service.clone(),
-                        Arc::clone(&node),
-                        Arc::clone(link),
-                        part,
-                    )));
+                    // A part rebuilds its state from the metadata and the logs, as it does after an error.
+                    let (service, node, link) =
+                        (service.clone(), Arc::clone(&node), Arc::clone(link));
+                    let start = move || {
+                        run_with_restarts(
+                            service.clone(),
+                            Arc::clone(&node),
+                            Arc::clone(&link),
+                            part,
+                        )
+                    };
+                    tasks.spawn(supervisor.restarting("cluster-link", start));
                 }
-                tasks.spawn(boxed(publish_notes(
-                    Arc::clone(state),
-                    Arc::clone(&node),
-                    link.name.clone(),
-                )));
+                let notes = publish_notes(Arc::clone(state), Arc::clone(&node), link.name.clone());
+                tasks.spawn(supervisor.until_shutdown("link-notes", notes));
                 let link = Arc::clone(link);
                 let name = link.name.clone();
                 running.insert(name, Running { link, files, tasks });

@@ -222,7 +222,7 @@ impl Chunks {
         let table = Arc::clone(table);
         let task = tokio::spawn(async move {
             drop(evicted);
-            let result = chunks.download(&directory, place, &table, demand).await;
+            let result = panic_as_error(chunks.download(&directory, place, &table, demand)).await;
             chunks.on_downloaded(&place, result.as_ref().ok());
             result
         });
@@ -344,4 +344,17 @@ impl Chunks {
         })
         .await
     }
+}
+
+/// Turns the panic of a read into a retriable error, so that its waiters wake up and its slot is freed. A consumer's fetch must not stop the node.
+pub(crate) async fn panic_as_error<T>(
+    read: impl Future<Output = Result<T, TierError>>,
+) -> Result<T, TierError> {
+    let outcome = std::panic::AssertUnwindSafe(read).catch_unwind().await;
+    outcome.unwrap_or_else(|_| {
+        Err(TierError::new(
+            ErrorKind::Local,
+            "the read panicked (this is a bug)",
+        ))
+    })
 }

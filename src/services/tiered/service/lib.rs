@@ -49,7 +49,6 @@ use dohle_base::config::BrokerConfig;
 use dohle_base::metrics::Samples;
 use dohle_bucket::Bucket;
 use dohle_controller::{MetadataDelta, MetadataImage};
-use dohle_host::task::boxed;
 use dohle_net::http::HttpState;
 use dohle_net::http_routes::Routes;
 use dohle_node::Node;
@@ -151,8 +150,9 @@ impl Service for TieredStorage {
         }
         let bucket = Bucket::open(&context.node.config()).map_err(io::Error::other)?;
         let mut supervisor = Supervisor::new(context, &self.wakeup, &self.statuses);
+        let tasks = context.node.supervisor();
         let Some(bucket) = bucket else {
-            tokio::spawn(boxed(supervisor.run()));
+            tokio::spawn(tasks.until_shutdown("tiered-storage", supervisor.run()));
             ownership.start_without_tiers(context);
             return Ok(Stop::threads(move || ownership.stop()));
         };
@@ -163,14 +163,10 @@ impl Service for TieredStorage {
         dohle_base::info!(url = bucket.url(), "tiered storage is enabled");
         let runtime = build_runtime()?;
         let store = ownership.start(context, bucket, &runtime);
-        runtime.spawn(boxed(adopted::delete_expired(
-            Arc::clone(&context.node),
-            Arc::clone(&store),
-        )));
-        runtime.spawn(boxed(location::watch(
-            Arc::clone(&context.node),
-            Arc::clone(&store),
-        )));
+        let expiry = adopted::delete_expired(Arc::clone(&context.node), Arc::clone(&store));
+        runtime.spawn(tasks.until_shutdown("adopted-segments", expiry));
+        let location = location::watch(Arc::clone(&context.node), Arc::clone(&store));
+        runtime.spawn(tasks.until_done("bucket-location", location));
         let logs = context.node.partitions.logs().stores().iter();
         let log_dirs = logs.map(|store| Arc::clone(store.dir())).collect();
         let reader = self
@@ -179,7 +175,7 @@ impl Service for TieredStorage {
         dohle_base::memory::budget().register_cache(reader);
         context.serve_remote_reads(Arc::<Reader>::clone(reader));
         supervisor.reader = Some(Arc::clone(reader));
-        runtime.spawn(boxed(supervisor.run()));
+        runtime.spawn(tasks.until_shutdown("tiered-storage", supervisor.run()));
         self.restores
             .start(&context.node, &reader.store, runtime.handle());
         self.backup_requests.has_store.store(true, Relaxed);
@@ -189,7 +185,7 @@ impl Service for TieredStorage {
             &self.backup,
             &self.backup_requests,
         ) {
-            runtime.spawn(boxed(backup.run()));
+            runtime.spawn(tasks.until_shutdown("backup", backup.run()));
         }
         Ok(Stop::threads(move || {
             ownership.stop();

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use crate::catalog::{Catalog, Lookup};
+use crate::chunks::panic_as_error;
 use crate::chunks::{CachedChunk, ChunkLocation, Chunks};
 use crate::monitor::ReadErrors;
 use crate::store::{Store, blocking};
@@ -142,14 +143,15 @@ impl Reader {
 
     async fn load(self: Arc<Self>, range: RemoteRange, fetch_offset: Offset, offset: Offset) {
         let earliest_failure = tokio::time::Instant::now() + MIN_FAILURE_DELAY;
-        let result = match locate(self.lookup(&range, true), offset).await {
-            Ok(Some((place, table))) => self
-                .chunks
-                .load(&range.head.directory, place, &table)
-                .await
-                .map(drop),
-            other => other.map(drop),
-        };
+        let result = panic_as_error(async {
+            if let Some((place, table)) = locate(self.lookup(&range, true), offset).await? {
+                self.chunks
+                    .load(&range.head.directory, place, &table)
+                    .await?;
+            }
+            Ok(())
+        })
+        .await;
         if result.is_ok() {
             self.errors.clear(range.key, offset);
         }

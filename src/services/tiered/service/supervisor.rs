@@ -22,7 +22,7 @@ use crate::uploader::{self, Uploader};
 use dohle_base::cold::{ColdSort, join_all};
 use dohle_base::state_machine::Tick;
 use dohle_base::types::LeaderEpoch;
-use dohle_host::task::{boxed, spawn_blocking};
+use dohle_host::task::spawn_blocking;
 use dohle_host::{long_work, monotonic_clock};
 use dohle_node::Node;
 use dohle_partition_driver::partition::Partition;
@@ -319,11 +319,14 @@ impl Supervisor {
         if let Some(change) = view.metadata_change() {
             if !term.is_changing_head && self.metadata_jobs.len() < MAX_METADATA_JOBS {
                 term.is_changing_head = true;
-                self.metadata_jobs.spawn(async move {
-                    // If the commit fails, a later scan of the partitions finds the same change again.
-                    let _ = uploader::commit(&node, &partition, leader_epoch, change).await;
-                    partition.tier_key()
-                });
+                self.metadata_jobs.spawn(self.node.supervisor().until_done(
+                    "tier-commit",
+                    async move {
+                        // If the commit fails, a later scan of the partitions finds the same change again.
+                        let _ = uploader::commit(&node, &partition, leader_epoch, change).await;
+                        partition.tier_key()
+                    },
+                ));
             }
             return;
         }
@@ -352,10 +355,14 @@ impl Supervisor {
                 partition,
                 leader_epoch,
             };
-            self.store_jobs.spawn(boxed(async move {
-                let result = leader.run(&uploader, &view).await;
-                StoreJob::Round(uploader, leader, result)
-            }));
+            self.store_jobs.spawn(
+                self.node
+                    .supervisor()
+                    .until_done("tier-upload", async move {
+                        let result = leader.run(&uploader, &view).await;
+                        StoreJob::Round(uploader, leader, result)
+                    }),
+            );
         }
     }
 
@@ -399,19 +406,20 @@ impl Supervisor {
             };
             let (node, store) = (Arc::clone(&self.node), Arc::clone(&reader.store));
             let (head, statuses) = (Arc::clone(head), Arc::clone(&self.statuses));
-            self.store_jobs.spawn(boxed(async move {
-                match purge.run(&*store, &head, now).await {
-                    // After a failure, the next run sends the command again.
-                    Ok(true) => drop(
-                        node.replicas
-                            .change_tier(key, LeaderEpoch::UNKNOWN, TierChange::Forget)
-                            .await,
-                    ),
-                    Ok(false) => {}
-                    Err(error) => statuses.log_purge_failure(&head.directory, &error),
-                }
-                StoreJob::Purge(key, purge)
-            }));
+            self.store_jobs
+                .spawn(self.node.supervisor().until_done("tier-purge", async move {
+                    match purge.run(&*store, &head, now).await {
+                        // After a failure, the next run sends the command again.
+                        Ok(true) => drop(
+                            node.replicas
+                                .change_tier(key, LeaderEpoch::UNKNOWN, TierChange::Forget)
+                                .await,
+                        ),
+                        Ok(false) => {}
+                        Err(error) => statuses.log_purge_failure(&head.directory, &error),
+                    }
+                    StoreJob::Purge(key, purge)
+                }));
         }
     }
 

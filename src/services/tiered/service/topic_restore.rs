@@ -29,7 +29,6 @@ use dohle_base::types::TopicId;
 use dohle_controller::deleted_topics::DeletedTopic;
 use dohle_controller::topic_restore::ClosedTopic;
 use dohle_controller::{MetadataDelta, MetadataImage};
-use dohle_host::task::boxed;
 use dohle_node::Node;
 use dohle_service::records::replace;
 use dohle_tiered_logic::grace::{Purged, StaleBackup, UnsavedTrim};
@@ -104,8 +103,10 @@ impl Restores {
             readers: Mutex::default(),
         });
         self.running.get_or_init(|| Arc::downgrade(&restorer));
-        runtime.spawn(boxed(Arc::clone(&restorer).run_tasks()));
-        runtime.spawn(boxed(restorer.run_upkeep()));
+        let supervisor = node.supervisor();
+        runtime
+            .spawn(supervisor.until_shutdown("topic-restores", Arc::clone(&restorer).run_tasks()));
+        runtime.spawn(supervisor.until_shutdown("topic-restore-upkeep", restorer.run_upkeep()));
     }
 
     fn restorer(&self) -> Option<Arc<Restorer>> {
@@ -121,9 +122,13 @@ impl Restores {
         let saved = grace::offsets_to_save(node, image, delta);
         if let Some(restorer) = self.restorer().filter(|_| !saved.is_empty()) {
             let (node, store) = (Arc::clone(&restorer.node), Arc::clone(&restorer.store));
+            let (saving, supervisor) = (
+                grace::save_offsets(node, store, saved),
+                restorer.node.supervisor(),
+            );
             restorer
                 .runtime
-                .spawn(boxed(grace::save_offsets(node, store, saved)));
+                .spawn(supervisor.until_done("deleted-topic-offsets", saving));
         }
     }
 
@@ -172,9 +177,21 @@ impl Restorer {
         for (rank, key, restore) in due {
             if !tasks.contains_key(&key) && (rank == 0 || tasks.len() < MAX_TASKS) {
                 let (bytes, error) = (Arc::default(), Arc::default());
-                let work =
-                    Arc::clone(self).run_task(key, restore, Arc::clone(&bytes), Arc::clone(&error));
-                let handle = tokio::spawn(boxed(work));
+                // Each attempt starts from the metadata and the bucket.
+                let start = {
+                    let (this, bytes, error) =
+                        (Arc::clone(self), Arc::clone(&bytes), Arc::clone(&error));
+                    move || {
+                        Arc::clone(&this).run_task(
+                            key,
+                            Arc::clone(&restore),
+                            Arc::clone(&bytes),
+                            Arc::clone(&error),
+                        )
+                    }
+                };
+                let handle =
+                    tokio::spawn(self.node.supervisor().restarting("topic-restore", start));
                 tasks.insert(
                     key,
                     Running {

@@ -50,14 +50,17 @@ struct Driver {
 
 pub(crate) fn start(shared: &Arc<Shared>, context: &Context) -> io::Result<Stop> {
     let store = Store::open(&context.node).map_err(|error| io::Error::other(error.to_string()))?;
-    let mut tasks = JoinSet::new();
-    tasks.spawn(boxed(client_zones::publish(Arc::clone(&context.node))));
+    let (supervisor, mut tasks) = (context.node.supervisor(), JoinSet::new());
+    tasks.spawn(supervisor.until_shutdown(
+        "client-zones",
+        client_zones::publish(Arc::clone(&context.node)),
+    ));
     let (configured, config, mut changed) = (
         Arc::clone(shared),
         Arc::clone(&context.config),
         context.config_changed.clone(),
     );
-    tasks.spawn(boxed(async move {
+    tasks.spawn(supervisor.until_shutdown("zone-options", async move {
         while changed.changed().await.is_ok() {
             configured.configure(&config.load());
         }
@@ -86,8 +89,8 @@ pub(crate) fn start(shared: &Arc<Shared>, context: &Context) -> io::Result<Stop>
         errors: Arc::default(),
     };
     let (stop, stopping) = oneshot::channel();
-    tasks.spawn(boxed(driver.clone().sweep()));
-    tasks.spawn(boxed(driver.run(stopping)));
+    tasks.spawn(supervisor.until_shutdown("transport-sweep", driver.clone().sweep()));
+    tasks.spawn(supervisor.until_shutdown("bucket-transport", driver.run(stopping)));
     Ok(Stop::new(async move {
         drop(stop);
         let _ = tokio::time::timeout(STOP_TIMEOUT, tasks.join_next()).await;

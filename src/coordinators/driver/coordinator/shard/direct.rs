@@ -5,7 +5,6 @@ use tokio::sync::oneshot;
 use super::{CoordinatorLog, DecisionOf, RunningShard, ShardMachine};
 use dohle_base::state_machine::Now;
 use dohle_group::coordinator::ReplyToken;
-use dohle_host::long_work;
 
 impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     /// Like `submit`. The request must not grow the state, because it bypasses the memory limits.
@@ -13,7 +12,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
         &self,
         decide: impl FnOnce(&M::Hard, &mut M::Soft, ReplyToken, Now) -> DecisionOf<M>,
     ) -> Option<oneshot::Receiver<M::Reply>> {
-        let mut guard = long_work::lock(&self.state);
+        let mut guard = self.lock();
         let state = &mut *guard;
         if state.unloaded {
             return None;

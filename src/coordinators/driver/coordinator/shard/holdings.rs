@@ -6,7 +6,6 @@ use super::super::memory::Holdings;
 use super::{CoordinatorLog, RunningShard, ShardMachine, State};
 use dohle_base::fairness::{Change, IdleEntry, IdleVisitor, fingerprint, pattern};
 use dohle_base::memory::{Purpose, budget};
-use dohle_host::long_work;
 use dohle_txn::TxnCoordinator;
 
 /// While memory is short, a finished transactional id expires after this time.
@@ -14,7 +13,7 @@ const MIN_ID_EXPIRATION_MS: i64 = 24 * 3_600_000;
 
 impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     pub(in crate::coordinator) fn restore_holdings(&self, loaded: Holdings, replicas: usize) {
-        let state = &mut *long_work::lock(&self.state);
+        let state = &mut *self.lock();
         state
             .memory
             .restore::<M>(&state.hard, &state.soft, loaded, replicas);
@@ -23,7 +22,7 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
 
 impl<L: CoordinatorLog> RunningShard<TxnCoordinator, L> {
     pub(crate) fn visit_idle_ids(&self, expires: IdleVisitor<'_>) {
-        let (state, now) = (&mut *long_work::lock(&self.state), self.now());
+        let (state, now) = (&mut *self.lock(), self.now());
         if state.unloaded {
             return;
         }

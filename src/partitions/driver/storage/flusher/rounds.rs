@@ -199,5 +199,7 @@ fn complete(flusher: &Flusher, group: Vec<Part>, level: u64, disk: &Disk) {
 fn rejoin(flusher: &Flusher, partition: Arc<Partition>, has_part: bool, disk: &Disk) {
     let watched = Arc::clone(&flusher.monitor.flushes);
     let wait = move || watched.during(|| partition.rejoin_rounds(has_part));
-    disk.sync_pool.spawn(wait);
+    let supervisor = flusher.supervisor.clone();
+    disk.sync_pool
+        .spawn(move || supervisor.run_until_done("segment-sync", &wait));
 }

@@ -389,26 +389,19 @@ fn a_stop_ends_a_cleaning_that_waits_for_its_rate() {
 }
 
 #[test]
-fn a_worker_that_panics_is_counted_and_its_log_left() {
+fn a_panic_makes_only_its_log_uncleanable() {
     let mut node = new_node(&["/a"]);
     let partition = node.create("t");
     fill(&partition, 60);
     node.parts.cleaner.take_filthiest(NOW).unwrap();
-    let cleaner = Arc::clone(&node.parts.cleaner);
     let held = Arc::clone(&partition);
     let died = std::thread::spawn(move || {
-        let _life = WorkerGuard {
-            cleaner: &cleaner,
-            id: 0,
-        };
         let _unfinished = Unfinished(&held);
         panic!("on purpose");
     });
     assert!(died.join().is_err());
-    assert_eq!(node.metric("dohle_log_cleaner_dead_threads"), 1.0);
     assert!(partition.with_log(|log| log.is_uncleanable() && !log.is_being_cleaned()));
-    node.parts.cleaner.options_changed();
-    assert_eq!(node.metric("dohle_log_cleaner_dead_threads"), 0.0);
+    assert_eq!(node.partitions.supervisor().failure(), None);
 }
 
 #[test]

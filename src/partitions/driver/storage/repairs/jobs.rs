@@ -16,6 +16,7 @@ use crate::Replicas;
 use crate::partition::Partition;
 use dohle_base::types::{Offset, ProducerId};
 use dohle_explain::damage::{DamagedFile, JobReport, OffsetRange, Outcome};
+use dohle_host::supervisor::Cause;
 use dohle_log::integrity::Skip;
 use dohle_partition_logic::repair::RepairStatus;
 
@@ -123,17 +124,23 @@ fn named(name: &str) -> Builder {
 /// Starts the background scrubber and the thread that accepts jobs. The returned thread ends after both, and after all jobs.
 pub fn start(replicas: &Arc<Replicas>) -> std::io::Result<JoinHandle<()>> {
     let (replicas, runtime) = (Arc::clone(replicas), Handle::current());
-    named("log-jobs").spawn(move || run(&replicas, &runtime))
+    let supervisor = replicas.partitions.supervisor().clone();
+    named("log-jobs")
+        .spawn(move || supervisor.run_until_shutdown("log-jobs", || run(&replicas, &runtime)))
 }
 
 fn run(replicas: &Replicas, runtime: &Handle) {
+    let supervisor = replicas.partitions.supervisor();
     std::thread::scope(|scope| {
-        if let Err(error) = named("log-scrubber").spawn_scoped(scope, || scrubber::run(replicas)) {
-            dohle_base::error!(%error, "cannot start the log scrubber; restart the broker");
+        let spawned = named("log-scrubber").spawn_scoped(scope, || {
+            supervisor.run_until_shutdown("log-scrubber", || scrubber::run(replicas));
+        });
+        if let Err(error) = spawned {
+            supervisor.fail("log-scrubber", Cause::NotStarted(error.to_string()));
         }
         while let Some((job, task)) = replicas.repairs.jobs.next() {
             let own = Arc::clone(&job);
-            let spawned = named("log-job").spawn_scoped(scope, move || {
+            let work = move || {
                 own.finish(match task {
                     Task::Verify { partitions, offline } => verify(replicas, runtime, &own, &partitions).and_then(|()| match offline {
                         0 => Ok(()),
@@ -143,7 +150,9 @@ fn run(replicas: &Replicas, runtime: &Handle) {
                         skip(replicas, runtime, &own, &partition, offsets, undecided)
                     }
                 });
-            });
+            };
+            let spawned =
+                named("log-job").spawn_scoped(scope, || supervisor.run_until_done("log-job", work));
             if let Err(error) = spawned {
                 job.finish(Err(format!("cannot start a thread: {error}")));
             }

@@ -22,7 +22,6 @@ use dohle_base::config::table_options::WAREHOUSE_URL;
 use dohle_bucket::{Bucket, BucketError, Connector, Overrides};
 use dohle_controller::MetadataImage;
 use dohle_controller::tiers::ownership::ClaimedWarehouse;
-use dohle_host::task::boxed;
 use dohle_node::Node;
 use dohle_service::{Context, records};
 use dohle_tiered_logic::ErrorKind;
@@ -136,12 +135,11 @@ impl BucketOwnership {
         store.gate = Some(Arc::clone(&gate));
         let store = Arc::new(store);
         self.http.get_or_init(|| Arc::downgrade(&store));
-        runtime.spawn(boxed(record_location(
-            Arc::clone(node),
-            Arc::clone(&gate),
-            store.bucket.url().to_owned(),
-        )));
-        runtime.spawn(boxed(watch(Arc::clone(node), gate, Arc::clone(&store))));
+        let (supervisor, url) = (node.supervisor(), store.bucket.url().to_owned());
+        let recording = record_location(Arc::clone(node), Arc::clone(&gate), url);
+        runtime.spawn(supervisor.until_done("bucket-location", recording));
+        let watching = watch(Arc::clone(node), gate, Arc::clone(&store));
+        runtime.spawn(supervisor.until_shutdown("bucket-ownership", watching));
         store
     }
 

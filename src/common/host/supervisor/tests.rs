@@ -1,0 +1,123 @@
+//! The outcome of each way in which a task or thread can end.
+
+use std::cell::Cell;
+use std::future::pending;
+
+use super::restarts::MAX_RESTARTS;
+use super::*;
+
+async fn panics() {
+    panic!("on purpose");
+}
+
+fn cause(supervisor: &Supervisor) -> Option<Cause> {
+    supervisor.failure().map(|failure| failure.cause)
+}
+
+fn restarts(supervisor: &Supervisor) -> u64 {
+    supervisor.root().restarts.lock().values().sum()
+}
+
+#[tokio::test]
+async fn a_panic_is_a_failure_even_during_shutdown() {
+    let [endless, finite] = [(); 2].map(|()| Supervisor::default());
+    endless.begin_shutdown();
+    let tasks = [
+        endless.until_shutdown("a", panics()),
+        finite.until_done("a", panics()),
+    ];
+    for (task, supervisor) in tasks.map(tokio::spawn).into_iter().zip([endless, finite]) {
+        let failure = supervisor.failed().await.to_string();
+        assert_eq!(failure, "task a panicked (this is a bug): on purpose");
+        assert!(task.await.unwrap_err().is_panic());
+    }
+}
+
+#[tokio::test]
+async fn only_an_endless_task_must_not_return_before_shutdown() {
+    let supervisor = Supervisor::default();
+    assert_eq!(supervisor.until_done("a", async { 7 }).await, 7);
+    let cancelled = tokio::spawn(supervisor.until_shutdown("b", pending::<()>()));
+    cancelled.abort();
+    assert!(cancelled.await.unwrap_err().is_cancelled());
+    assert_eq!(cause(&supervisor), None);
+    supervisor.until_shutdown("c", async {}).await;
+    assert_eq!(cause(&supervisor), Some(Cause::Returned));
+
+    let stopping = Supervisor::default();
+    stopping.begin_shutdown();
+    stopping.until_shutdown("a", async {}).await;
+    stopping.run_until_shutdown("b", || {});
+    assert_eq!(cause(&stopping), None);
+}
+
+#[test]
+fn the_first_failure_of_a_thread_is_kept() {
+    let supervisor = Supervisor::default();
+    supervisor.run_until_shutdown("a", || {});
+    let own = supervisor.clone();
+    let thread = std::thread::spawn(move || own.run_until_shutdown("b", || panic!("later")));
+    assert!(thread.join().is_err());
+    let failure = supervisor.failure().unwrap();
+    assert_eq!((failure.task, failure.cause), ("a", Cause::Returned));
+}
+
+#[test]
+fn a_part_reports_to_its_node_before_and_after_it_is_attached() {
+    for fails_first in [true, false] {
+        let [node, part, inner] = [(); 3].map(|()| Supervisor::default());
+        inner.report_to(&part);
+        if !fails_first {
+            part.report_to(&node);
+        }
+        inner.fail("a", Cause::Returned);
+        part.report_to(&node);
+        assert_eq!(cause(&node), Some(Cause::Returned));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_task_restarts_until_it_succeeds_or_reaches_the_limit() {
+    let (supervisor, mut runs) = (Supervisor::default(), 0);
+    let succeeds_at_third_run = move || {
+        runs += 1;
+        async move { assert!(runs == 3) }
+    };
+    supervisor.restarting("a", succeeds_at_third_run).await;
+    assert_eq!((cause(&supervisor), restarts(&supervisor)), (None, 2));
+    supervisor.restarting("b", panics).await;
+    assert_eq!(
+        cause(&supervisor),
+        Some(Cause::PanickedRepeatedly("on purpose".to_owned()))
+    );
+    assert_eq!(restarts(&supervisor), u64::from(2 + MAX_RESTARTS));
+}
+
+#[test]
+fn a_thread_restarts_with_a_backoff_until_the_limit() {
+    let (supervisor, waited) = (Supervisor::default(), Cell::new(Duration::ZERO));
+    let wait = |delay| waited.set(waited.get() + delay);
+    supervisor.run_restarting("a", &|| panic!("on purpose"), &wait);
+    assert_eq!(waited.get().as_secs(), 303);
+    assert!(matches!(
+        cause(&supervisor),
+        Some(Cause::PanickedRepeatedly(_))
+    ));
+}
+
+#[test]
+fn a_watch_ignores_a_panic_that_began_before_it() {
+    struct Guard<'a>(PanicWatch, &'a Cell<[bool; 2]>);
+    impl Drop for Guard<'_> {
+        fn drop(&mut self) {
+            self.1
+                .set([self.0.has_panicked(), PanicWatch::start().has_panicked()]);
+        }
+    }
+    let seen = Cell::default();
+    let _ = catch_unwind(AssertUnwindSafe(|| {
+        let _guard = Guard(PanicWatch::start(), &seen);
+        panic!("on purpose");
+    }));
+    assert_eq!(seen.get(), [true, false]);
+}
