@@ -39,8 +39,6 @@ pub struct Failure {
 pub enum Cause {
     /// With the panic's message.
     Panicked(String),
-    /// The task has used up its restarts. With the last panic's message.
-    PanickedRepeatedly(String),
     /// The task has panicked while it was changing state that other tasks use.
     InterruptedChange,
     Returned,
@@ -54,10 +52,6 @@ impl fmt::Display for Failure {
         let task = self.task;
         match &self.cause {
             Cause::Panicked(message) => write!(f, "task {task} panicked {BUG}: {message}"),
-            Cause::PanickedRepeatedly(message) => write!(
-                f,
-                "task {task} panicked after every restart {BUG}: {message}"
-            ),
             Cause::InterruptedChange => write!(f, "a panic interrupted a {task} {BUG}"),
             Cause::Returned => write!(f, "task {task} returned before shutdown {BUG}"),
             Cause::NotStarted(error) => write!(f, "cannot start task {task}: {error}"),
@@ -186,7 +180,7 @@ impl Supervisor {
         }
     }
 
-    /// Like `until_done`, but calls `start` again after a panic, with a backoff and a limit. Each call must rebuild the task's state.
+    /// Like `until_done`, but calls `start` again after a panic, with a backoff. Each call must rebuild the task's state.
     pub fn restarting<F: Future<Output = ()> + Send + 'static>(
         &self,
         task: &'static str,
@@ -208,10 +202,8 @@ impl Supervisor {
                 let Err(panic) = catch_panic(start()).await else {
                     return;
                 };
-                match this.on_panic(task, &panic, restarts.next_delay(started.elapsed())) {
-                    Some(delay) => tokio::time::sleep(delay).await,
-                    None => return,
-                }
+                this.on_restart(task, &panic);
+                tokio::time::sleep(restarts.next_delay(started.elapsed())).await;
             }
         })
     }
@@ -224,27 +216,15 @@ impl Supervisor {
             let Err(panic) = catch_unwind(AssertUnwindSafe(work)) else {
                 return;
             };
-            match self.on_panic(task, &panic, restarts.next_delay(started.elapsed())) {
-                Some(delay) => wait(delay),
-                None => return,
-            }
+            self.on_restart(task, &panic);
+            wait(restarts.next_delay(started.elapsed()));
         }
     }
 
-    fn on_panic(
-        &self,
-        task: &'static str,
-        panic: &Panic,
-        delay: Option<Duration>,
-    ) -> Option<Duration> {
+    fn on_restart(&self, task: &'static str, panic: &Panic) {
         let message = message_of(panic);
-        if delay.is_some() {
-            dohle_base::error!(task, error = %message, "background task panicked (this is a bug); restarting it");
-            self.count_restart(task);
-        } else {
-            self.fail(task, Cause::PanickedRepeatedly(message));
-        }
-        delay
+        dohle_base::error!(task, error = %message, "background task panicked (this is a bug); restarting it");
+        self.count_restart(task);
     }
 
     /// Adds to `dohle_task_restarts_total`.

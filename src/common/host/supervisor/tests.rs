@@ -3,7 +3,6 @@
 use std::cell::Cell;
 use std::future::pending;
 
-use super::restarts::MAX_RESTARTS;
 use super::*;
 
 async fn panics() {
@@ -77,32 +76,24 @@ fn a_part_reports_to_its_node_before_and_after_it_is_attached() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_restarts_until_it_succeeds_or_reaches_the_limit() {
+async fn a_task_restarts_until_it_succeeds() {
     let (supervisor, mut runs) = (Supervisor::default(), 0);
-    let succeeds_at_third_run = move || {
+    let succeeds_late = move || {
         runs += 1;
-        async move { assert!(runs == 3) }
+        async move { assert!(runs == 21) }
     };
-    supervisor.restarting("a", succeeds_at_third_run).await;
-    assert_eq!((cause(&supervisor), restarts(&supervisor)), (None, 2));
-    supervisor.restarting("b", panics).await;
-    assert_eq!(
-        cause(&supervisor),
-        Some(Cause::PanickedRepeatedly("on purpose".to_owned()))
-    );
-    assert_eq!(restarts(&supervisor), u64::from(2 + MAX_RESTARTS));
+    supervisor.restarting("a", succeeds_late).await;
+    assert_eq!((cause(&supervisor), restarts(&supervisor)), (None, 20));
 }
 
 #[test]
-fn a_thread_restarts_with_a_backoff_until_the_limit() {
+fn a_thread_restarts_with_a_backoff() {
     let (supervisor, waited) = (Supervisor::default(), Cell::new(Duration::ZERO));
     let wait = |delay| waited.set(waited.get() + delay);
-    supervisor.run_restarting("a", &|| panic!("on purpose"), &wait);
+    let work = || assert!(waited.get().as_secs() > 300);
+    supervisor.run_restarting("a", &work, &wait);
     assert_eq!(waited.get().as_secs(), 303);
-    assert!(matches!(
-        cause(&supervisor),
-        Some(Cause::PanickedRepeatedly(_))
-    ));
+    assert_eq!((cause(&supervisor), restarts(&supervisor)), (None, 10));
 }
 
 #[test]
