@@ -21,8 +21,10 @@ pub struct CheckedTime {
     pub wall: TimestampMs,
     /// The time by which data may expire. Never after `wall`, and `TimestampMs::NONE` without any witness.
     pub deletion: TimestampMs,
-    /// Whether a witness agrees with `wall`. Otherwise `wall` may also be too early for a new deadline.
+    /// Whether a witness agrees with `wall`.
     pub is_confirmed: bool,
+    /// How far `deletion` is behind the witness. A new deadline must be later by this much.
+    pub lag_ms: i64,
 }
 
 impl CheckedTime {
@@ -87,6 +89,10 @@ impl ClockCheck {
             wall: now.wall,
             deletion,
             is_confirmed,
+            lag_ms: match self.trusted {
+                Some(trusted) if !is_confirmed => trusted.saturating_sub(own).max(0),
+                _ => 0,
+            },
         }
     }
 
@@ -201,6 +207,16 @@ mod tests {
         let mut clock = ClockCheck::default();
         assert!(!clock.check(at(0, 0)).is_confirmed);
         assert_eq!(error(&mut clock, SETTLE_MS, 0, &[]), 0);
+    }
+
+    #[test]
+    fn a_new_deadline_starts_at_the_time_of_the_witness() {
+        for own in [-HOUR, 0, HOUR] {
+            let mut clock = ClockCheck::default();
+            clock.on_readings([(NodeId(2), at(0, 0))]);
+            let time = clock.check(at(0, own));
+            assert_eq!(time.deletion.0 + time.lag_ms, START_MS);
+        }
     }
 
     #[test]

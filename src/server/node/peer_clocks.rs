@@ -47,7 +47,7 @@ pub fn register_handler(hooks: &mut Hooks) {
 
 enum Reading {
     Time(NodeId, Now),
-    /// The cluster has no other node, or the node runs a release that does not report its time.
+    /// There is no node to ask, or the node runs a release that does not report its time.
     Unavailable,
     /// A later attempt may succeed.
     Missing,
@@ -150,10 +150,10 @@ async fn read_controller(node: &Node) -> Reading {
             Reading::received(quorum.leader, wall)
         });
     }
+    // The active controller can ask only brokers. A dedicated one deletes no records, so it needs no witness.
     let image = node.metadata();
-    let members = quorum.members.iter().map(|member| member.node);
-    let mut nodes = members.chain(image.brokers().map(|broker| broker.id));
-    match nodes.all(|id| id == node.id) {
+    let is_dedicated = node.config().process_roles == ["controller"];
+    match is_dedicated || image.brokers().all(|broker| broker.id == node.id) {
         true => Reading::Unavailable,
         false => Reading::Missing,
     }

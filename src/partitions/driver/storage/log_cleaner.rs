@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
-use super::maintenance::delete_old_segments_of;
+use super::maintenance::{delete_after_delay, delete_old_segments_of};
 use crate::Replicas;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
@@ -218,8 +218,9 @@ impl LogCleaner {
         let Some((partition, mut plan, delay_ms)) = self.take_filthiest(now.deletion) else {
             return false;
         };
-        // A clock that is ahead would pass delete horizons early, and one that is behind would set them too early.
-        if !now.is_confirmed {
+        // A clock that is behind would set delete horizons too early.
+        plan.keep_tombstones_longer(now.lag_ms);
+        if now.deletion == TimestampMs::NONE {
             plan.suspend_expiry();
         }
         let run = Run {
@@ -513,7 +514,7 @@ impl CleaningHost for Run<'_> {
                 .with_log(|log| log.swap_cleaned(cleaned, now))?;
             // The new names must be durable before the old files are deleted.
             self.plan.storage().sync_dir(self.plan.directory())?;
-            self.cleaner.partitions.logs().doom(pending_deletions);
+            delete_after_delay(&self.cleaner.partitions, pending_deletions, now);
             Ok(())
         })
     }

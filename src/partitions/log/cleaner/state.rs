@@ -107,6 +107,12 @@ impl CleaningPlan {
         self.suspends_expiry = true;
     }
 
+    /// Adds to `delete.retention.ms` for this cleaning.
+    pub fn keep_tombstones_longer(&mut self, extra_ms: i64) {
+        let retention_ms = &mut self.config.compaction.delete_retention_ms;
+        *retention_ms = retention_ms.saturating_add(extra_ms);
+    }
+
     /// Raises `delete.retention.ms` for this cleaning.
     pub fn keep_tombstones_for(&mut self, min_ms: i64) {
         let retention_ms = &mut self.config.compaction.delete_retention_ms;
