@@ -30,10 +30,23 @@ impl Partition {
         let Some(mut deletion) = self.with_open_log(|state| state.begin_deletion(now))? else {
             return Ok(None);
         };
+        let renamed = self.rename_segments(&mut deletion);
+        let files = deletion.into_files();
+        match renamed {
+            Err(error) if files.paths.is_empty() => return Err(error),
+            Err(error) => {
+                dohle_base::warn!(partition = %self, %error, "cannot delete all old segments; retrying");
+            }
+            Ok(()) => {}
+        }
+        Ok(Some(files))
+    }
+
+    fn rename_segments(&self, deletion: &mut Deletion) -> io::Result<()> {
         loop {
             let started = Instant::now();
-            if !self.with_open_log(|state| Appender::new(state).continue_deletion(&mut deletion))? {
-                break;
+            if !self.with_open_log(|state| Appender::new(state).continue_deletion(deletion))? {
+                return Ok(());
             }
             // Appends get half of the time. A replica fetcher backs off instead of waiting for the lock, so it needs more than a moment.
             let step = started.elapsed();
@@ -42,7 +55,6 @@ impl Partition {
             }
             deletion.sync()?;
         }
-        Ok(Some(deletion.into_files()))
     }
 
     /// Recreates the log's directory if another program has deleted it, so that a repair can refill it. Returns whether it did. Blocks on the disk.

@@ -29,6 +29,7 @@ use dohle_log::cleaner::{
     Throttle, filthiest,
 };
 use dohle_log::{CheckpointKind, LogTask};
+use dohle_partition_logic::clock_check::SETTLE_MS;
 
 /// 2 GiB, the most that one of Kafka's cleaner threads uses.
 const MOST_DEDUPE_BYTES: u64 = i32::MAX as u64;
@@ -218,9 +219,9 @@ impl LogCleaner {
         let Some((partition, mut plan, delay_ms)) = self.take_filthiest(now.deletion) else {
             return false;
         };
-        // A clock that is behind would set delete horizons too early.
+        // A clock that is behind would set delete horizons too early. Horizons are permanent, so a witness that is far ahead sets none.
         plan.keep_tombstones_longer(now.lag_ms);
-        if now.deletion == TimestampMs::NONE {
+        if now.deletion == TimestampMs::NONE || now.lag_ms > SETTLE_MS {
             plan.suspend_expiry();
         }
         let run = Run {

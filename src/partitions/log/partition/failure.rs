@@ -93,23 +93,22 @@ impl PartitionLog {
 
     /// Lets the recovery continue with an empty log if another program has deleted the directory. Only for a replica that can fetch its records again.
     pub fn recreate_lost_directory(&mut self) -> io::Result<()> {
-        let Some(Closed { storage, .. }) =
-            self.closed.as_deref().filter(|_| self.has_lost_directory())
-        else {
+        let Some(Closed { storage, .. }) = self.closed.as_deref() else {
             return Ok(());
         };
-        // Otherwise, the whole disk may have been unmounted.
-        if storage.exists(&self.dir.with_file_name(META_PROPERTIES)) {
+        // An earlier attempt may have created only the directory. Without the second file, the whole disk may have been unmounted.
+        let path = self.dir.join(PARTITION_METADATA);
+        if storage.exists(&path) || !storage.exists(&self.dir.with_file_name(META_PROPERTIES)) {
+            return Ok(());
+        }
+        if self.has_lost_directory() {
             self.segments.clear();
             storage.create_dir_all(&self.dir)?;
-            let metadata = self.metadata().to_string();
-            write_atomically(
-                &**storage,
-                &self.dir.join(PARTITION_METADATA),
-                metadata.as_bytes(),
-            )?;
         }
-        Ok(())
+        if let Some(parent) = self.dir.parent() {
+            storage.sync_dir(parent)?;
+        }
+        write_atomically(&**storage, &path, self.metadata().to_string().as_bytes())
     }
 
     /// Recovers a future replica, if necessary. It has no journal entries and no checkpointed offsets beyond its start.
