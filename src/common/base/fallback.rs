@@ -20,7 +20,7 @@ pub(crate) struct Fallback {
     is_logged: AtomicBool,
 }
 
-static CACHED_READ: Fallback = Fallback::new("preadv2", "reads that may wait for the disk");
+static CACHED_READ: Fallback = Fallback::new("RWF_NOWAIT", "reads that may wait for the disk");
 static SEND_FILE: Fallback = Fallback::new("sendfile", "records are copied through memory");
 static SYNC_FILE_SYSTEM: Fallback = Fallback::new("syncfs", "each file is flushed separately");
 static PREALLOCATION: Fallback = Fallback::new("preallocation", "files grow with each write");

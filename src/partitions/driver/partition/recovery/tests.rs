@@ -149,6 +149,8 @@ fn failed_deletion_leaves_no_gap_and_keeps_the_log_open() {
         .unwrap();
     disk.fail(segment(0), Op::Rename, ENOSPC);
     disk.fail(segment(1), Op::Rename, EPERM);
+    let renamed = partition.delete_old_segments(NOW).unwrap().unwrap();
+    assert!(!renamed.paths.is_empty());
     let error = partition.delete_old_segments(NOW).unwrap_err();
     assert!(error.to_string().contains(&segment(1)), "{error}");
     assert_eq!(remaining(), [false, true, true]);

@@ -79,6 +79,18 @@ pub fn expire(log: &mut PartitionLog, history: &mut History, silent_since: Times
         .map(|(id, _)| *id)
         .collect();
     log.expire_producers(silent_since);
+    // A producer whose latest batch was truncated stays active. The marker cannot pass it.
+    let kept = log.producers().entries().into_iter();
+    let first_kept = kept
+        .filter(|(_, entry)| entry.current_txn_first_offset.is_none())
+        .filter_map(|(id, _)| {
+            history
+                .batches
+                .iter()
+                .rfind(|batch| batch.header.producer_id == id)
+        })
+        .map(|last| last.header.last_offset())
+        .fold(history.end, Offset::min);
     for id in before
         .into_iter()
         .filter(|id| log.producers().entry(*id).is_none())
@@ -92,6 +104,8 @@ pub fn expire(log: &mut PartitionLog, history: &mut History, silent_since: Times
             "the running producer {id} has expired"
         );
         history.expired_below = history.expired_below.max(last.header.next_offset());
-        history.forgotten_below = history.forgotten_below.max(last.header.next_offset());
+        history.forgotten_below = history
+            .forgotten_below
+            .max(last.header.next_offset().min(first_kept));
     }
 }
