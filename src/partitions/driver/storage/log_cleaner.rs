@@ -19,7 +19,7 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::background::{self, Work};
-use dohle_base::disk::{is_disk_full, is_process_limit};
+use dohle_base::disk::is_shortage;
 use dohle_base::memory::Purpose;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_base::types::{PartitionId, TimestampMs, TopicId};
@@ -28,7 +28,7 @@ use dohle_log::cleaner::{
     CleanError, Cleanable, CleanedSegment, Cleaner, CleanerStats, CleaningHost, CleaningPlan,
     Throttle, filthiest,
 };
-use dohle_log::{CheckpointKind, LogTask};
+use dohle_log::{CheckpointKind, LogTask, NeedsRecovery};
 use dohle_partition_logic::clock_check::SETTLE_MS;
 
 /// 2 GiB, the most that one of Kafka's cleaner threads uses.
@@ -423,9 +423,6 @@ impl Run<'_> {
             CleanError::Aborted => {
                 dohle_base::debug!(%partition, "compaction aborted");
             }
-            CleanError::Disk(error) if is_disk_full(error) || is_process_limit(error) => {
-                dohle_base::warn!(%partition, %error, "log compaction failed; retrying");
-            }
             CleanError::Broken(error) => {
                 dohle_base::warn!(%partition, %error, "cannot swap in compacted segments; recovering the log from its files");
             }
@@ -434,8 +431,16 @@ impl Run<'_> {
     }
 }
 
+/// Excludes the log from compaction, unless the error is temporary.
 fn set_aside(partition: &Partition, error: &CleanError) {
     if !partition.is_online() {
+        return;
+    }
+    if let CleanError::Disk(error) = error
+        && (is_shortage(error) || NeedsRecovery::is_cause_of(error))
+    {
+        partition.with_log(|log| log.reschedule(LogTask::Compaction));
+        dohle_base::warn!(%partition, %error, "log compaction failed; retrying");
         return;
     }
     partition.with_log(|log| log.mark_uncleanable());

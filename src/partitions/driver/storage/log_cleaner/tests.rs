@@ -269,7 +269,8 @@ fn an_uncleanable_log_is_marked_and_the_others_are_cleaned() {
 
 #[test]
 fn a_full_disk_is_tried_again_and_a_broken_one_takes_its_directory() {
-    for errno in [ENOSPC, EIO] {
+    let emfile = dohle_base::disk::fault::EMFILE;
+    for (op, errno) in [(Op::Write, ENOSPC), (Op::Open, emfile), (Op::Write, EIO)] {
         let mut node = new_node(&["/a", "/b"]);
         let partitions = [node.create("t"), node.create("u")];
         for partition in &partitions {
@@ -278,14 +279,14 @@ fn a_full_disk_is_tried_again_and_a_broken_one_takes_its_directory() {
         let (here, elsewhere) = (&partitions[0], &partitions[1]);
         let dir = here.dir();
         let before = records(here);
-        node.parts.disk.fail(dir.path(), Op::Write, errno);
+        node.parts.disk.fail(dir.path(), op, errno);
         while node.parts.cleaner.clean_filthiest(0) || here.with_log(|log| log.is_being_cleaned()) {
         }
         node.parts.cleaner.clean_filthiest(0);
         node.parts.disk.heal();
-        assert_eq!(dir.is_online(), errno == ENOSPC);
+        assert_eq!(dir.is_online(), errno != EIO);
         assert!(!here.with_log(|log| log.is_uncleanable()));
-        if errno == ENOSPC {
+        if errno != EIO {
             assert_eq!(records(here), before);
             node.clean_all();
             assert!(records(here).len() < before.len());

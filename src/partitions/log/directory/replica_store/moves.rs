@@ -34,10 +34,17 @@ impl ReplicaStore {
             log.config().clone(),
         );
         future.incarnation = LogIncarnation::new(&self.count);
-        future.ensure_made()?;
         let start = log.log_start_offset();
-        future.is_tiered = log.is_tiered;
-        future.reset(start, log.producers.before(start))?;
+        let created = future.ensure_made().and_then(|()| {
+            future.is_tiered = log.is_tiered;
+            future.reset(start, log.producers.before(start))
+        });
+        if let Err(error) = created {
+            // Startup would resume the move from this directory.
+            let path = future.directory().to_owned();
+            self.doomed.lock().folders.push((path, TimestampMs(0)));
+            return Err(error);
+        }
         self.dir.log_added();
         Ok(future)
     }
