@@ -454,8 +454,14 @@ impl FlushGuard<'_> {
     }
 
     fn close(&mut self, code: ErrorCode) {
-        if code == ErrorCode::KafkaStorageError && self.usable().is_ok() {
-            // The controller would otherwise keep this replica as the leader.
+        // The report lets another replica lead, but erases the log's location. Without a successor, a restart might then begin with an empty log.
+        let leading = self.role.followers();
+        let has_successor =
+            leading.is_some_and(|leading| leading.replicas.heirs().next().is_some());
+        if code == ErrorCode::KafkaStorageError
+            && self.usable().is_ok()
+            && (has_successor || !self.role.leads())
+        {
             let (topic, index) = (
                 self.log().topic_id(),
                 self.log().topic_partition().partition,

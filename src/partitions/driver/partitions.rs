@@ -467,7 +467,7 @@ impl Partitions {
                     if state.leader == self.me && !partition.is_online() {
                         // An unclean election chose this replica, although its log is offline. The controller either does not know that or expects a new log,
                         // so report the directory again.
-                        self.report_directory(&partition);
+                        self.report_offline_leader(&partition, state);
                     }
                     continue;
                 }

@@ -240,17 +240,27 @@ impl Partitions {
         }
     }
 
-    /// Reports the log's current directory, because the controller may have been told the destination of a canceled move. A replica that
-    /// has failed on its own is reported as lost.
+    /// Reports the log's current directory, because the controller may have been told the destination of a canceled move.
     pub(crate) fn report_directory(&self, partition: &Partition) {
         let dir = partition.dir();
-        if !partition.is_online() && dir.is_online() {
-            self.assignments
-                .add(partition.topic_id, partition.index, DirectoryId::LOST);
-        } else if let Some(id) = dir.id() {
+        // A replica that has failed on its own may have been reported as lost.
+        if let Some(id) = dir
+            .id()
+            .filter(|_| partition.is_online() || !dir.is_online())
+        {
             let id = DirectoryId(id.0);
             self.assignments
                 .add(partition.topic_id, partition.index, id);
+        }
+    }
+
+    /// A replica that has failed on its own is reported as lost, if another one can lead. Otherwise the controller must keep its location.
+    pub(super) fn report_offline_leader(&self, partition: &Partition, state: &PartitionState) {
+        if partition.dir().is_online() && state.isr.len() > 1 {
+            self.assignments
+                .add(partition.topic_id, partition.index, DirectoryId::LOST);
+        } else {
+            self.report_directory(partition);
         }
     }
 
@@ -281,6 +291,17 @@ impl Partitions {
                 "the log is in the directory with id {id}, which is offline or not listed in log.dirs. If the directory is permanently \
                  lost and no other replica is the leader, run an unclean election for this partition to restart it with an empty log"
             )));
+        }
+        if state.directory(self.me) == DirectoryId::LOST
+            && state.leader == NodeId::NONE
+            && state.replicas.len() > 1
+            && state.is_electable(self.me)
+            && !state.emptied().contains(&self.me)
+        {
+            return Err(io::Error::other(
+                "the replica was offline, and its log is in no listed directory. Start another replica, or restore the directory. If the log is \
+                 permanently lost, run an unclean election for this partition",
+            ));
         }
         // No directory is assigned: the replica is new, or this node exited before it could report the directory.
         let is_new = self.started.load(Ordering::Acquire)
@@ -347,11 +368,11 @@ impl Partitions {
         error: &io::Error,
     ) {
         let name = TopicPartition::new(Arc::clone(&topic.name), index.0);
-        // A lost replica is recreated in any directory, and is then trusted. That is safe only for a new one, and `create` refuses it for an unopened log.
+        // A lost replica is recreated in any directory. That is safe for a new one, and `create_log` guards one that has other replicas.
         let is_new = self.started.load(Ordering::Acquire)
             && matches!(self.slot(topic.id, index), Slot::None);
-        let is_blocked =
-            is_new && is_path_error(error) || self.logs.check_opened(&name, topic.id).is_err();
+        let is_blocked = is_new && is_path_error(error)
+            || state.replicas.len() > 1 && self.logs.check_opened(&name, topic.id).is_err();
         if is_blocked || self.assigned_directory(state).is_none() && !self.dirs.all_online() {
             self.assignments.add(topic.id, index, DirectoryId::LOST);
         }

@@ -42,7 +42,7 @@ fn delete_topic(node: &mut Node, name: &str) {
 }
 
 #[test]
-fn replica_whose_flush_cannot_use_its_directory_fails_alone_and_loses_leadership() {
+fn replica_whose_flush_cannot_use_its_directory_fails_alone() {
     let mishaps: [fn(&Node); 2] = [
         |node| {
             node.parts
@@ -61,12 +61,45 @@ fn replica_whose_flush_cannot_use_its_directory_fails_alone_and_loses_leadership
         partition.flush();
         assert!(!partition.is_online());
         node.report();
-        assert_eq!(node.leader("new", 0), -1);
         assert_others_work(&node);
 
         node.parts.disk.heal();
         let node = node.restart(&["/a"]);
-        assert_eq!(node.leader("new", 0), 1);
+        assert!(node.partition("new", 0).is_online());
+    }
+}
+
+#[test]
+fn failed_replica_yields_to_a_successor_and_never_returns_as_an_empty_leader() {
+    let other = dohle_base::types::NodeId(2);
+    for has_successor in [false, true] {
+        let mut node = start(&["/a", "/b"]);
+        node.create("t", 1);
+        if has_successor {
+            run(
+                &mut node.image,
+                Command::RegisterBroker(registration(2, None)),
+            );
+            let id = node.image.topic_id("t").unwrap();
+            let mut change = PartitionChangeRecord::new(id, PartitionId(0));
+            let both: NodeList = [ME, other].into_iter().collect();
+            (change.replicas, change.isr) = (Some(both.clone()), Some(both));
+            commit(&mut node.image, &[Record::PartitionChange(change)]);
+            node.apply_all();
+        }
+        let remaining = if node.dir_of("t", 0) == Path::new("/a") {
+            "/b"
+        } else {
+            "/a"
+        };
+        node.partition("t", 0).close(ErrorCode::KafkaStorageError);
+        node.report();
+        let state = node.image.partition("t", PartitionId(0)).unwrap();
+        assert_eq!(state.leader == ME, !has_successor);
+        if !has_successor {
+            let node = node.restart(&[remaining]);
+            assert_eq!(node.why_not("t", 0), ErrorCode::KafkaStorageError);
+        }
     }
 }
 
@@ -139,7 +172,6 @@ fn log_that_cannot_be_recovered_stays_offline_and_keeps_its_checkpoints() {
         .fail("/a/t-0/00000000000000000000.log", Op::Open, EPERM);
     let node = node.restart(&["/a"]);
     assert_eq!(node.why_not("t", 0), ErrorCode::KafkaStorageError);
-    assert_eq!(node.leader("t", 0), -1);
     assert_others_work(&node);
     CheckpointKind::ALL
         .into_iter()
