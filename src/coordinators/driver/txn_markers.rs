@@ -274,7 +274,8 @@ fn append(context: &TxnContext, end: TransactionEnd, partition: &TopicPartition)
     if &**topic == CONSUMER_OFFSETS {
         return PendingMarker::GroupCoordinator;
     }
-    let now = wall_clock();
+    let clock = context.replicas.partitions.deletion_clock();
+    let now = clock.corrected(wall_clock());
     let batch = end.marker.to_batch(end.producer_id, end.epoch, now);
     let origin = AppendOrigin::Marker {
         transaction_version: end.transaction_version,

@@ -45,6 +45,8 @@ struct Dispute {
 #[derive(Debug, Default)]
 pub struct ClockCheck {
     peers: Vec<(NodeId, i64)>,
+    /// The wall clock when `peers` were read.
+    own_at_readings: i64,
     trusted: Option<i64>,
     /// The wall clock when a peer last agreed with it. It breaks the tie between two nodes.
     agreed: Option<i64>,
@@ -59,6 +61,15 @@ fn agree(a: i64, b: i64) -> bool {
     a.abs_diff(b) <= TOLERANCE_MS.unsigned_abs()
 }
 
+/// The time to store with data that expires: the wall clock, unless it has fallen behind `ClockCheck::shared_offset`.
+pub fn corrected(now: Now, shared_offset: i64) -> TimestampMs {
+    let own = offset(now);
+    match own < shared_offset && !agree(own, shared_offset) {
+        true => TimestampMs(shared_offset.saturating_add_unsigned(now.tick.0)),
+        false => now.wall,
+    }
+}
+
 impl ClockCheck {
     /// Trusts the wall clock unless there is a witness already. For a node whose cluster has no other clock to offer.
     pub fn start_alone(&mut self, now: Now) {
@@ -66,7 +77,8 @@ impl ClockCheck {
     }
 
     /// Replaces all readings. Each has a peer's wall clock, and this node's tick when the response arrived.
-    pub fn on_readings(&mut self, readings: impl IntoIterator<Item = (NodeId, Now)>) {
+    pub fn on_readings(&mut self, now: Now, readings: impl IntoIterator<Item = (NodeId, Now)>) {
+        self.own_at_readings = offset(now);
         let offsets = readings.into_iter().map(|(id, at)| (id, offset(at)));
         self.peers = offsets.collect();
         self.peers.sort_unstable();
@@ -75,7 +87,8 @@ impl ClockCheck {
 
     pub fn check(&mut self, now: Now) -> CheckedTime {
         let own = offset(now);
-        match self.peers.is_empty() {
+        // A reading from before a jump cannot confirm it: that peer may have been corrected since.
+        match self.peers.is_empty() || !agree(own, self.own_at_readings) {
             true => self.settle(own, now.tick.0),
             false => self.compare_with_peers(own),
         }
@@ -122,6 +135,14 @@ impl ClockCheck {
         }
     }
 
+    /// The trusted time as an offset for `corrected`, if a peer and a second clock agree on it.
+    pub fn shared_offset(&self) -> Option<i64> {
+        let witnesses = self.peers.iter().map(|(_, offset)| *offset);
+        let witnesses = witnesses.chain(self.agreed);
+        let trusted = self.trusted?;
+        (witnesses.filter(|witness| agree(trusted, *witness)).count() >= 2).then_some(trusted)
+    }
+
     /// Whether the node has been without its first witness only briefly, as when the nodes start one after another.
     pub fn is_starting(&self, now: Now) -> bool {
         let is_recent =
@@ -160,7 +181,8 @@ mod tests {
     /// How far the deletion time is ahead of the true time.
     fn error(clock: &mut ClockCheck, tick: i64, own: i64, peers: &[i64]) -> i64 {
         let readings = (2..).zip(peers);
-        clock.on_readings(readings.map(|(id, error_ms)| (NodeId(id), at(tick, *error_ms))));
+        let readings = readings.map(|(id, error_ms)| (NodeId(id), at(tick, *error_ms)));
+        clock.on_readings(at(tick, own), readings);
         clock.check(at(tick, own)).deletion.0 - START_MS - tick
     }
 
@@ -213,9 +235,35 @@ mod tests {
     fn a_new_deadline_starts_at_the_time_of_the_witness() {
         for own in [-HOUR, 0, HOUR] {
             let mut clock = ClockCheck::default();
-            clock.on_readings([(NodeId(2), at(0, 0))]);
+            clock.on_readings(at(0, own), [(NodeId(2), at(0, 0))]);
             let time = clock.check(at(0, own));
             assert_eq!(time.deletion.0 + time.lag_ms, START_MS);
+        }
+    }
+
+    #[test]
+    fn a_reading_from_before_a_jump_does_not_confirm_it() {
+        let mut clock = ClockCheck::default();
+        assert_eq!(error(&mut clock, 0, 0, &[HOUR, 0]), 0);
+        assert_eq!(clock.check(at(1, HOUR)).deletion, at(1, 0).wall);
+    }
+
+    #[test]
+    fn only_two_clocks_that_agree_correct_a_stored_time() {
+        for (own, peers, expected) in [
+            (0, &[0][..], Some(0)),
+            (-HOUR, &[0, 0], Some(0)),
+            (0, &[HOUR], None),
+            (0, &[HOUR, 2 * HOUR], None),
+            (0, &[], None),
+        ] {
+            let mut clock = alone(own);
+            error(&mut clock, 0, own, peers);
+            let shared = clock.shared_offset();
+            assert_eq!(shared, expected.map(|error_ms| START_MS + error_ms));
+        }
+        for (own, expected) in [(-HOUR, 0), (-9, -9), (HOUR, HOUR)] {
+            assert_eq!(corrected(at(7, own), START_MS), at(7, expected).wall);
         }
     }
 

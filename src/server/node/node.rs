@@ -406,8 +406,9 @@ impl Node {
         self.metadata.remove_voter(voter).await
     }
 
+    /// The wall clock, or the other nodes' time while this node's clock is behind.
     pub fn now(&self) -> TimestampMs {
-        wall_clock()
+        self.partitions.deletion_clock().corrected(wall_clock())
     }
 
     pub fn has_just_died(&self, broker: NodeId) -> bool {

@@ -74,6 +74,11 @@ pub trait CoordinatorLog: std::fmt::Debug + Send + Sync + 'static {
     fn deletion_time(&self) -> Option<TimestampMs> {
         None
     }
+
+    /// The time to store instead of `wall`, if the node checks its wall clock.
+    fn corrected_time(&self, wall: TimestampMs) -> TimestampMs {
+        wall
+    }
 }
 
 #[derive(Debug, Clone)]
@@ -271,7 +276,9 @@ impl<M: ShardMachine, L: CoordinatorLog> RunningShard<M, L> {
     }
 
     pub(crate) fn now(&self) -> Now {
-        clock::now_since(self.started)
+        let now = clock::now_since(self.started);
+        let wall = self.log.corrected_time(now.wall);
+        Now { wall, ..now }
     }
 
     fn decide(&self, state: &mut State<M>, command: M::Command) {

@@ -102,6 +102,12 @@ impl CoordinatorLog for LedPartition {
         Some(self.clock.as_ref()?.now().deletion)
     }
 
+    fn corrected_time(&self, wall: TimestampMs) -> TimestampMs {
+        self.clock
+            .as_ref()
+            .map_or(wall, |clock| clock.corrected(wall))
+    }
+
     fn max_batch_bytes(&self) -> usize {
         usize::try_from(self.partition.config().max_message_bytes).unwrap_or(0)
     }

@@ -130,7 +130,7 @@ impl Partition {
         if let Some(stamp) = batch.log_append_time {
             // Another batch has overtaken this one during its validation.
             if stamp < state.log_append_time {
-                batch.restamp(dohle_host::wall_clock())?;
+                batch.restamp(dohle_host::wall_clock().max(append.now))?;
             }
             state.log_append_time = batch.log_append_time.unwrap_or(stamp);
         }

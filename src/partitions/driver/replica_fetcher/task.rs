@@ -615,7 +615,9 @@ impl Task {
             });
             return;
         }
-        match partition.append_fetched(sent, Some(requested.offset), wall_clock()) {
+        let clock = self.parts.partitions.deletion_clock();
+        let now = clock.corrected(wall_clock());
+        match partition.append_fetched(sent, Some(requested.offset), now) {
             Ok((position, _)) => {
                 self.fetcher.heard(key, sent.high_watermark);
                 self.advance(key, position, sent.records.len());

@@ -1,15 +1,23 @@
 //! The clock of everything that deletes by age. `dohle_partition_logic::clock_check` decides, and `server/node/peer_clocks.rs` supplies the other nodes' clocks.
 
+use std::sync::atomic::{AtomicI64, Ordering};
+
 use parking_lot::Mutex;
 
 use dohle_base::state_machine::Now;
-use dohle_base::types::NodeId;
+use dohle_base::types::{NodeId, TimestampMs};
 use dohle_explain::clocks::UnconfirmedClock;
 use dohle_host::clock::{clock_with_sleep, wall_clock};
-use dohle_partition_logic::clock_check::{CheckedTime, ClockCheck};
+use dohle_partition_logic::clock_check::{CheckedTime, ClockCheck, corrected};
 
 #[derive(Debug)]
-pub struct DeletionClock(Mutex<ClockCheck>);
+pub struct DeletionClock {
+    check: Mutex<ClockCheck>,
+    /// A copy of `ClockCheck::shared_offset`, so that appends take no lock.
+    shared_offset: AtomicI64,
+}
+
+const NO_OFFSET: i64 = i64::MIN;
 
 fn read_clocks() -> Now {
     Now {
@@ -21,7 +29,10 @@ fn read_clocks() -> Now {
 /// The clock of a node without peers.
 impl Default for DeletionClock {
     fn default() -> Self {
-        let clock = Self(Mutex::default());
+        let clock = Self {
+            check: Mutex::default(),
+            shared_offset: AtomicI64::new(NO_OFFSET),
+        };
         clock.start_alone();
         clock
     }
@@ -30,26 +41,41 @@ impl Default for DeletionClock {
 impl DeletionClock {
     /// Makes nothing expire before `on_readings` or `start_alone`.
     pub fn await_peers(&self) {
-        *self.0.lock() = ClockCheck::default();
+        *self.check.lock() = ClockCheck::default();
     }
 
     /// See `ClockCheck::start_alone`.
     pub fn start_alone(&self) {
-        self.0.lock().start_alone(read_clocks());
+        self.check.lock().start_alone(read_clocks());
     }
 
     /// See `ClockCheck::on_readings`. The ticks come from `clock_with_sleep`.
     pub fn on_readings(&self, readings: Vec<(NodeId, Now)>) {
-        self.0.lock().on_readings(readings);
+        let (mut check, now) = (self.check.lock(), read_clocks());
+        check.on_readings(now, readings);
+        check.check(now);
+        let offset = check.shared_offset().unwrap_or(NO_OFFSET);
+        self.shared_offset.store(offset, Ordering::Relaxed);
+    }
+
+    /// The time to store instead of `wall`, a current reading. See `clock_check::corrected`.
+    pub fn corrected(&self, wall: TimestampMs) -> TimestampMs {
+        match self.shared_offset.load(Ordering::Relaxed) {
+            NO_OFFSET => wall,
+            offset => {
+                let tick = clock_with_sleep();
+                corrected(Now { wall, tick }, offset)
+            }
+        }
     }
 
     pub fn now(&self) -> CheckedTime {
-        self.0.lock().check(read_clocks())
+        self.check.lock().check(read_clocks())
     }
 
     /// `None` while a witness agrees with the wall clock, or the first one is not overdue yet.
     pub fn report(&self) -> Option<UnconfirmedClock> {
-        let mut check = self.0.lock();
+        let mut check = self.check.lock();
         let now = read_clocks();
         if check.check(now).is_confirmed || check.is_starting(now) {
             return None;

@@ -40,7 +40,8 @@ impl Task {
             let take = |begins: BeginsWithin| {
                 let partition = begins.partition;
                 let sent = from_leader(&begins.data, begins.leader_epoch);
-                let taken = partition.append_fetched(sent, None, wall_clock());
+                let now = partitions.deletion_clock().corrected(wall_clock());
+                let taken = partition.append_fetched(sent, None, now);
                 let taken = taken.inspect_err(|error| {
                     dohle_base::warn!(%partition, %error, "failed to start the log at the leader's log start offset, which is in the middle of a batch");
                 });
