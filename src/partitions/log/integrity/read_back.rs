@@ -18,7 +18,8 @@ impl PartitionLog {
                 break;
             }
             let is_journaled = self.flushed.max(segment.base_offset()) < self.durable;
-            segment.check_if_evicted(|| match is_journaled {
+            let is_deleted = self.was_recreated && !segment.damaged_ranges().is_empty();
+            segment.check_if_evicted(|| match is_journaled && !is_deleted {
                 true if may_block => self.read_back(segment),
                 true => Err(io::ErrorKind::WouldBlock.into()),
                 false => Ok(()),

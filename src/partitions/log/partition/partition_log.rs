@@ -136,6 +136,8 @@ pub struct PartitionLog {
     pub(crate) durable_mark: Option<FlushPoint>,
     /// The directory has not been created yet: see `ensure_made`.
     pub(super) needs_directory: bool,
+    /// See `restore_folder`. Damage is then no sign of a failing disk.
+    pub(crate) was_recreated: bool,
     /// The epochs in memory are newer than their checkpoint file.
     pub(crate) epochs_dirty: bool,
     /// The checkpoint file lacks the latest epoch.
@@ -195,6 +197,7 @@ impl PartitionLog {
             durable: parts.flushed,
             durable_mark: None,
             needs_directory: parts.needs_directory,
+            was_recreated: false,
             epochs_dirty: false,
             epoch_began: false,
             epoch_file: EpochFile::default(),
@@ -338,20 +341,19 @@ impl PartitionLog {
             return Ok(false);
         }
         dohle_base::error!(dir = %self.dir.display(), "partition directory is missing; recreating it");
-        self.needs_directory = true;
-        self.ensure_made()?;
-        if let Some(log_dir) = self.dir.parent() {
-            self.storage.sync_dir(log_dir)?;
-        }
+        // The state in memory changes first, because a second attempt would find the directory.
+        (self.needs_directory, self.was_recreated) = (true, true);
         for segment in &self.segments {
-            // A read-back would take the missing records for a write that the disk has lost.
-            segment.check_if_evicted(|| Ok(()))?;
             let mut state = segment.state();
             state.blocks.mark_missing_beyond(0);
             state.on_files_changed();
         }
         (self.snapshot_offset, self.stored_epochs) = (None, None);
         (self.epochs_dirty, self.names_dirty, self.manifest.is_stale) = (true, true, true);
+        self.ensure_made()?;
+        if let Some(log_dir) = self.dir.parent() {
+            self.storage.sync_dir(log_dir)?;
+        }
         Ok(true)
     }
 

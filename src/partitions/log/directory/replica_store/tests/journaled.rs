@@ -264,5 +264,7 @@ fn deleted_directory_is_not_mistaken_for_a_lost_write() {
         .open(Path::new("/data/meta.properties"), OpenMode::Create)
         .unwrap();
     assert!(log.restore_folder().unwrap());
+    append_each(&mut log, 1);
+    (0..2).for_each(|_| logs.close_idle_files());
     log.flush_now().unwrap();
 }
