@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
-use super::maintenance::{delete_after_delay, delete_old_segments_of};
+use super::maintenance::delete_old_segments_of;
 use crate::Replicas;
 use crate::partition::Partition;
 use crate::partitions::Partitions;
@@ -520,7 +520,7 @@ impl CleaningHost for Run<'_> {
                 .with_log(|log| log.swap_cleaned(cleaned, now))?;
             // The new names must be durable before the old files are deleted.
             self.plan.storage().sync_dir(self.plan.directory())?;
-            delete_after_delay(&self.cleaner.partitions, pending_deletions, now);
+            self.cleaner.partitions.logs().doom(pending_deletions);
             Ok(())
         })
     }

@@ -19,7 +19,7 @@ use dohle_base::metrics::Metrics;
 use dohle_base::types::TimestampMs;
 use dohle_host::supervisor::Supervisor;
 use dohle_host::wall_clock;
-use dohle_log::{CheckpointKind, FilesToDelete, LogTask, MIN_PRODUCER_EXPIRATION_MS, ReplicaStore};
+use dohle_log::{CheckpointKind, LogTask, MIN_PRODUCER_EXPIRATION_MS, ReplicaStore};
 
 /// How often to check for files whose deletion delay has expired.
 const REMOVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -236,7 +236,7 @@ pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, no
     match partition.delete_old_segments(now) {
         Ok(Some(files)) => {
             dohle_base::info!(%partition, files = files.paths.len(), "deleting old segments");
-            delete_after_delay(partitions, files, now);
+            partitions.logs().doom(files);
         }
         Ok(None) => {}
         Err(error) if !partition.is_online() => {
@@ -250,17 +250,6 @@ pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, no
             dohle_base::error!(%partition, %error, "failed to delete old segments");
         }
     }
-}
-
-/// Queues files whose delay began at `deletion_time`. The queue uses the wall clock, which can be far ahead of that time.
-pub(super) fn delete_after_delay(
-    partitions: &Partitions,
-    mut files: FilesToDelete,
-    deletion_time: TimestampMs,
-) {
-    let lead_ms = wall_clock().0.saturating_sub(deletion_time.0).max(0);
-    files.remove_at.0 = files.remove_at.0.saturating_add(lead_ms);
-    partitions.logs().doom(files);
 }
 
 #[cfg(test)]
