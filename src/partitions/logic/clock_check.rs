@@ -48,6 +48,8 @@ pub struct ClockCheck {
     /// The wall clock when `peers` were read.
     own_at_readings: i64,
     trusted: Option<i64>,
+    /// Whether `trusted` is a peer's clock with which the wall clock has not agreed.
+    is_borrowed: bool,
     /// The wall clock when a peer last agreed with it. It breaks the tie between two nodes.
     agreed: Option<i64>,
     dispute: Option<Dispute>,
@@ -117,6 +119,7 @@ impl ClockCheck {
         let witnesses = peers.chain(self.agreed.filter(|_| self.peers.len() == 1));
         let agreeing = witnesses.clone().find(|witness| agree(own, *witness));
         self.trusted = agreeing.map(|_| own).or(witnesses.max());
+        self.is_borrowed = agreeing.is_none();
         self.dispute = None;
     }
 
@@ -132,15 +135,17 @@ impl ClockCheck {
         dispute.lowest = dispute.lowest.min(own);
         if now_ms.saturating_sub(dispute.since_ms) >= SETTLE_MS.unsigned_abs() {
             self.trusted = self.dispute.take().map(|dispute| dispute.lowest);
+            self.is_borrowed = false;
         }
     }
 
-    /// The trusted time as an offset for `corrected`, if a peer and a second clock agree on it.
+    /// The trusted time as an offset for `corrected`, unless it rests on one peer alone.
     pub fn shared_offset(&self) -> Option<i64> {
         let witnesses = self.peers.iter().map(|(_, offset)| *offset);
         let witnesses = witnesses.chain(self.agreed);
         let trusted = self.trusted?;
-        (witnesses.filter(|witness| agree(trusted, *witness)).count() >= 2).then_some(trusted)
+        let agreeing = witnesses.filter(|witness| agree(trusted, *witness));
+        (!self.is_borrowed || agreeing.count() >= 2).then_some(trusted)
     }
 
     /// Whether the node has been without its first witness only briefly, as when the nodes start one after another.
@@ -249,13 +254,13 @@ mod tests {
     }
 
     #[test]
-    fn only_two_clocks_that_agree_correct_a_stored_time() {
+    fn one_peer_alone_corrects_no_stored_time() {
         for (own, peers, expected) in [
             (0, &[0][..], Some(0)),
             (-HOUR, &[0, 0], Some(0)),
             (0, &[HOUR], None),
             (0, &[HOUR, 2 * HOUR], None),
-            (0, &[], None),
+            (0, &[], Some(0)),
         ] {
             let mut clock = alone(own);
             error(&mut clock, 0, own, peers);
