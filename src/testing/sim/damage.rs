@@ -300,9 +300,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn one_bad_disk_loses_nothing_and_heals() {
-    SIMULATION
-        .check_steps(1, 400_000)
-        .require(&[("damaged files", 51)]);
+    SIMULATION.cover_steps(1, 400_000, &[("damaged files", 51)]);
 }
 
 #[test]

@@ -155,7 +155,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn small_holders_are_admitted_and_state_stays_bounded() {
-    SIMULATION.check(0..21);
+    SIMULATION.cover(0..21, &[]);
 }
 
 #[test]

@@ -170,9 +170,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn there_is_one_cluster_in_whatever_order_it_comes_to_be() {
-    SIMULATION
-        .check_steps(1, 400_000)
-        .require(&[("wipes", 21), ("commits", 1_001)]);
+    SIMULATION.cover_steps(1, 400_000, &[("wipes", 21), ("commits", 1_001)]);
 }
 
 #[test]

@@ -121,7 +121,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn an_observer_serves_no_deleted_key() {
-    SIMULATION.check(0..2000);
+    SIMULATION.cover(0..2000, &[]);
 }
 
 #[test]

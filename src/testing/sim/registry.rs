@@ -203,7 +203,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn an_id_is_never_given_to_two_schemas() {
-    SIMULATION.check(0..40).require(&[("ids", 101)]);
+    SIMULATION.cover(0..40, &[("ids", 101)]);
 }
 
 #[test]

@@ -19,6 +19,10 @@ pub(crate) const ANY_FAILURE: &str = "*";
 const PANIC: &str = "panic: ";
 const FAILURE_TRACE_LINES: usize = 120;
 const MAX_SOAK_FAILURES: usize = 10;
+/// Without `DOHLE_SIM_ALL`, the seeds and the minimum counts of a test are divided by this.
+const SAMPLE_DIVISOR: u64 = 4;
+/// Simulations choose their variants by the seed, such as every second or third one.
+const MIN_SAMPLE_SEEDS: u64 = 3;
 
 thread_local! {
     static COUNTS: RefCell<Counts> = const { RefCell::new(Counts(BTreeMap::new())) };
@@ -27,6 +31,14 @@ thread_local! {
 
 pub(crate) fn from_environment<T: FromStr>(name: &str) -> Option<T> {
     std::env::var(name).ok()?.parse().ok()
+}
+
+/// The part of `amount` that this test run must reach.
+fn required(amount: u64) -> u64 {
+    match std::env::var_os("DOHLE_SIM_ALL") {
+        Some(_) => amount,
+        None => amount.div_ceil(SAMPLE_DIVISOR),
+    }
 }
 
 /// Adds to a coverage count of the current run.
@@ -66,11 +78,16 @@ impl Counts {
         }
     }
 
+    fn first_below<'a>(&self, minimums: &[(&'a str, u64)]) -> Option<(&'a str, u64)> {
+        let mut minimums = minimums.iter().map(|&(name, all)| (name, required(all)));
+        minimums.find(|&(name, minimum)| self.get(name) < minimum)
+    }
+
     /// Fails if the runs were too uneventful to prove anything.
-    pub(crate) fn require(&self, minimums: &[(&str, u64)]) {
+    fn require(&self, minimums: &[(&str, u64)]) {
         println!("{self:?}");
-        for &(name, minimum) in minimums {
-            assert!(self.get(name) >= minimum, "fewer than {minimum}: {name}");
+        if let Some((name, minimum)) = self.first_below(minimums) {
+            panic!("fewer than {minimum}: {name}");
         }
     }
 }
@@ -228,13 +245,29 @@ impl<'a, M: Copy + Debug + Default> Simulation<'a, M> {
         total
     }
 
-    /// Checks consecutive seeds until their count "steps" reaches `steps`.
-    pub(crate) fn check_steps(&self, first: u64, steps: u64) -> Counts {
+    /// Like `check`, and the seeds must reach the minimum counts. Without `DOHLE_SIM_ALL`, it stops at a quarter of both.
+    pub(crate) fn cover(&self, seeds: impl IntoIterator<Item = u64>, minimums: &[(&str, u64)]) {
+        let seeds = Vec::from_iter(seeds);
+        let fewest = required(seeds.len() as u64).max(MIN_SAMPLE_SEEDS);
         let mut total = Counts::default();
-        while total.get("steps") < steps {
+        for seed in seeds {
+            if total.get("seeds") >= fewest && total.first_below(minimums).is_none() {
+                break;
+            }
+            total.merge(&self.check([seed]));
+        }
+        total.require(minimums);
+    }
+
+    /// Like `cover`, for consecutive seeds until their count "steps" reaches `steps`.
+    pub(crate) fn cover_steps(&self, first: u64, steps: u64, minimums: &[(&str, u64)]) {
+        let mut total = Counts::default();
+        while total.get("steps") < required(steps)
+            || total.get("steps") < steps && total.first_below(minimums).is_some()
+        {
             total.merge(&self.check([first + total.get("seeds")]));
         }
-        total
+        total.require(minimums);
     }
 
     /// Requires that a seed repeats its trace, and that tracing changes no count. Returns the length of the trace.

@@ -5,9 +5,7 @@ use crate::runner::{Simulation, from_environment};
 use dohle_zab::mutation::Mutation;
 
 fn run_steps(voters: i32, first: u64, steps: u64) {
-    let counts =
-        Simulation::new(&|seed, ()| Run::new(seed, voters).play()).check_steps(first, steps);
-    println!("{counts:?}");
+    Simulation::new(&|seed, ()| Run::new(seed, voters).play()).cover_steps(first, steps, &[]);
 }
 
 #[test]

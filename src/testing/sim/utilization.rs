@@ -77,5 +77,5 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn logs_write_once_only_while_that_helps() {
-    SIMULATION.check(0..20);
+    SIMULATION.cover(0..20, &[]);
 }

@@ -99,7 +99,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn new_brokers_get_their_share_of_bytes_and_traffic() {
-    SIMULATION.check(0..16);
+    SIMULATION.cover(0..16, &[]);
 }
 
 #[test]

@@ -12,11 +12,14 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn partitions_have_one_owner_and_offsets_stay_committed() {
-    SIMULATION.check(1..=16).require(&[
-        ("offset commits", 3_001),
-        ("coordinator loads", 61),
-        ("topic changes", 21),
-    ]);
+    SIMULATION.cover(
+        1..=16,
+        &[
+            ("offset commits", 3_001),
+            ("coordinator loads", 61),
+            ("topic changes", 21),
+        ],
+    );
 }
 
 #[test]

@@ -365,14 +365,12 @@ soak_and_replay!(MIXED);
 
 #[test]
 fn a_task_has_one_owner_across_coordinator_changes() {
-    SIMULATION
-        .check(1..=8)
-        .require(&[("late commits", 1), ("coordinator loads", 17)]);
+    SIMULATION.cover(1..=8, &[("late commits", 1), ("coordinator loads", 17)]);
 }
 
 #[test]
 fn stateful_tasks_are_balanced_although_their_lag_is_unknown() {
-    STATEFUL.check(1..=4);
+    STATEFUL.cover(1..=4, &[]);
     STATEFUL.detect(&[(Mutation::UnknownEndIsLag, 1, "not balanced")]);
 }
 

@@ -211,7 +211,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn only_mirrors_with_deleted_keys_are_rejected() {
-    SIMULATION.check(0..SEEDS);
+    SIMULATION.cover(0..SEEDS, &[]);
 }
 
 #[test]

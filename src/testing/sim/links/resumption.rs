@@ -161,7 +161,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn every_key_has_its_last_value_after_a_failback() {
-    SIMULATION.check(0..SEEDS);
+    SIMULATION.cover(0..SEEDS, &[]);
 }
 
 #[test]

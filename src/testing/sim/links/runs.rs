@@ -19,16 +19,19 @@ fn run(seed: u64, mutation: Mutation) -> Check {
 
 #[test]
 fn every_step_completes_or_reports_its_blocker_and_nothing_is_lost() {
-    SIMULATION.check(1..=40).require(&[
-        ("topic promoted", 40),
-        ("group promoted", 20),
-        ("transaction aborted", 3),
-        ("leader killed while sealing", 1),
-        ("failback finished", 15),
-        ("failback refused", 2),
-        ("source offset kept", 5),
-        ("link created", 50),
-    ]);
+    SIMULATION.cover(
+        1..=40,
+        &[
+            ("topic promoted", 40),
+            ("group promoted", 20),
+            ("transaction aborted", 3),
+            ("leader killed while sealing", 1),
+            ("failback finished", 15),
+            ("failback refused", 2),
+            ("source offset kept", 5),
+            ("link created", 50),
+        ],
+    );
 }
 
 #[test]

@@ -255,7 +255,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn a_restore_reissues_no_producer_id_and_no_leader_epoch() {
-    SIMULATION.check(1..=20);
+    SIMULATION.cover(1..=20, &[]);
 }
 
 #[test]

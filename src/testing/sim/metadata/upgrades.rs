@@ -207,7 +207,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn an_upgraded_cluster_gets_one_mark() {
-    SIMULATION.check(1..=15);
+    SIMULATION.cover(1..=15, &[]);
 }
 
 #[test]

@@ -231,9 +231,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn preferred_leaders_come_back_within_an_interval_where_they_are_to() {
-    SIMULATION
-        .check(1..=20)
-        .require(&[("restored leaders", 201)]);
+    SIMULATION.cover(1..=20, &[("restored leaders", 201)]);
 }
 
 #[test]

@@ -183,9 +183,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn no_start_harms_or_blames_a_good_disk() {
-    SIMULATION
-        .check(1..=30)
-        .require(&[("starts", 151), ("refused starts", 61)]);
+    SIMULATION.cover(1..=30, &[("starts", 151), ("refused starts", 61)]);
 }
 
 #[test]

@@ -12,15 +12,18 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn nothing_acknowledged_is_lost_and_replicas_agree() {
-    SIMULATION.check(1..=40).require(&[
-        ("acknowledged", 2_001),
-        ("leader epochs", 101),
-        ("replaced disks", 6),
-        ("min ISR changes", 11),
-        ("recreated topics", 6),
-        ("flush reports", 101),
-        ("redirected requests", 21),
-    ]);
+    SIMULATION.cover(
+        1..=40,
+        &[
+            ("acknowledged", 2_001),
+            ("leader epochs", 101),
+            ("replaced disks", 6),
+            ("min ISR changes", 11),
+            ("recreated topics", 6),
+            ("flush reports", 101),
+            ("redirected requests", 21),
+        ],
+    );
 }
 
 #[test]

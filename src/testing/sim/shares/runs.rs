@@ -19,13 +19,16 @@ fn run(seed: u64, mutation: Mutation) -> Check {
 
 #[test]
 fn a_record_is_acknowledged_once_or_delivered_again() {
-    SIMULATION.check(1..=12).require(&[
-        ("deliveries", 2_001),
-        ("confirmed", 1_201),
-        ("dead letters", 61),
-        ("leader loads", 51),
-        ("coordinator loads", 31),
-    ]);
+    SIMULATION.cover(
+        1..=12,
+        &[
+            ("deliveries", 2_001),
+            ("confirmed", 1_201),
+            ("dead letters", 61),
+            ("leader loads", 51),
+            ("coordinator loads", 31),
+        ],
+    );
 }
 
 #[test]

@@ -60,9 +60,7 @@ fn the_table_equals_the_topic_and_no_orphan_remains() {
         "takeover",
         "truncation gap",
     ];
-    SIMULATION
-        .check(1..=10)
-        .require(&expected.map(|name| (name, 3)));
+    SIMULATION.cover(1..=10, &expected.map(|name| (name, 3)));
 }
 
 #[test]
@@ -81,7 +79,7 @@ fn run_outage(seed: u64, mutation: Mutation) -> Check {
 #[test]
 fn a_permanent_failure_leaves_bounded_garbage() {
     let outages = Simulation::new(&run_outage);
-    outages.check(1..=3);
+    outages.cover(1..=3, &[]);
     outages.detect(&[(Mutation::ForgetFailedCommit, 1, "the garbage grows")]);
 }
 

@@ -407,7 +407,7 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn a_clone_changes_nothing_until_it_takes_the_bucket_over() {
-    SIMULATION.check(0..40);
+    SIMULATION.cover(0..40, &[]);
 }
 
 #[test]

@@ -40,12 +40,15 @@ fn run(seed: u64, mutation: Mutation) -> Check {
 
 #[test]
 fn records_stay_readable_and_no_orphan_remains() {
-    SIMULATION.check(2..=10).require(&[
-        ("lists", 31),
-        ("remote reads", 31),
-        ("late requests", 4),
-        ("damaged objects", 4),
-    ]);
+    SIMULATION.cover(
+        2..=10,
+        &[
+            ("lists", 31),
+            ("remote reads", 31),
+            ("late requests", 4),
+            ("damaged objects", 4),
+        ],
+    );
 }
 
 #[test]
@@ -60,7 +63,7 @@ fn records_stay_readable_with_quorum_acks() {
 
 #[test]
 fn expired_segments_stay_until_the_grace_period_ends() {
-    GRACE.check(2..=6).require(&[("kept segments", 5)]);
+    GRACE.cover(2..=6, &[("kept segments", 5)]);
 }
 
 #[test]

@@ -18,9 +18,7 @@ fn run(seed: u64, mutation: Mutation) -> Check {
 
 #[test]
 fn a_transaction_is_read_as_a_whole_or_not_at_all() {
-    SIMULATION
-        .check(1..=60)
-        .require(&[("committed", 3_001), ("moves", 1_001)]);
+    SIMULATION.cover(1..=60, &[("committed", 3_001), ("moves", 1_001)]);
 }
 
 #[test]

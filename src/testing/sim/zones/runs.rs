@@ -23,28 +23,29 @@ fn run(seed: u64, faults: Faults, mutation: Mutation) -> Check {
     Ok(())
 }
 
-fn failed_transfers(simulation: &Simulation<'_, Mutation>, seeds: u64) -> u64 {
-    let counts = simulation.check(1..=seeds);
-    counts.require(&[
+fn cover(simulation: &Simulation<'_, Mutation>, seeds: u64, failed_transfers: u64) {
+    let minimums = [
         ("acknowledged", 100 * seeds + 1),
         ("uploaded", 50 * seeds + 1),
-    ]);
-    counts.get("failed transfers")
+        ("failed transfers", failed_transfers),
+    ];
+    simulation.cover(1..=seeds, &minimums);
 }
 
 #[test]
 fn batches_are_uploaded_once_and_do_not_cross_zones() {
-    assert_eq!(failed_transfers(&NO_FAULTS, 4), 0);
+    cover(&NO_FAULTS, 4, 0);
+    assert_eq!(NO_FAULTS.check(1..=4).get("failed transfers"), 0);
 }
 
 #[test]
 fn a_faulty_store_causes_only_a_bounded_delay() {
-    assert_ne!(failed_transfers(&STORE_FAULTS, 8), 0);
+    cover(&STORE_FAULTS, 8, 1);
 }
 
 #[test]
 fn records_and_transactions_survive_all_faults() {
-    assert_ne!(failed_transfers(&ALL_FAULTS, 20), 0);
+    cover(&ALL_FAULTS, 20, 1);
 }
 
 #[test]

@@ -26,14 +26,12 @@ soak_and_replay!(QUORUM, quorum_soak, quorum_replay);
 
 #[test]
 fn one_damaged_node_costs_no_record_and_heals() {
-    SIMULATION
-        .check(1..=30)
-        .require(&[("damaged files", 101), ("repairs", 21)]);
+    SIMULATION.cover(1..=30, &[("damaged files", 101), ("repairs", 21)]);
 }
 
 #[test]
 fn a_damaged_member_of_a_quorum_set_costs_no_record_and_heals() {
-    QUORUM.check(1..=8);
+    QUORUM.cover(1..=8, &[]);
 }
 
 /// In these seeds, a power failure, damage in a closed segment and the loss of the manifest coincide.

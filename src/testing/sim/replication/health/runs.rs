@@ -400,14 +400,12 @@ fn producers_wait_briefly_and_write_no_duplicates() {
         println!("the episode for {mutation:?}");
         let run = |seed: u64, mutation: HealthMutation| play(episode, seed, mutation);
         let simulation = Simulation::searching(20, &run);
-        simulation.check(1..=5);
+        simulation.cover(1..=5, &[]);
         simulation.detect(&[(mutation, first, expected)]);
     }
 }
 
 #[test]
 fn bad_disks_lose_no_record_together_with_other_faults() {
-    Simulation::new(&|seed, ()| random_run(seed, false))
-        .check(1..=8)
-        .require(&[("health reports", 51)]);
+    Simulation::new(&|seed, ()| random_run(seed, false)).cover(1..=8, &[("health reports", 51)]);
 }

@@ -42,9 +42,12 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn lagging_members_lose_no_record() {
-    SIMULATION.check(1..=12).require(&[
-        ("acknowledged", 501),
-        ("lagging members", 2_001),
-        ("unconfirmed leaders", 21),
-    ]);
+    SIMULATION.cover(
+        1..=12,
+        &[
+            ("acknowledged", 501),
+            ("lagging members", 2_001),
+            ("unconfirmed leaders", 21),
+        ],
+    );
 }

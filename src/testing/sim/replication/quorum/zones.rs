@@ -353,14 +353,17 @@ soak_and_replay!(SIMULATION);
 
 #[test]
 fn lagging_proxies_lose_no_record_and_reset_no_consumer() {
-    SIMULATION.check(1..=12).require(&[
-        ("records through proxies", 20),
-        ("batches staged for a quorum set", 10),
-        ("forwarded pointers", 10),
-        ("fetches with stubs", 10),
-        ("fetches from proxies", 100),
-        ("lagging members", 100),
-    ]);
+    SIMULATION.cover(
+        1..=12,
+        &[
+            ("records through proxies", 20),
+            ("batches staged for a quorum set", 10),
+            ("forwarded pointers", 10),
+            ("fetches with stubs", 10),
+            ("fetches from proxies", 100),
+            ("lagging members", 100),
+        ],
+    );
 }
 
 #[test]

@@ -234,5 +234,5 @@ fn commit_beside_detached_logs(
 
 #[test]
 fn after_random_faults_all_replicas_catch_up_and_become_idle() {
-    SIMULATION.check(1..=20);
+    SIMULATION.cover(1..=20, &[]);
 }

@@ -27,14 +27,13 @@ const MINIMUMS: [(&str, u64); 13] = [
 
 #[test]
 fn a_lost_log_costs_no_record() {
-    SIMULATION.check((2..=SEEDS).step_by(2)).require(&MINIMUMS);
+    SIMULATION.cover((2..=SEEDS).step_by(2), &MINIMUMS);
 }
 
 #[test]
 fn a_lost_log_costs_no_record_with_quorum_acks() {
-    let counts = SIMULATION.check((1..=SEEDS).step_by(2));
-    counts.require(&MINIMUMS);
-    counts.require(&[("empty logs without shelter", 3)]);
+    let minimums = [&MINIMUMS[..], &[("empty logs without shelter", 3)]].concat();
+    SIMULATION.cover((1..=SEEDS).step_by(2), &minimums);
 }
 
 /// In the first seed, only one member keeps its log. In the second, a member restarts with an empty log that used to start above offset 0.

@@ -81,5 +81,5 @@ fn the_episodes_also_pass_with_the_option() {
 
 #[test]
 fn bad_disks_and_handovers_lose_no_record() {
-    SIMULATION.check(1..=4);
+    SIMULATION.cover(1..=4, &[]);
 }
