@@ -47,7 +47,9 @@ fn missing(facts: &PartitionFacts, ids: &[i32]) -> Vec<String> {
 pub(crate) fn outage_evidence(id: i32, is_alive: bool) -> String {
     match is_alive {
         true => {
-            format!("broker {id} is up, but the log directory of its replica is offline or missing")
+            format!(
+                "broker {id} is up, but the log directory of its replica is offline or missing, or the partition's own directory is unusable"
+            )
         }
         false => format!("broker {id} is down"),
     }

@@ -406,7 +406,7 @@ impl Node {
         self.metadata.remove_voter(voter).await
     }
 
-    /// The wall clock, or the other nodes' time while this node's clock is behind.
+    /// The time to store with data: the wall clock, or the other nodes' time while this node's clock is behind. Credentials use the wall clock.
     pub fn now(&self) -> TimestampMs {
         self.partitions.deletion_clock().corrected(wall_clock())
     }

@@ -79,9 +79,11 @@ impl Partitions {
                 if log.is_none() && !assigned.is_reserved() && !self.is_local_directory(assigned) {
                     continue;
                 }
+                // A replica that was reported as lost has no known location, so its checkpoint may have vanished with its log.
+                let is_unexplained = lacks_checkpoint || assigned == DirectoryId::LOST;
                 let loss = self
                     .known_loss(&name, topic.id, log)
-                    .or((log.is_none() && lacks_checkpoint).then_some(Loss::Possible));
+                    .or((log.is_none() && is_unexplained).then_some(Loss::Possible));
                 losses.extend(loss.map(|loss| (Some((topic.id, index)), loss)));
             }
         }

@@ -18,7 +18,12 @@ impl PartitionLog {
                 break;
             }
             let is_journaled = self.flushed.max(segment.base_offset()) < self.durable;
-            let is_deleted = self.was_recreated && !segment.damaged_ranges().is_empty();
+            let is_damaged = !segment.damaged_ranges().is_empty();
+            let is_deleted = {
+                let mut state = segment.state();
+                state.was_deleted &= is_damaged;
+                state.was_deleted
+            };
             segment.check_if_evicted(|| match is_journaled && !is_deleted {
                 true if may_block => self.read_back(segment),
                 true => Err(io::ErrorKind::WouldBlock.into()),

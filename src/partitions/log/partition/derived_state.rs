@@ -64,7 +64,6 @@ impl PartitionLog {
             durable: _,
             durable_mark: _,
             needs_directory: _,
-            was_recreated: _,
             epochs_dirty: _,
             epoch_began: _,
             epoch_file: _,

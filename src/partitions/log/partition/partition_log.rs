@@ -136,8 +136,6 @@ pub struct PartitionLog {
     pub(crate) durable_mark: Option<FlushPoint>,
     /// The directory has not been created yet: see `ensure_made`.
     pub(super) needs_directory: bool,
-    /// See `restore_folder`. Damage is then no sign of a failing disk.
-    pub(crate) was_recreated: bool,
     /// The epochs in memory are newer than their checkpoint file.
     pub(crate) epochs_dirty: bool,
     /// The checkpoint file lacks the latest epoch.
@@ -197,7 +195,6 @@ impl PartitionLog {
             durable: parts.flushed,
             durable_mark: None,
             needs_directory: parts.needs_directory,
-            was_recreated: false,
             epochs_dirty: false,
             epoch_began: false,
             epoch_file: EpochFile::default(),
@@ -342,10 +339,11 @@ impl PartitionLog {
         }
         dohle_base::error!(dir = %self.dir.display(), "partition directory is missing; recreating it");
         // The state in memory changes first, because a second attempt would find the directory.
-        (self.needs_directory, self.was_recreated) = (true, true);
+        self.needs_directory = true;
         for segment in &self.segments {
             let mut state = segment.state();
             state.blocks.mark_missing_beyond(0);
+            state.was_deleted = true;
             state.on_files_changed();
         }
         (self.snapshot_offset, self.stored_epochs) = (None, None);

@@ -113,7 +113,7 @@ async fn create(
     let config = ctx.node.config();
     let secret = config.delegation_token_secret_key.as_ref();
     let secret = secret.ok_or(ErrorCode::DelegationTokenAuthDisabled)?;
-    let now_ms = ctx.node.now().0;
+    let now_ms = dohle_host::clock::wall_clock().0;
     let lifetime_ms = match requested.max_lifetime_ms {
         1.. => requested
             .max_lifetime_ms

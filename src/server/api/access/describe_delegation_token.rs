@@ -35,7 +35,7 @@ pub(crate) async fn handle(
         });
         owners.collect()
     });
-    let now_ms = ctx.node.now().0;
+    let now_ms = dohle_host::clock::wall_clock().0;
     let image = ctx.node.metadata();
     let tokens = image.security().tokens().filter(|token| {
         let requested = |owners: &Vec<TokenUser>| {

@@ -28,7 +28,7 @@ async fn expire(
     request: &ExpireDelegationTokenRequest,
 ) -> Result<i64, ApiError> {
     let token = find(ctx, &request.hmac)?;
-    let now_ms = ctx.node.now().0;
+    let now_ms = dohle_host::clock::wall_clock().0;
     if !token.is_renewed_by(&TokenUser::from(&ctx.principal)) {
         return Err(ErrorCode::DelegationTokenOwnerMismatch.into());
     }

@@ -41,7 +41,7 @@ async fn renew(
     request: &RenewDelegationTokenRequest,
 ) -> Result<i64, ApiError> {
     let token = find(ctx, &request.hmac)?;
-    let now_ms = ctx.node.now().0;
+    let now_ms = dohle_host::clock::wall_clock().0;
     if token.is_expired(now_ms) {
         return Err(ErrorCode::DelegationTokenExpired.into());
     }

@@ -104,6 +104,39 @@ fn failed_replica_yields_to_a_successor_and_never_returns_as_an_empty_leader() {
 }
 
 #[test]
+fn eligible_replica_that_restarts_without_its_log_directory_cannot_lead() {
+    use dohle_base::types::NodeId;
+    for leader in [NodeId(2), NodeId::NONE] {
+        let mut node = start(&["/a", "/b"]);
+        node.create("t", 1);
+        append(&node.partition("t", 0), true).unwrap();
+        node.partition("t", 0).flush();
+        let remaining = match node.dir_of("t", 0) == Path::new("/a") {
+            true => "/b",
+            false => "/a",
+        };
+        node.partitions.checkpoint(CheckpointKind::HighWatermark);
+        let other = Command::RegisterBroker(registration(2, None));
+        run(&mut node.image, other);
+        let id = node.image.topic_id("t").unwrap();
+        let mut change = PartitionChangeRecord::new(id, PartitionId(0));
+        change.replicas = Some([ME, NodeId(2)].into_iter().collect());
+        change.directories = Some(vec![DirectoryId::LOST, DirectoryId::UNASSIGNED]);
+        change.isr = Some([leader].into_iter().filter(|id| id.0 >= 0).collect());
+        (change.leader, change.elr) = (Some(leader), Some([ME].into_iter().collect()));
+        commit(&mut node.image, &[Record::PartitionChange(change)]);
+
+        let disk = Arc::new(node.parts.disk.clone());
+        let node = TestNode::open(disk, &[remaining], node.image).unwrap();
+        node.partitions.compare_disks(&node.image);
+        node.apply_all();
+        let replicas = node.partitions.all();
+        assert_eq!(replicas.len(), usize::from(leader != NodeId::NONE));
+        assert!(replicas.iter().all(|replica| replica.has_loss()));
+    }
+}
+
+#[test]
 fn failed_replica_keeps_the_evidence_of_its_committed_records() {
     let node = with_two_topics();
     node.parts.disk.remove_dir_all(Path::new("/a/t-0")).unwrap();
