@@ -276,7 +276,9 @@ fn append(context: &TxnContext, end: TransactionEnd, partition: &TopicPartition)
     }
     let clock = context.replicas.partitions.deletion_clock();
     let now = clock.corrected(wall_clock());
-    let batch = end.marker.to_batch(end.producer_id, end.epoch, now);
+    let batch = end
+        .marker
+        .to_batch(end.producer_id, end.epoch, clock.marker_time());
     let origin = AppendOrigin::Marker {
         transaction_version: end.transaction_version,
     };

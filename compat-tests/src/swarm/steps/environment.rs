@@ -12,7 +12,6 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 use super::{Applied, Operator};
 use crate::ensemble::Nodes as _;
 use crate::swarm::clock;
-use crate::swarm::plan::Feature;
 
 const HOUR_S: i64 = 3600;
 /// How often the space that the nodes have freed is taken too.
@@ -32,6 +31,11 @@ fn fill(filler: &Path) -> Result<()> {
         {}
     }
     Ok(())
+}
+
+fn is_btrfs(path: &Path) -> bool {
+    const MAGIC: u32 = 0x9123_683E;
+    rustix::fs::statfs(path).is_ok_and(|found| found.f_type as u32 == MAGIC)
 }
 
 impl Operator<'_> {
@@ -67,7 +71,12 @@ impl Operator<'_> {
 
     /// Fills real file systems at once, so that writes fail before the nodes notice the lack of space.
     pub(super) fn exhaust_space(&mut self) -> Result<Applied> {
-        let nodes = self.victims()?;
+        let mut nodes = self.victims()?;
+        // After btrfs was filled, writes can keep failing long after the filler is deleted, so the shortage would not be short.
+        nodes.retain(|id| !is_btrfs(&self.cluster.with(*id, |node| node.disks())));
+        if nodes.is_empty() {
+            return Ok(false);
+        }
         self.cluster
             .note(&format!("the disks of nodes {nodes:?} are full"));
         let filler = |id: &u16| self.cluster.with(*id, |node| node.disks().join("filler"));
@@ -84,12 +93,9 @@ impl Operator<'_> {
     /// The safety check after the step finds any record that the topic `young` has lost, on any replica.
     pub(super) fn shift_clock(&mut self) -> Result<Applied> {
         let node = self.any_data_broker()?;
-        // A transaction marker has the broker's time, and one from the future would keep its segment from expiring.
-        let is_blocking =
-            self.shared.has(Feature::Transactions) && self.shared.has(Feature::ShortRetention);
         // A broker that is more than an hour behind rejects the records' timestamps.
         let shifts = [-HOUR_S / 2, 2 * HOUR_S, 2 * HOUR_S, 30 * 24 * HOUR_S];
-        let seconds = self.pick(&shifts[..if is_blocking { 1 } else { shifts.len() }])?;
+        let seconds = self.pick(&shifts)?;
         // A single node cannot know that its clock was wrong from the start.
         let is_at_start = self.cluster.nodes() > 1 && self.random.random_bool(0.5);
         if is_at_start {

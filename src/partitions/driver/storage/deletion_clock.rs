@@ -69,6 +69,17 @@ impl DeletionClock {
         }
     }
 
+    /// The timestamp of a transaction marker. One from the future would keep its segment from being rolled, compacted and deleted, while an early
+    /// one does no harm.
+    pub fn marker_time(&self) -> TimestampMs {
+        let time = self.now();
+        match time.deletion {
+            TimestampMs::NONE => time.wall,
+            deletion if deletion < time.wall => deletion,
+            _ => self.corrected(time.wall),
+        }
+    }
+
     pub fn now(&self) -> CheckedTime {
         self.check.lock().check(read_clocks())
     }

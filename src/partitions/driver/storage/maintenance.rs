@@ -20,6 +20,7 @@ use dohle_base::types::TimestampMs;
 use dohle_host::supervisor::Supervisor;
 use dohle_host::wall_clock;
 use dohle_log::{CheckpointKind, LogTask, MIN_PRODUCER_EXPIRATION_MS, ReplicaStore};
+use dohle_partition_logic::clock_check::TOLERANCE_MS;
 
 /// How often to check for files whose deletion delay has expired.
 const REMOVE_INTERVAL: Duration = Duration::from_secs(1);
@@ -95,7 +96,7 @@ pub fn run(replicas: &Replicas, metrics: &Metrics, stop: &MaintenanceStop) {
         .map(|(task, interval, first)| (task, interval, started + first));
     let stores = replicas.partitions.logs().stores();
     thread::scope(|scope| {
-        let mut deleters: Vec<_> = stores.iter().map(|_| None).collect();
+        let mut deleters: Vec<_> = stores.iter().map(|_| (None, TimestampMs::NONE)).collect();
         while let Some(next) = tasks.iter().map(|(_, _, due)| *due).min() {
             if stop.wait_until(next) {
                 return;
@@ -125,16 +126,29 @@ pub fn run(replicas: &Replicas, metrics: &Metrics, stop: &MaintenanceStop) {
     });
 }
 
+/// The time up to which files are due. `latest` is the latest reading of the clock. After a step backward, all files are due, because their deadlines may
+/// come from a clock that was days ahead.
+fn removal_time(latest: &mut TimestampMs, wall: TimestampMs) -> TimestampMs {
+    match std::mem::replace(latest, wall).0.saturating_sub(wall.0) > TOLERANCE_MS {
+        true => TimestampMs(i64::MAX),
+        false => wall,
+    }
+}
+
 /// Removes a directory's due files on a thread of their own, because that work yields to producers and must not delay the checkpoints.
 fn start_deleter<'scope>(
     scope: &'scope Scope<'scope, '_>,
-    deleter: &mut Option<ScopedJoinHandle<'scope, ()>>,
+    (deleter, latest): &mut (Option<ScopedJoinHandle<'scope, ()>>, TimestampMs),
     store: &'scope ReplicaStore,
     stop: &'scope MaintenanceStop,
     supervisor: &'scope Supervisor,
 ) {
-    let now = wall_clock();
-    if deleter.as_ref().is_none_or(ScopedJoinHandle::is_finished) && store.has_due_removals(now) {
+    if deleter.as_ref().is_some_and(|thread| !thread.is_finished()) {
+        *latest = wall_clock().max(*latest);
+        return;
+    }
+    let now = removal_time(latest, wall_clock());
+    if store.has_due_removals(now) {
         let remove = move || {
             store.remove_pending_while(|remove_at| remove_at <= now, || !*stop.stopping.lock())
         };
@@ -256,6 +270,23 @@ pub fn delete_old_segments_of(partitions: &Partitions, partition: &Partition, no
 mod tests {
     use super::*;
     use dohle_base::config::Origin;
+
+    #[test]
+    fn all_files_are_due_once_after_the_clock_steps_backward() {
+        let mut latest = TimestampMs::NONE;
+        for (wall, due) in [
+            (1_000, 1_000),
+            (900, 900),
+            (99_000, 99_000),
+            (2_000, i64::MAX),
+            (3_000, 3_000),
+        ] {
+            assert_eq!(
+                removal_time(&mut latest, TimestampMs(wall)),
+                TimestampMs(due)
+            );
+        }
+    }
 
     #[test]
     fn retention_looks_soon_after_a_start_and_seldom_from_then_on() {
