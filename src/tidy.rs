@@ -412,7 +412,7 @@ fn no_file_is_dead() {
             let stem = source.path.file_stem().unwrap().to_string_lossy();
             let dir = source.path.parent().unwrap();
             let (home, name) = match &*stem {
-                "lib" | "main" => return false,
+                "lib" | "main" | "build" => return false,
                 _ => (dir.to_owned(), stem.into_owned()),
             };
             !declared

@@ -33,8 +33,8 @@ def routes() -> set[str]:
         if not {"tests", "tests.rs"} & set(file.relative_to(SOURCES).parts):
             code = file.read_text().partition("\nmod tests {")[0]
             found |= {f"POST /console/actions/{slug}" for slug in re.findall(r'^    slug: "([a-z-]+)",', code, re.MULTILINE)}
-            for path, handlers in re.findall(r'\.route\(\s*"(/[^"]*)",(.*?)(?=\.route\(|;|\n})', code, re.DOTALL):
-                found |= {f"{method.upper()} {path}" for method in re.findall(r"\b(get|put|post|patch|delete)\(", handlers) or ["any"]}
+            declared = re.findall(r'\.(get|put|post|delete|any)\(\s*"(/[^"]*)",\s*[A-Z]', code)
+            found |= {f"{method.upper()} {path}" for method, path in declared}
     actions = re.findall(r'^    \w+ "([a-z-]+)" "', (SOURCES / "services/console/actions/action.rs").read_text(), re.MULTILINE)
     roots = re.findall(r'^    "(/[\w/-]+)",', (SOURCES / "services/registry/logic/route.rs").read_text(), re.MULTILINE)
     assert actions and roots and len(found) > 80, "the routes are declared in a new way; update inventory.py"

@@ -35,7 +35,7 @@ async fn declared_entries_exist_at_startup_and_are_restored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_console_password_protects_only_the_console() {
+async fn the_console_password_does_not_affect_probes_and_clients() {
     let broker = TestNode::start(&[
         ("console.password", "hush"),
         ("http.listen", "127.0.0.1:0"),

@@ -1,7 +1,6 @@
 //! No HTTP route names a topic or group to a caller who may not describe it.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::process::Command as Process;
 
 use anyhow::ensure;
@@ -20,29 +19,6 @@ use crate::http_rights::{AUTHORIZER, LOGINS, ask, bob};
 /// Part of every name that bob may not see.
 const SECRET: &str = "merger";
 const TOKEN: &str = "Authorization: Bearer hush\r\n";
-
-/// The paths of all `.route(…)` calls outside tests. A new route is covered without a change to this file.
-fn find_routes(dir: &Path, routes: &mut BTreeSet<String>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        // The console's static files are routed from a table, and are the same for every caller.
-        let is_static = path.ends_with("console/assets.rs");
-        if is_static || path.file_stem().is_some_and(|stem| stem == "tests") {
-            continue;
-        } else if path.is_dir() {
-            find_routes(&path, routes);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            let text = std::fs::read_to_string(&path).unwrap();
-            let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-            let calls = code.split(".route(").skip(1);
-            for arguments in calls.filter(|_| code.contains("axum")) {
-                let literal = arguments.trim_start().strip_prefix('"');
-                let literal = literal.unwrap_or_else(|| panic!("{path:?}: use a literal path"));
-                routes.insert(literal.split('"').next().unwrap().to_owned());
-            }
-        }
-    }
-}
 
 /// Fills the parameters of a route with objects that bob may see.
 fn paths_of(route: &str) -> Vec<String> {
@@ -266,9 +242,17 @@ async fn every_route_hides_the_names_that_the_acls_hide() {
     for path in revealing {
         await_text(&broker, path, TOKEN, SECRET).await;
     }
-    let mut routes = BTreeSet::new();
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    find_routes(&sources, &mut routes);
+    // The schema registry names subjects, which have their own ACLs and tests.
+    let is_of_registry = |path: &str| {
+        let roots = "subjects schemas config mode compatibility contexts associations v1 registry";
+        roots
+            .split(' ')
+            .any(|root| path.split('/').nth(1) == Some(root))
+    };
+    let routes = crate::http_gate::declarations()
+        .into_iter()
+        .map(|route| route.path);
+    let routes: BTreeSet<&str> = routes.filter(|path| !is_of_registry(path)).collect();
     assert!(routes.len() > 50, "{routes:?}");
     for path in routes.iter().flat_map(|route| paths_of(route)) {
         for credentials in ["", "Authorization: Bearer wrong\r\n", &bob()] {

@@ -27,7 +27,7 @@ pub(crate) const LOGINS: [&str; 3] = [
 ];
 pub(crate) const AUTHORIZER: &str =
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
-const MIXED_LISTENERS: [&str; 2] = [
+pub(crate) const MIXED_LISTENERS: [&str; 2] = [
     "listeners=SASL_PLAINTEXT://127.0.0.1:0,PLAINTEXT://localhost:0",
     "inter.broker.listener.name=SASL_PLAINTEXT",
 ];
@@ -41,7 +41,7 @@ fn silent_source() -> (TcpListener, String) {
 }
 
 /// Starts a broker and creates the topic `t`.
-async fn start(options: &[&str]) -> TestNode {
+pub(crate) async fn start(options: &[&str]) -> TestNode {
     let common = [
         "http.listen=127.0.0.1:0",
         "connection.failed.authentication.delay.ms=0",
@@ -262,21 +262,30 @@ async fn with_a_token_set_no_stranger_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_open_port_makes_no_link_for_strangers_and_nothing_for_other_sites() {
+async fn one_listener_with_logins_closes_all_changes_to_strangers_and_other_sites() {
     let broker = start(&[&LOGINS[..], &MIXED_LISTENERS].concat()).await;
     let (_source, link) = silent_source();
     let pause = "PUT /balance?paused=true";
     for (request, head, status) in [
         (link.as_str(), "", 401),
         (&link, &bob(), 200),
-        (pause, "", 200),
-        (pause, "Host: broker.example\r\n", 200),
-        (pause, "Origin: http://localhost\r\n", 200),
+        (pause, "", 401),
+        (pause, &format!("{}Host: broker.example\r\n", bob()), 200),
+        (
+            pause,
+            &format!("{}Origin: http://localhost\r\n", bob()),
+            200,
+        ),
+        (
+            pause,
+            &format!("{}Origin: http://other.example\r\n", bob()),
+            403,
+        ),
         (pause, "Origin: http://other.example\r\n", 403),
         (
             pause,
             "Host: other.example\r\nOrigin: http://other.example\r\n",
-            403,
+            401,
         ),
     ] {
         let (found, response) = ask(&broker, request, head, "").await;

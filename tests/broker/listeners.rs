@@ -27,7 +27,7 @@ fn store(dir: &Path, name: &str, host: &str) -> (String, CertificateDer<'static>
     (path, identity.certificate.der().clone())
 }
 
-async fn set(broker: &Broker, options: &[(&str, &str)]) {
+pub(crate) async fn set(broker: &Broker, options: &[(&str, &str)]) {
     let ops = options
         .iter()
         .map(|(name, value)| AlterConfigOp::set(*name, *value));

@@ -23,6 +23,7 @@ mod deployment;
 mod embedded;
 mod group_acls;
 mod http_certificates;
+mod http_gate;
 mod http_names;
 mod http_rights;
 mod https;

@@ -532,6 +532,8 @@ fn transactional_producer(broker: &Broker) -> Result<BaseProducer> {
     Ok(producer)
 }
 
+const SOURCE_CLUSTERS: &str = "remote.log.backup.source.clusters";
+
 fn commit(producer: &BaseProducer, value: &str) -> Result<()> {
     producer.begin_transaction()?;
     let record = BaseRecord::<(), _>::to("orders").payload(value);
@@ -546,7 +548,7 @@ fn foreign_producers(_shared: &str) -> Result<()> {
     wait_for_backup(&original)?;
     drop(original);
     let cluster = only_cluster(&store)?;
-    let mut broker = start(&store, &[])?;
+    let mut broker = start(&store, &[&format!("{SOURCE_CLUSTERS}={cluster}")])?;
     let producer = transactional_producer(&broker)?;
     run(
         &broker,
@@ -609,7 +611,18 @@ fn another_cluster(_shared: &str) -> Result<()> {
     drop(original);
     let (objects, cluster) = (store.objects()?, only_cluster(&store)?);
 
-    let broker = start(&store, &[])?;
+    let stranger = start(&store, &[])?;
+    for name in [cluster.as_str(), "anything"] {
+        let refused = run(&stranger, &format!("topics restore --cluster={name}"));
+        let refused = format!("{:#}", refused.err().context("the backup was listed")?);
+        ensure!(
+            refused.contains(SOURCE_CLUSTERS) && !refused.contains("orders"),
+            "{refused}"
+        );
+    }
+    drop(stranger);
+
+    let broker = start(&store, &[&format!("{SOURCE_CLUSTERS}={cluster}")])?;
     ensure_refused(&broker, "topics restore orders", "has no topic orders")?;
     let listed = run(&broker, &format!("topics restore --cluster={cluster}"))?;
     ensure!(listed.contains("orders"), "{listed}");

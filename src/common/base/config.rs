@@ -13,6 +13,7 @@ mod environment;
 mod escapes;
 pub mod group;
 mod group_options;
+mod guarded_variables;
 mod image_users;
 pub mod jaas_file;
 pub mod kafka_only;

@@ -5,9 +5,8 @@
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use rustls::client::ResolvesClientCert;
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, ClientConnection, SignatureScheme, StreamOwned};
@@ -19,8 +18,8 @@ use ureq::unversioned::transport::{
 
 use dohle_base::config::{BrokerConfig, BrokerOptions, LoginModule, Origin, Password, broker};
 use dohle_security::certificate;
+use dohle_tls::client_stores::{self, ClientRules};
 use dohle_tls::options::{TRUST_STORE, text};
-use dohle_tls::server_certificates::{Authorities, config_builder, has_key_store};
 use dohle_tls::server_key::ServerKeys;
 use dohle_tls::{TlsError, explained};
 
@@ -126,58 +125,57 @@ impl ClientTls {
         !(self.is_trust_store_shared && option.starts_with("ssl.truststore."))
     }
 
-    /// Reads the stores.
+    /// Reads the stores. Later handshakes reload them if they have changed.
     pub fn load(&self) -> Result<Arc<ClientConfig>, TlsError> {
-        let options = &*self.options;
-        let loaded = Authorities::load(options, self.is_trust_store_shared);
-        let mut authorities = loaded.map_err(|mut error| {
-            if error.option == TRUST_STORE {
-                error.option = self.trust_option;
-            }
-            error
-        })?;
-        authorities.option = self.trust_option;
-        let builder = config_builder(options, authorities, true)?;
-        let keys = match has_key_store(options).then(|| ServerKeys::of(options)) {
-            Some(Ok(keys)) => keys.certified_keys(),
-            Some(Err(error)) if !self.is_key_store_shared => return Err(error),
-            _ => Vec::new(),
+        let rules = ClientRules {
+            checks_host: true,
+            adds_system_authorities: self.is_trust_store_shared,
+            trust_option: self.trust_option,
+            is_key_store_optional: self.is_key_store_shared,
+            choose_key,
         };
-        let config = builder.with_client_cert_resolver(Arc::new(ClientKeys(keys)));
-        Ok(Arc::new(config))
+        client_stores::config(&self.options, rules)
     }
 }
 
 /// Presents a certificate only if the server accepts its issuer, as Java does. A server for which certificates are optional would
 /// reject any other.
-#[derive(Debug)]
-struct ClientKeys(Vec<Arc<CertifiedKey>>);
-
-impl ResolvesClientCert for ClientKeys {
-    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        let is_accepted = |key: &&Arc<CertifiedKey>| {
-            let mut chain = key.cert.iter().filter_map(certificate::parse);
-            let has_issuer = chain.any(|certificate| {
-                issuers.contains(&certificate.issuer().as_raw())
-                    || issuers.contains(&certificate.subject().as_raw())
-            });
-            (has_issuer || issuers.is_empty()) && key.key.choose_scheme(schemes).is_some()
-        };
-        self.0.iter().find(is_accepted).cloned()
-    }
-
-    fn has_certs(&self) -> bool {
-        !self.0.is_empty()
-    }
+fn choose_key(
+    keys: &ServerKeys,
+    issuers: &[&[u8]],
+    schemes: &[SignatureScheme],
+) -> Option<Arc<CertifiedKey>> {
+    keys.certified_keys().into_iter().find(|key| {
+        let mut chain = key.cert.iter().filter_map(certificate::parse);
+        let has_issuer = chain.any(|certificate| {
+            issuers.contains(&certificate.issuer().as_raw())
+                || issuers.contains(&certificate.subject().as_raw())
+        });
+        (has_issuer || issuers.is_empty()) && key.key.choose_scheme(schemes).is_some()
+    })
 }
 
-/// An error in the stores fails only the connections that need TLS.
+/// An error in the stores fails only the connections that need TLS, and the next connection tries again.
 #[derive(Debug)]
-pub(super) struct TlsConnector(Result<Arc<ClientConfig>, TlsError>);
+pub(super) struct TlsConnector {
+    tls: ClientTls,
+    config: OnceLock<Arc<ClientConfig>>,
+}
 
 impl TlsConnector {
     pub(super) fn new(tls: &ClientTls) -> Self {
-        Self(tls.load())
+        Self {
+            tls: tls.clone(),
+            config: OnceLock::new(),
+        }
+    }
+
+    fn config(&self) -> Result<&Arc<ClientConfig>, TlsError> {
+        if let Some(config) = self.config.get() {
+            return Ok(config);
+        }
+        let loaded = self.tls.load()?;
+        Ok(self.config.get_or_init(|| loaded))
     }
 }
 
@@ -193,7 +191,7 @@ impl<In: Transport> Connector<In> for TlsConnector {
             Some(transport) if details.needs_tls() => transport,
             plain => return Ok(plain.map(Either::A)),
         };
-        let config = self.0.as_ref();
+        let config = self.config();
         let config = config.map_err(|error| io::Error::other(error.to_string()))?;
         let host = details.uri.host().unwrap_or_default();
         let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned());

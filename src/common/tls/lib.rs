@@ -3,9 +3,11 @@
 //! This crate reads files and builds `rustls` configurations. It opens no sockets.
 
 pub mod client_certificates;
+pub mod client_stores;
 pub mod keystore;
 pub mod options;
 pub mod provider;
+pub mod reload;
 pub mod server_certificates;
 pub mod server_key;
 pub mod signing_key;

@@ -6,17 +6,15 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use rustls::client::WantsClientCert;
+use rustls::client::ResolvesClientCert as _;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::{
-    ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, OtherError, SignatureScheme,
-};
+use rustls::{ClientConfig, DigitallySignedStruct, Error, OtherError, SignatureScheme};
 
+use crate::TlsError;
+use crate::client_stores::{self, ClientRules};
 use crate::keystore::read_pem;
-use crate::options::{TRUST_STORE, authorities, provider, text, versions};
-use crate::server_key::ServerKeys;
-use crate::{TlsError, error};
+use crate::options::{TRUST_STORE, authorities, text};
 use dohle_base::config::BrokerOptions;
 use dohle_security::certificate;
 use dohle_security::certification_path::{CertificateRejection, Trusted};
@@ -171,43 +169,6 @@ impl<J: ServerTrust> ServerCertVerifier for TrustVerifier<J> {
     }
 }
 
-#[derive(Debug)]
-struct ByAuthorities {
-    authorities: Authorities,
-    checks_host: bool,
-}
-
-impl ServerTrust for ByAuthorities {
-    fn judge(
-        &self,
-        shown: &CertificateDer<'_>,
-        above: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        now: UnixTime,
-    ) -> Result<(), String> {
-        let host = name.to_str();
-        let host = self.checks_host.then_some(&*host);
-        self.authorities.check(shown, above, host, now)
-    }
-}
-
-/// Applies the TLS versions, the cipher suites and the trust rules. The caller adds the client certificate.
-pub fn config_builder(
-    options: &BrokerOptions,
-    authorities: Authorities,
-    checks_host: bool,
-) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
-    let trust = ByAuthorities {
-        authorities,
-        checks_host,
-    };
-    let builder = ClientConfig::builder_with_provider(Arc::new(provider(options)?))
-        .with_protocol_versions(&versions(options)?)
-        .map_err(|reason| error("ssl.enabled.protocols", reason))?
-        .dangerous();
-    Ok(builder.with_custom_certificate_verifier(Arc::new(TrustVerifier(trust))))
-}
-
 pub fn has_key_store(options: &BrokerOptions) -> bool {
     options.ssl_keystore_location.is_some() || text(&options.ssl_keystore_key).is_some()
 }
@@ -217,9 +178,12 @@ pub fn client_config(
     options: &BrokerOptions,
     checks_host: bool,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    let builder = config_builder(options, Authorities::load(options, false)?, checks_host)?;
-    Ok(Arc::new(match has_key_store(options) {
-        true => builder.with_client_cert_resolver(ServerKeys::of(options)?.as_client()),
-        false => builder.with_no_client_auth(),
-    }))
+    let rules = ClientRules {
+        checks_host,
+        adds_system_authorities: false,
+        trust_option: TRUST_STORE,
+        is_key_store_optional: false,
+        choose_key: |keys, issuers, schemes| keys.as_client().resolve(issuers, schemes),
+    };
+    client_stores::config(options, rules)
 }

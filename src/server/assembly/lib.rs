@@ -163,3 +163,11 @@ pub fn examine(config: &BrokerConfig) -> Findings {
     );
     dohle_broker::examine(config, faults)
 }
+
+/// Describes what release 0.4 allowed with these options, and this release does not.
+pub fn upgrade_notes(config: &BrokerConfig) -> Vec<&'static str> {
+    let mut notes = Vec::from_iter(dohle_broker::http_upgrade_note(config));
+    #[cfg(feature = "iceberg")]
+    notes.extend(dohle_iceberg::options::upgrade_note(config));
+    notes
+}

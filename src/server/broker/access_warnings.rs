@@ -14,7 +14,6 @@ use dohle_base::config::{
     SecurityProtocol,
 };
 use dohle_metadata_driver::zab_link::LinkOptions;
-use dohle_net::http_access::Access;
 use dohle_net::listener_security::signers_of_clients;
 use dohle_security::acl::AclSet;
 use dohle_security::scram::ScramMechanism;
@@ -28,7 +27,6 @@ pub fn startup_warnings(config: &BrokerConfig) -> Vec<String> {
     warnings.extend(without_zookeeper(config));
     warnings.extend(without_authorizer(config));
     warnings.extend(super_users_of_no_certificate(config));
-    warnings.extend(open_pages(config));
     warnings.extend(console_password_warning(config));
     warnings.extend(unreadable_metrics(config));
     warnings.extend(exposed_metrics(config));
@@ -198,31 +196,7 @@ pub(crate) fn acls_without_authorizer(config: &BrokerConfig, acls: &AclSet) -> O
     })
 }
 
-/// Warns if other machines can make changes over HTTP without authentication, although a Kafka listener requires it.
-fn open_pages(config: &BrokerConfig) -> Option<String> {
-    let host = config.http_listen.rsplit_once(':')?.0;
-    let needs_certificate =
-        |name: &str| config.for_listener(name, None).ssl_client_auth == ClientAuth::Required;
-    let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
-        protocol.has_sasl() || (protocol.has_tls() && needs_certificate(name))
-    };
-    let is_closed = (config.http_tls && needs_certificate(PAGES)) || !Access::new(config).is_open();
-    if is_closed || !listeners(config).any(authenticates) {
-        return None;
-    }
-    if is_local_machine(host) {
-        let warning = "http.external.url: anyone who can reach this URL can drain this broker and change log levels without logging in: \
-            require a login at the proxy, or set http.token";
-        return (!config.http_external_url.is_empty()).then(|| warning.to_owned());
-    }
-    Some(format!(
-        "http.listen: anyone who can reach {} can drain this broker and change log levels without logging in, although Kafka \
-         clients must authenticate: set http.token or authorizer.class.name",
-        config.http_listen
-    ))
-}
-
-/// Warns if `console.password` is unused, or if it is the only protection of a port that has a public URL.
+/// Warns if `console.password` is unused.
 fn console_password_warning(config: &BrokerConfig) -> Option<String> {
     config.get("console.password")?;
     let authenticates = |(name, protocol): (&str, SecurityProtocol)| {
@@ -232,15 +206,8 @@ fn console_password_warning(config: &BrokerConfig) -> Option<String> {
     };
     let has_users = config.authorizer_class_name != AuthorizerClass::None
         || listeners(config).any(authenticates);
-    if has_users {
-        return Some("console.password: has no effect, because the console requires the login of one of the cluster's users: remove the option".to_owned());
-    }
-    let needs_certificate =
-        config.http_tls && config.for_listener(PAGES, None).ssl_client_auth == ClientAuth::Required;
-    let is_public = !config.http_listen.is_empty() && !config.http_external_url.is_empty();
-    let warning = "console.password: protects only the console, so anyone who can reach http.external.url can delete schemas and tables, \
-        drain brokers and create cluster links: require a login at the proxy, or set http.token, which producers then need to register schemas";
-    (is_public && !needs_certificate && Access::new(config).is_open()).then(|| warning.to_owned())
+    let warning = "console.password: has no effect, because the console requires the login of one of the cluster's users: remove the option";
+    has_users.then(|| warning.to_owned())
 }
 
 /// Warns if `/metrics` requires a login, but the node accepts no password, certificate or `http.token`.
@@ -534,19 +501,8 @@ mod tests {
                 ],
                 &[],
             ),
-            // Both ports are open to everyone.
             (&[ANYWHERE], &[]),
-            // One of the listeners requires authentication.
-            (&[ANYWHERE, BOTH, BROKERS], &["http.listen: anyone"]),
-            (
-                &["http.listen=[::]:1", BOTH, BROKERS],
-                &["http.listen: anyone"],
-            ),
-            (&["http.listen=[::1]:1", BOTH, BROKERS], &[]),
-            (
-                &["http.external.url=https://p", BOTH, BROKERS],
-                &["http.external.url: anyone"],
-            ),
+            (&[ANYWHERE, BOTH, BROKERS], &[]),
             (&[ANYWHERE, BOTH, BROKERS, "http.token=t"], &[]),
             (
                 &[ANYWHERE, BOTH, BROKERS, STANDARD, ANN, SCRAM],

@@ -19,6 +19,7 @@ use dohle_log::OpenError;
 use dohle_metadata_driver::zab_peer::ZabPeerError;
 use dohle_net::http::HttpState;
 use dohle_net::http_access::Access;
+pub use dohle_net::http_access::upgrade_note as http_upgrade_note;
 use dohle_node::Node;
 use dohle_node::hooks::faults::FaultHook;
 use dohle_node::monitoring::readiness::{Phase, Readiness};
@@ -50,6 +51,7 @@ mod storage;
 mod stored_metadata;
 pub mod supervisor;
 pub mod temporary_dirs;
+mod value_files;
 mod voters;
 
 pub use absent_services::{Feature, check_option};
@@ -208,10 +210,13 @@ async fn open_and_start(
     );
     set_memory_budget(&config);
     let metrics = Metrics::new(APIS.iter().map(|api| (api.key, api.name)));
-    let listeners = ClientListeners::new(&config, open, pages.clone(), share_files(&config));
+    let listeners = ClientListeners::new(open, pages.clone(), share_files(&config));
     let (listeners, added) = (Arc::new(listeners), (assembly.create)(&config)?);
     let services = services::list(Arc::clone(&listeners), added.early, added.main);
     let mut access = Access::new(&config);
+    if let Some(dir) = config.log_dirs.first() {
+        access.recall_users(dir);
+    }
     let mut hooks = services.hooks(&config);
     dohle_node::monitoring::diagnostics::register_handlers(&mut hooks);
     if let Some(faults) = faults {

@@ -236,7 +236,6 @@ pub(crate) struct ClientListeners {
 impl ClientListeners {
     /// `http` is the TLS configuration of the HTTP port, whose certificate is reloaded with those of the listeners.
     pub(crate) fn new(
-        config: &BrokerConfig,
         open: Vec<Open>,
         http: Option<Arc<ListenerSecurity>>,
         files: FileShares,
@@ -247,10 +246,15 @@ impl ClientListeners {
             open: Mutex::new(open),
             certificates: Certificates {
                 listeners: Arc::new(ArcSwap::from_pointee(secured)),
-                of_ensemble: config.ensemble_tls_certificate_file.clone(),
+                of_ensemble: std::sync::OnceLock::new(),
             },
             files,
         }
+    }
+
+    /// Reloads the ensemble's certificates with those of the listeners, and reports their expiry.
+    pub(crate) fn watch_ensemble(&self, tls: &dohle_metadata_driver::zab_link::tls::Tls) {
+        self.certificates.of_ensemble.get_or_init(|| tls.clone());
     }
 
     /// The current security settings of each listener.
@@ -275,7 +279,13 @@ impl ClientListeners {
             self.files,
         );
         let (config_changes, changed) = watch::channel(());
-        let refresh = security::refresh(Arc::clone(node), secured, changed, stopping);
+        let refresh = security::refresh(
+            Arc::clone(node),
+            secured,
+            self.certificates.of_ensemble.get().cloned(),
+            changed,
+            stopping,
+        );
         tokio::spawn(node.supervisor().until_done("certificates", refresh));
         Ok(async move {
             listeners.close().await;
@@ -302,8 +312,13 @@ impl Service for ClientListeners {
         let listeners = Listeners::new(Arc::clone(node), metadata, open, secured, self.files);
         let (changed, shutdown) = (context.config_changed.clone(), context.shutdown.clone());
         let (supervisor, secured) = (node.supervisor(), Arc::clone(self.secured()));
-        let refresh =
-            security::refresh(Arc::clone(node), secured, changed.clone(), shutdown.clone());
+        let refresh = security::refresh(
+            Arc::clone(node),
+            secured,
+            self.certificates.of_ensemble.get().cloned(),
+            changed.clone(),
+            shutdown.clone(),
+        );
         tokio::spawn(supervisor.until_shutdown("certificates", refresh));
         let task =
             tokio::spawn(supervisor.until_shutdown("listeners", listeners.run(changed, shutdown)));

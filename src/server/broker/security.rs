@@ -1,16 +1,14 @@
 //! Sets up listener security at startup, then refreshes certificates, keys and users every few seconds to match the configuration.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use tokio::sync::watch;
 use tokio::task::JoinError;
 
+use crate::value_files::ValueFiles;
 use dohle_base::config::{self, BrokerConfig, PAGES};
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_controller::command::{Command, Reply};
@@ -19,9 +17,12 @@ use dohle_controller::security_changes::{BeginSecurity, SecurityCommand, Securit
 use dohle_controller::security_image::{ScramRecord, ServerKeyRecord};
 use dohle_host::supervisor::Supervisor;
 use dohle_host::task::spawn_blocking;
+use dohle_host::wall_clock;
 use dohle_log::ZAB_DIR;
 use dohle_metadata_driver::peers::broker_connection::OwnKeys;
+use dohle_metadata_driver::zab_link::tls::{self as ensemble_tls, Tls};
 use dohle_metadata_driver::zab_peer::{MetadataHandle, SubmitError};
+use dohle_net::http_access::remember_users;
 use dohle_net::listener_security::{self, ListenerSecurity, ListenerSecurityError, Secured};
 use dohle_net::oauth_keys::Authority;
 use dohle_net::single_sign_on;
@@ -203,26 +204,38 @@ async fn begin_later(metadata: MetadataHandle, command: Command) {
 pub(crate) async fn refresh(
     node: Arc<Node>,
     listeners: Arc<ArcSwap<Secured>>,
+    ensemble: Option<Tls>,
     mut options: watch::Receiver<()>,
     mut shutdown: watch::Receiver<bool>,
 ) {
     let has_something =
         |security: &ListenerSecurity| security.tls.is_some() || security.sasl.is_some();
-    let mut warned = WarningTimes::default();
-    let mut authorities = Authorities::default();
+    let mut state = (WarningTimes::default(), ValueFiles::default());
+    let (mut authorities, mut remembered) = (Authorities::default(), Weak::new());
     loop {
-        let secured = listeners.load_full();
+        let (secured, config) = (listeners.load_full(), node.config());
         authorities.follow(&secured, node.supervisor());
-        let has_ensemble = node.config().ensemble_tls_certificate_file.is_some();
-        if has_ensemble || secured.iter().any(|(_, security)| has_something(security)) {
-            let (checked, secured) = (Arc::clone(&node), Arc::clone(&secured));
-            let mut until_now = std::mem::take(&mut warned);
+        let has_new_options = !remembered.ptr_eq(&Arc::downgrade(&config));
+        remembered = Arc::downgrade(&config);
+        if has_new_options
+            || ensemble.is_some()
+            || secured.iter().any(|(_, security)| has_something(security))
+        {
+            let (ensemble, (mut warned, mut files)) =
+                (ensemble.clone(), std::mem::take(&mut state));
             let look = move || {
-                maintain(&checked, &secured, &mut until_now);
-                until_now
+                if let Some(Err(error)) = has_new_options.then(|| remember_users(&config)) {
+                    dohle_base::warn!(%error, "cannot record whether the HTTP port requires a login; during the next start, local callers may be able to set log levels");
+                }
+                maintain(&files.apply(config), &secured, &mut warned);
+                if let Some(tls) = &ensemble {
+                    ensemble_tls::reload(tls);
+                    warn_of_end(ENSEMBLE, expiry(tls), &mut warned);
+                }
+                (warned, files)
             };
             match spawn_blocking(look).await {
-                Ok(until_now) => warned = until_now,
+                Ok(next) => state = next,
                 Err(_) => dohle_base::error!(
                     "certificate reloading panicked (this is a bug); restart the node if certificates are no longer reloaded"
                 ),
@@ -319,22 +332,22 @@ fn refresh_keys(listener: &str, bearers: &Authority, warned: &mut WarningTimes) 
 /// The name of the peer connections in logs and metrics.
 const ENSEMBLE: &str = "ensemble";
 
-/// The expiry of this node's ensemble certificate, in seconds since the Unix epoch.
-fn ensemble_certificate_ends(path: &Option<PathBuf>) -> Option<i64> {
-    let own = CertificateDer::from_pem_file(path.as_ref()?).ok()?;
-    Some(certificate::parse(&own)?.validity().not_after.timestamp())
+/// The expiry of the ensemble certificate that is in use, in seconds since the Unix epoch.
+fn expiry(tls: &Tls) -> i64 {
+    // The certificate was parsed when it was loaded.
+    certificate::parse(&tls.own()).map_or(0, |own| own.validity().not_after.timestamp())
 }
 
 /// Reports the expiry times of certificates.
 pub(crate) struct Certificates {
     pub(crate) listeners: Arc<ArcSwap<Secured>>,
-    /// `ensemble.tls.certificate.file`
-    pub(crate) of_ensemble: Option<PathBuf>,
+    /// Set when the node starts its peer connections, if they use TLS.
+    pub(crate) of_ensemble: OnceLock<Tls>,
 }
 
 impl Collect for Certificates {
     fn collect(&self, samples: &mut Samples) {
-        if let Some(ends) = ensemble_certificate_ends(&self.of_ensemble) {
+        if let Some(ends) = self.of_ensemble.get().map(expiry) {
             samples.push(table::CERTIFICATE_ENDS, &[ENSEMBLE], ends as f64);
         }
         for (listener, security) in self.listeners.load().iter() {
@@ -346,10 +359,9 @@ impl Collect for Certificates {
     }
 }
 
-fn maintain(node: &Node, listeners: &Secured, warned: &mut WarningTimes) {
-    let config = node.config();
+fn maintain(config: &BrokerConfig, listeners: &Secured, warned: &mut WarningTimes) {
     for (listener, security) in listeners {
-        match security.refresh_users(&config, listener) {
+        match security.refresh_users(config, listener) {
             Ok(true) => dohle_base::info!(%listener, "reloaded PLAIN users for listener"),
             Ok(false) => {}
             Err(error) if warned.is_due(listener, Some(0), Instant::now()) => {
@@ -357,7 +369,7 @@ fn maintain(node: &Node, listeners: &Secured, warned: &mut WarningTimes) {
             }
             Err(_) => {}
         }
-        if let Err(error) = security.refresh_keytab(&config, listener)
+        if let Err(error) = security.refresh_keytab(config, listener)
             && warned.is_due(listener, Some(KEYTAB_WARNING), Instant::now())
         {
             dohle_base::error!(%listener, %error, "cannot reload Kerberos keytab; keeping the previous keys");
@@ -365,7 +377,16 @@ fn maintain(node: &Node, listeners: &Secured, warned: &mut WarningTimes) {
         let Some((tls, _)) = &security.tls else {
             continue;
         };
-        match tls.refresh(config.for_listener(listener, None)) {
+        let refreshed = tls.refresh(config.for_listener(listener, None));
+        let named = |error| listener_security::named(config, listener, error);
+        match refreshed.trust.map_err(named) {
+            Ok(true) => dohle_base::info!(%listener, "reloaded TLS trust store for listener"),
+            Ok(false) => {}
+            Err(error) => {
+                dohle_base::error!(%listener, %error, "cannot use the new TLS trust store for listener; keeping the previous CAs, and retrying");
+            }
+        }
+        match refreshed.keys.map_err(named) {
             Ok(true) => {
                 dohle_base::info!(%listener, "reloaded TLS certificate for listener");
                 for note in tls.notes() {
@@ -374,19 +395,15 @@ fn maintain(node: &Node, listeners: &Secured, warned: &mut WarningTimes) {
             }
             Ok(false) => {}
             Err(error) => {
-                let error = listener_security::named(&config, listener, error);
-                dohle_base::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate");
+                dohle_base::error!(%listener, %error, "cannot use the new TLS certificate for listener; keeping the previous certificate, and retrying");
             }
         }
-        warn_of_end(listener, tls.expires(), node, warned);
-    }
-    if let Some(ends) = ensemble_certificate_ends(&config.ensemble_tls_certificate_file) {
-        warn_of_end(ENSEMBLE, ends, node, warned);
+        warn_of_end(listener, tls.expires(), warned);
     }
 }
 
-fn warn_of_end(listener: &str, ends: i64, node: &Node, warned: &mut WarningTimes) {
-    let left = ends - node.now().0 / 1000;
+fn warn_of_end(listener: &str, ends: i64, warned: &mut WarningTimes) {
+    let left = ends - wall_clock().0 / 1000;
     let is_soon = left < EXPIRES_SOON.as_secs().cast_signed();
     if !is_soon || !warned.is_due(listener, Some(ends), Instant::now()) {
         return;

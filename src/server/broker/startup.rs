@@ -73,7 +73,11 @@ pub(crate) async fn start_node(
     let listeners = parts.listeners;
     let live = Arc::new(ArcSwap::from_pointee(config.clone()));
     let logs = Arc::new(open_log_dirs(config, listeners, &http.metrics)?);
-    let metadata = start_peer(config, &live, &logs, parts.absent, http).await?;
+    let metadata = start_peer(config, &live, &logs, parts, http).await?;
+    if let Some(dir) = logs.dirs().first() {
+        // `enable_http_logins` writes the token again, and reports a failure.
+        let _ = http.access.write_owners_token(dir.path());
+    }
     let mut image = join(&metadata, http).await?;
     is_wanted(config, image.cluster_id())?;
     absent_services::check_metadata(parts.absent, &image)?;
@@ -108,7 +112,7 @@ pub(crate) async fn start_node(
     partitions.cordon(&live.load());
     let node = Arc::new(new_node(config, &live, metadata, partitions, parts, http));
     budget().register_cache(&node);
-    enable_http_logins(config, &node, listeners, http);
+    enable_http_logins(&live, &node, listeners, http);
 
     let bound = listeners.settle(config, &live.load());
     // Report first, so that the controller never takes a new broker to be unlimited.
@@ -171,7 +175,7 @@ async fn start_peer(
     config: &BrokerConfig,
     live: &LiveConfig,
     logs: &LogManager,
-    absent: &'static [Feature],
+    parts: &Parts<'_>,
     http: &HttpState,
 ) -> Result<MetadataHandle, BrokerError> {
     let me = NodeId(config.node_id);
@@ -180,7 +184,13 @@ async fn start_peer(
     logs.copy_identities(&RealStorage);
     let mut options = peer_options(config, me, logs, &directories, &http.metrics)?;
     let schema = zab_settings::LiveOptions(Arc::clone(live));
-    options.schema = Arc::new(AvailableOptions { schema, absent });
+    options.schema = Arc::new(AvailableOptions {
+        schema,
+        absent: parts.absent,
+    });
+    if let Some(tls) = options.links.as_ref().and_then(|links| links.tls.as_ref()) {
+        parts.listeners.watch_ensemble(tls);
+    }
     let metadata = zab_peer::start(options).await?;
     // This cannot fail, because a node joins the ensemble only once.
     let _ = http.ensemble.set(metadata.clone());
@@ -250,13 +260,14 @@ fn new_node(
 }
 
 fn enable_http_logins(
-    config: &BrokerConfig,
+    config: &LiveConfig,
     node: &Node,
     listeners: &ClientListeners,
     http: &HttpState,
 ) {
     let users = Arc::new(NodeUsers {
-        authorizer: authorizer(config),
+        authorizer: authorizer(&config.load()),
+        config: Arc::clone(config),
         metadata: node.metadata.clone(),
         listeners: Arc::clone(listeners.secured()),
     });

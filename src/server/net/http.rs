@@ -1,12 +1,6 @@
 //! The HTTP endpoint: metrics, health checks and log levels, for monitoring systems and operators. Kafka clients do not use it.
 //!
-//! * `GET /` lists the routes.
-//! * `GET /metrics`, `/health/live`, `/health/ready`, `/health/reads`, `/health/in-sync`, `/ensemble`, `/balance`, `/loggers`
-//! * `PUT /loggers/<logger>?level=debug`, `DELETE /loggers/<logger>`
-//! * `PUT /balance?paused=true`, `PUT /balance/draining/<node>[?check=true]`, `DELETE /balance/draining/<node>`
-//!
-//! `http_access` authorizes changes, and `http_caller` decides which topics and groups a response may name. Damaged logs are in
-//! `http_logs`, and services add their own routes (`http_routes`).
+//! `http_gate` admits every request, and `http_caller` decides which topics and groups a response may name. Services add their own routes (`http_routes`).
 
 mod balance;
 mod health;
@@ -17,28 +11,26 @@ mod tests;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::connect_info::Connected;
-use axum::extract::{ConnectInfo, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
-use axum::middleware::{self, Next};
+use axum::middleware;
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::get;
 use axum::serve::IncomingStream;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::failed_login;
 use super::{http_audit, http_bodies, http_logs, http_metrics};
-use crate::http_access::{Access, Refused, Visitor};
-use crate::http_caller::Caller;
+use crate::http_access::Access;
 use crate::http_credentials::Presented;
+use crate::http_gate::{self, Class};
 use crate::http_limit::Limited;
 use crate::http_responses::{self, HeldBodies};
-use crate::http_routes::{Authorization, Routes, Rules};
+use crate::http_routes::Routes;
 use crate::https::HttpsListener;
 use crate::listener_security::ListenerSecurity;
 use crate::single_sign_on::attach_session;
@@ -49,8 +41,7 @@ use dohle_controller::command::ApiError;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_node::Node;
 use dohle_node::monitoring::readiness::Readiness;
-use dohle_security::http_login::Shown;
-use dohle_security::{Operation, Principal};
+use dohle_security::Principal;
 
 /// Longer than an election takes, and shorter than the timeout of `dohle drain`.
 const CHANGED_WITHIN: Duration = Duration::from_secs(4);
@@ -78,18 +69,26 @@ pub async fn serve(
     routes: Routes,
     shutdown: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
-    let built_in = Router::new()
-        .route("/", get(index))
-        .route("/metrics", http_metrics::route())
+    serve_routes(
+        socket,
+        tls,
+        state,
+        built_in_routes().merge(routes),
+        shutdown,
+    )
+    .await
+}
+
+/// The routes that need no service.
+pub fn built_in_routes() -> Routes {
+    Routes::default()
+        .get("/", Class::Probe, get(index))
+        .get("/metrics", Class::Metrics, http_metrics::route())
         .merge(health::routes())
-        .merge(balance::routes())
         .merge(loggers::routes())
-        .merge(http_logs::routes());
-    let routes = Routes::filtered(built_in)
-        .authorize("/loggers", Authorization::Cluster(Operation::AlterConfigs))
-        .merge(Routes::new(balance::drain_routes()))
-        .merge(routes);
-    serve_routes(socket, tls, state, routes, shutdown).await
+        .merge(http_logs::routes())
+        .filtered()
+        .merge(balance::routes())
 }
 
 /// Schema registry clients expect an empty object here.
@@ -118,8 +117,8 @@ pub async fn serve_routes(
     routes: Routes,
     mut shutdown: watch::Receiver<bool>,
 ) -> std::io::Result<()> {
-    let (router, rules) = routes.into_parts(&state);
-    let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), check_access);
+    let (router, rules) = routes.into_parts();
+    let guard = middleware::from_fn_with_state((state.clone(), Arc::new(rules)), http_gate::guard);
     let sessions = middleware::from_fn_with_state(Arc::clone(&state.access), attach_session);
     let hooks = state.access.hooks.clone();
     let supervisor = state.readiness.supervisor().clone();
@@ -177,7 +176,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub fn credentials(&self, headers: &axum::http::HeaderMap) -> Presented {
+    pub(crate) fn credentials(&self, headers: &axum::http::HeaderMap) -> Presented {
         Presented::new(headers, self.certificate_user.as_ref())
     }
 }
@@ -195,81 +194,6 @@ impl Connected<IncomingStream<'_, Limited<TcpListener>>> for Peer {
 impl Connected<IncomingStream<'_, Limited<HttpsListener>>> for Peer {
     fn connect_info(stream: IncomingStream<'_, Limited<HttpsListener>>) -> Self {
         stream.remote_addr().clone()
-    }
-}
-
-/// Checks the client certificate of every request, and authorizes changes by the rule for their path.
-async fn check_access(
-    State((state, rules)): State<(HttpState, Arc<Rules>)>,
-    ConnectInfo(peer): ConnectInfo<Peer>,
-    mut request: Request,
-    next: Next,
-) -> Response {
-    let shown = peer.credentials(request.headers());
-    let guesses = shown.has_secret();
-    if peer.lacks_certificate && !state.access.is_token(&shown.header) {
-        http_audit::note_login(
-            crate::login_audit::CERTIFICATE,
-            Err(Refused::NeedsCertificate.why()),
-        );
-        return state
-            .access
-            .refuse(Refused::NeedsCertificate, guesses)
-            .await;
-    }
-    let authorization = rules.for_path(request.uri().path());
-    if request.method().is_safe() || authorization == Authorization::Handler {
-        return next.run(request).await;
-    }
-    let from = peer.from;
-    let image = state.ensemble.get().map(MetadataHandle::image);
-    // A browser also presents its certificate in requests that another site triggers.
-    if (state.access.is_open() || shown.certificate_user.is_some())
-        && super::same_site::is_cross_site(
-            request.headers(),
-            image.as_deref(),
-            &state.access.external_urls,
-        )
-    {
-        let message = "cross-site request rejected\n";
-        return (StatusCode::FORBIDDEN, message).into_response();
-    }
-    let user = match &shown.header {
-        Shown::Basic { user, .. } => Some(failed_login::shown(user)),
-        Shown::Nothing | Shown::Bearer(_) => shown
-            .certificate_user
-            .as_ref()
-            .map(|user| failed_login::shown(user.name())),
-    };
-    let access = &state.access;
-    let checked = match authorization {
-        Authorization::Cluster(operation) => access.authorize(shown, from.ip(), operation).await,
-        Authorization::ClusterData => access.check_data(shown, from.ip()).await,
-        Authorization::Handler => Ok(Visitor::Unrestricted),
-    };
-    match checked {
-        Ok(visitor) => {
-            let caller = Caller::new(visitor, from.ip(), Arc::clone(access));
-            request.extensions_mut().insert(caller);
-            let change = request.uri().clone();
-            let response = next.run(request).await;
-            // A malformed request changes nothing.
-            if !response.status().is_client_error() {
-                dohle_base::info!(client = %from, user, %change, "HTTP admin request");
-            }
-            response
-        }
-        Err(refused) => {
-            if let Some(unlogged) = state
-                .access
-                .refusals
-                .admit(&from.ip().to_string(), Instant::now())
-            {
-                let (path, reason) = (request.uri().path(), refused.why());
-                dohle_base::warn!(client = %from, user, path, reason, unlogged, "HTTP admin request denied");
-            }
-            state.access.refuse(refused, guesses).await
-        }
     }
 }
 

@@ -1,20 +1,20 @@
-//! Authorization of HTTP requests. Anyone who can reach the port can read the node's status, but `http_caller` hides the names of
-//! topics and groups. Changes follow the broker's own access rules.
+//! Checks the credentials of HTTP requests, and derives the gate's `Policy` from the node's current options. `http_gate` decides what a caller may do.
 //!
-//! If an authorizer is set, or all clients must authenticate, a change requires one of these:
+//! The credentials are:
 //!
 //! * `http.token`;
-//! * the PLAIN or SCRAM password of a user who may make the same change over the Kafka protocol;
-//! * a client certificate (`http_credentials`), a signed OAuth token or a console session (`single_sign_on`) of such a user;
+//! * the PLAIN or SCRAM password of a user;
+//! * a client certificate (`http_credentials`), a signed OAuth token or a console session (`single_sign_on`) of a user;
+//! * `console.password`, on a node that has no users;
 //! * the token in the data directory, which proves that the command runs as the owner of the data.
 //!
-//! Passwords are accepted, and prompted for, only over TLS or from this machine. If every listener requires a certificate along
-//! with the password, the password alone is not enough for HTTP either. If anonymous clients have full access over the Kafka
-//! protocol, they also have it over HTTP, unless `http.token` is set.
+//! Users' passwords are accepted, and prompted for, only over TLS or from this machine. If every listener requires a certificate along
+//! with the password, the password alone is not enough for HTTP either.
 //!
 //! When HTTP requires a client certificate (`listener.name.http.ssl.client.auth`), a token is accepted instead, so that the node's
 //! own health check does not depend on a readable key store.
 
+mod policy;
 mod refused;
 #[cfg(test)]
 mod tests;
@@ -26,33 +26,40 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use axum::response::Response;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::external_url::ExternalUrls;
 use crate::http_audit;
+use crate::http_caller::Denied;
 use crate::http_credentials::{CertificateLogins, Presented};
+use crate::http_gate::Class;
+use crate::http_gate::rules::{Login, Policy, Source};
 use crate::listener_security::Secured;
 use crate::single_sign_on::{self, Registration};
-use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
+use dohle_base::config::{BrokerConfig, Password};
 use dohle_base::disk::private;
 use dohle_host::log_limit::Repeated;
 use dohle_host::sharing::{Application, Permits};
 use dohle_host::task::spawn_blocking;
 use dohle_log::ZAB_DIR;
 use dohle_node::hooks::Hooks;
-use dohle_security::authorizer::configured as authorizer;
 use dohle_security::authorizer::{CLUSTER, Requester};
 use dohle_security::http_login::Shown;
 use dohle_security::sasl::check_bearer;
 use dohle_security::{Credential, Operation, Principal, ResourceType, is_same};
+pub use policy::{LoginOptions, remember_users, upgrade_note};
 pub use refused::Refused;
 use users::logins;
 pub use users::{NodeUsers, Users};
 
 /// The file with the token that commands present when the owner of the data directory runs them. The token is regenerated at each start.
 const OWNERS_TOKEN: &str = "http.token";
+
+const CONSOLE_USER: &str = "admin";
+/// The name of the login by `console.password` in the audit log.
+const CONSOLE_MECHANISM: &str = "console.password";
 
 /// The file is under the first log directory, where no other user can read it.
 pub fn path_of_owners_token(first_log_dir: &Path) -> PathBuf {
@@ -69,19 +76,12 @@ pub enum Visitor {
     User(Principal),
 }
 
-struct KnownCredentials {
-    owners_token: String,
-    users: Arc<dyn Users>,
-}
-
 pub struct Access {
     /// Limits log messages about rejected requests.
     pub refusals: Repeated,
     /// The same as `Node::hooks`. HTTP needs them before the `Node` exists.
     pub hooks: Arc<Hooks>,
     pub external_urls: ExternalUrls,
-    /// `http.metrics.login.required`
-    pub(crate) metrics_require_login: bool,
     /// The options by which a command recognizes this node.
     pub(crate) identity: crate::node_identity::Identity,
     /// `None` if single sign-on is disabled.
@@ -89,16 +89,18 @@ pub struct Access {
     token: Option<Password>,
     /// The delay before responding to wrong credentials.
     failure_delay: Duration,
-    /// Whether users must authenticate.
-    is_guarded: bool,
+    console_password: Option<Password>,
+    /// The policy of the node's file, which dynamic configs can only tighten. Anyone may be able to change those.
+    at_start: Policy,
+    /// The policy that the options imply, with the dynamic configs from which it was last derived.
+    configured: Mutex<(Option<Arc<BrokerConfig>>, Policy)>,
     /// Whether the node has no client listeners. Such a node requires authentication if the brokers do, but has no passwords to check against.
     has_no_clients: bool,
     is_tls: bool,
     certificate_logins: CertificateLogins,
-    /// Whether other machines can reach a listener.
-    is_reached: bool,
     /// Set once the node has its metadata.
-    known: OnceLock<KnownCredentials>,
+    users: OnceLock<Arc<dyn Users>>,
+    owners_token: String,
     /// Limits a flood of password checks to one core.
     password_checks: Arc<Semaphore>,
 }
@@ -109,37 +111,65 @@ impl Access {
             refusals: Repeated::default(),
             hooks: Arc::default(),
             external_urls: ExternalUrls::parse(&config.http_external_url).unwrap_or_default(),
-            metrics_require_login: config.http_metrics_login_required,
             identity: crate::node_identity::of(config),
             registration: Registration::new(config),
             token: config.http_token.clone(),
             failure_delay: Duration::from_millis(
                 u64::try_from(config.connection_failed_authentication_delay_ms).unwrap_or(0),
             ),
-            is_guarded: authorizer(config).is_on() || is_weaker_than_listeners(config),
+            console_password: LoginOptions::of(config).console_password,
+            at_start: policy::of(config),
+            configured: Mutex::new((None, policy::of(config))),
             has_no_clients: config.listeners.is_empty(),
             is_tls: config.http_tls,
             certificate_logins: CertificateLogins::new(config),
-            is_reached: !config.listeners.iter().all(is_local_only),
-            known: OnceLock::new(),
+            users: OnceLock::new(),
+            owners_token: hex::encode(rand::random::<[u8; 32]>()),
             password_checks: Arc::new(Semaphore::new(1)),
         }
     }
 
-    /// Enables user logins, and writes the data owner's token.
+    /// Enables user logins, and writes the data owner's token. The logins work even if the write fails.
     pub fn begin(&self, first_log_dir: &Path, users: Arc<dyn Users>) -> io::Result<()> {
-        let token: [u8; 32] = rand::random();
-        let owners_token = hex::encode(token);
+        self.users.get_or_init(|| users);
+        self.write_owners_token(first_log_dir)
+    }
+
+    /// Lets the owner of the data directory in, even before the node has joined its cluster.
+    pub fn write_owners_token(&self, first_log_dir: &Path) -> io::Result<()> {
         private::write(
             &path_of_owners_token(first_log_dir),
-            owners_token.as_bytes(),
-        )?;
-        // This cannot fail, because it runs only once per node.
-        let _ = self.known.set(KnownCredentials {
-            owners_token,
-            users,
+            self.owners_token.as_bytes(),
+        )
+    }
+
+    /// Assumes that the node has users until it knows its dynamic configs. See `remember_users`.
+    pub fn recall_users(&mut self, first_log_dir: &Path) {
+        self.configured.get_mut().1.has_users |= policy::users_marker(first_log_dir).exists();
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        let users = self.users.get();
+        let mut configured = self.configured.lock();
+        if let Some(current) = users.and_then(|users| users.options())
+            && !configured
+                .0
+                .as_ref()
+                .is_some_and(|last| Arc::ptr_eq(last, &current))
+        {
+            *configured = (
+                Some(Arc::clone(&current)),
+                self.at_start.tightened_by(policy::of(&current)),
+            );
+        }
+        let mut policy = configured.1;
+        drop(configured);
+        policy.has_joined = users.is_some();
+        // A listener keeps its logins until it is reopened.
+        policy.has_users |= users.is_some_and(|users| {
+            users.are_asked_here() || self.has_no_clients && users.are_asked()
         });
-        Ok(())
+        policy
     }
 
     /// Checks that the credentials permit `operation` on the cluster.
@@ -149,90 +179,40 @@ impl Access {
         from: IpAddr,
         operation: Operation,
     ) -> Result<(), Refused> {
-        self.authorize(shown.into(), from, operation)
-            .await
-            .map(drop)
-    }
-
-    /// Like `check`, but returns the caller.
-    pub(crate) async fn authorize(
-        &self,
-        shown: Presented,
-        from: IpAddr,
-        operation: Operation,
-    ) -> Result<Visitor, Refused> {
-        let brokers_authenticate = || {
-            self.known
-                .get()
-                .is_some_and(|known| known.users.are_asked())
+        let (policy, class) = (self.policy(), Class::Configure(operation));
+        let source = Source {
+            is_local: from.to_canonical().is_loopback(),
+            is_own_host: true,
+            is_browser: false,
         };
-        if self.is_open() && !(self.has_no_clients && brokers_authenticate()) {
-            // No login is required, but the audit log should name the user.
-            let user = self.certificate_user(&shown).ok().flatten();
-            return Ok(user.map_or(Visitor::Unrestricted, log_in_by_certificate));
+        let login = self.log_in(policy, &shown.into(), from).await;
+        let visitor = policy.admit(class, &login, source);
+        match visitor.and_then(|visitor| self.check_operation(&visitor, from, class)) {
+            Ok(()) => Ok(()),
+            Err(Denied::Unauthenticated(refused)) => Err(refused),
+            Err(_) => Err(Refused::MayNot),
         }
-        let knows_users = self.is_guarded && !self.has_no_clients;
-        let visitor = self.log_in(shown, from, knows_users).await?;
-        let Visitor::User(user) = &visitor else {
-            return Ok(visitor);
+    }
+
+    /// Checks `Class::operation`.
+    pub(crate) fn check_operation(
+        &self,
+        visitor: &Visitor,
+        from: IpAddr,
+        class: Class,
+    ) -> Result<(), Denied> {
+        let (Visitor::User(user), Some(operation)) = (visitor, class.operation()) else {
+            return Ok(());
         };
-        let known = self.known.get().ok_or(Refused::TooSoon)?;
-        let is_allowed = known.users.allow(user, from, operation);
-        if !is_allowed {
-            http_audit::note_refusal(operation, ResourceType::Cluster.name(), CLUSTER);
+        let known = self.users.get().ok_or(Refused::TooSoon)?;
+        if known.allow(user, from, operation) {
+            return Ok(());
         }
-        is_allowed.then_some(visitor).ok_or(Refused::MayNot)
-    }
-
-    /// Authenticates a request for data that a Kafka client could read. No credentials are needed if Kafka clients need none. The exception is a
-    /// request from another machine when all listeners are on loopback.
-    pub async fn visitor(&self, shown: Presented, from: IpAddr) -> Result<Visitor, Refused> {
-        let known = self.known.get().ok_or(Refused::TooSoon)?;
-        let is_local = from.to_canonical().is_loopback();
-        let brokers_authenticate = self.has_no_clients && known.users.are_asked();
-        if self.is_guarded || known.users.are_asked_here() || brokers_authenticate {
-            return self.log_in(shown, from, !self.has_no_clients).await;
-        }
-        match self.is_reached || is_local {
-            true => Ok(Visitor::Unrestricted),
-            false => self.log_in(shown, from, false).await,
-        }
-    }
-
-    /// Like `visitor`, for writes that a Kafka client could make. If `http.token` is set, anonymous users cannot change anything.
-    pub async fn writer(&self, shown: Presented, from: IpAddr) -> Result<Visitor, Refused> {
-        match self.visitor(shown.clone(), from).await? {
-            Visitor::Unrestricted if self.token.is_some() => self.log_in(shown, from, false).await,
-            visitor => Ok(visitor),
-        }
-    }
-
-    /// Like `visitor`, but always requires credentials. `http.token` also works before the node has joined its cluster.
-    pub(crate) async fn identify(
-        &self,
-        shown: Presented,
-        from: IpAddr,
-    ) -> Result<Visitor, Refused> {
-        if self.is_token(&shown.header) {
-            return Ok(Visitor::Owner);
-        }
-        match self.visitor(shown, from).await? {
-            Visitor::Unrestricted => Err(Refused::NeedsToken),
-            visitor => Ok(visitor),
-        }
-    }
-
-    /// Checks `Authorization::ClusterData`.
-    pub(crate) async fn check_data(
-        &self,
-        shown: Presented,
-        from: IpAddr,
-    ) -> Result<Visitor, Refused> {
-        match self.is_open() {
-            // Without an authorizer, every user is allowed.
-            true => self.visitor(shown, from).await,
-            false => self.authorize(shown, from, Operation::Alter).await,
-        }
+        http_audit::note_refusal(operation, ResourceType::Cluster.name(), CLUSTER);
+        Err(match operation {
+            Operation::Describe => Denied::Unauthorized("describe the cluster"),
+            _ => Refused::MayNot.into(),
+        })
     }
 
     /// Whether the cluster's ACLs allow the operation.
@@ -243,24 +223,22 @@ impl Access {
         kind: ResourceType,
         name: &str,
     ) -> bool {
-        let known = self.known.get();
+        let known = self.users.get();
         known.is_some_and(
             |known| match self.hooks.requires_acl(operation, kind, name) {
-                true => known
-                    .users
-                    .allow_explicitly(requester, operation, kind, name),
-                false => known.users.allow_on(requester, operation, (kind, name)),
+                true => known.allow_explicitly(requester, operation, kind, name),
+                false => known.allow_on(requester, operation, (kind, name)),
             },
         )
     }
 
     pub(crate) fn allows_describing_all(&self, user: Requester<'_>) -> bool {
-        let known = self.known.get();
-        known.is_some_and(|known| known.users.allow_describing_all(user))
+        let known = self.users.get();
+        known.is_some_and(|known| known.allow_describing_all(user))
     }
 
     pub(crate) fn listeners(&self) -> Option<Arc<Secured>> {
-        self.known.get()?.users.listeners()
+        self.users.get()?.listeners()
     }
 
     /// The user of an OAuth token that a listener accepts. Unsigned tokens are never accepted here.
@@ -274,7 +252,10 @@ impl Access {
     }
 
     /// `None` if the request has no certificate, or if certificates are only a second factor.
-    fn certificate_user<'a>(&self, shown: &'a Presented) -> Result<Option<&'a Principal>, Refused> {
+    pub(crate) fn certificate_user<'a>(
+        &self,
+        shown: &'a Presented,
+    ) -> Result<Option<&'a Principal>, Refused> {
         let Some(user) = &shown.certificate_user else {
             return Ok(None);
         };
@@ -283,58 +264,95 @@ impl Access {
         Ok((!logins.is_second_factor(&listeners, &self.external_urls)).then_some(user))
     }
 
-    /// With `knows_users`, a user login is accepted in place of a token.
-    fn log_in(
-        &self,
-        shown: Presented,
+    pub(crate) fn log_in<'a>(
+        &'a self,
+        policy: Policy,
+        shown: &'a Presented,
         from: IpAddr,
-        knows_users: bool,
-    ) -> BoxFuture<'_, Result<Visitor, Refused>> {
+    ) -> BoxFuture<'a, Login> {
         Box::pin(async move {
-            let outcome = self.check_credentials(shown, from, knows_users).await;
-            match &outcome {
-                Ok(visitor) => http_audit::note_visitor(visitor),
-                Err(refused) => http_audit::note_failed_login(refused.why()),
+            if self.token_kind(&shown.header).is_some() {
+                Login::Token
+            } else if !policy.has_users {
+                self.check_console_password(&shown.header)
+            } else if self.has_no_clients {
+                Login::Failed(Refused::NeedsToken)
+            } else {
+                let user = self.check_user(shown, from).await;
+                user.map_or_else(Login::Failed, Login::User)
             }
-            outcome
         })
     }
 
-    async fn check_credentials(
-        &self,
-        shown: Presented,
-        from: IpAddr,
-        knows_users: bool,
-    ) -> Result<Visitor, Refused> {
-        if knows_users
-            && let Some(user) = self.certificate_user(&shown)?
-            && let Some(known) = self.known.get()
-            && self.certificate_logins.is_chosen(user, &*known.users)
-        {
-            return Ok(log_in_by_certificate(user));
+    /// Unlike a user's password, this one is accepted without TLS: it grants nothing that the open Kafka port does not.
+    fn check_console_password(&self, shown: &Shown) -> Login {
+        let (Shown::Basic { user, password }, Some(expected)) = (shown, &self.console_password)
+        else {
+            return Login::Anonymous(Refused::ShowsNothing);
+        };
+        match user == CONSOLE_USER && is_same(password.as_bytes(), expected.text().as_bytes()) {
+            true => Login::ConsolePassword,
+            false => Login::Anonymous(Refused::WrongPassword),
         }
-        let shown = shown.header;
-        let takes_logins = knows_users && (self.is_tls || from.to_canonical().is_loopback());
+    }
+
+    /// Notes the login for the audit log. Credentials that the route did not need are no login.
+    pub(crate) fn note_login(
+        &self,
+        shown: &Presented,
+        login: &Login,
+        admitted: &Result<Visitor, Denied>,
+    ) {
+        match (login, admitted) {
+            (Login::User(user), _) => {
+                if shown.certificate_user.as_ref() == Some(user) {
+                    http_audit::note_login(crate::login_audit::CERTIFICATE, Ok(user));
+                }
+                http_audit::note_visitor(&Visitor::User(user.clone()));
+            }
+            (Login::ConsolePassword, Ok(_)) => {
+                http_audit::note_login(CONSOLE_MECHANISM, Ok(&Principal::user(CONSOLE_USER)));
+            }
+            (Login::Anonymous(_), Err(Denied::Unauthenticated(Refused::WrongPassword))) => {
+                http_audit::note_login(CONSOLE_MECHANISM, Err(Refused::WrongPassword.why()));
+            }
+            (_, Ok(visitor)) => {
+                let kind = self.token_kind(&shown.header);
+                if let Some(kind) = kind.filter(|_| *visitor == Visitor::Owner) {
+                    http_audit::note_token(kind);
+                }
+                http_audit::note_visitor(visitor);
+            }
+            (_, Err(Denied::Unauthenticated(refused))) if *refused != Refused::TooSoon => {
+                http_audit::note_failed_login(refused.why());
+            }
+            (_, Err(_)) => {}
+        }
+    }
+
+    async fn check_user(&self, shown: &Presented, from: IpAddr) -> Result<Principal, Refused> {
+        if let Some(user) = self.certificate_user(shown)?
+            && let Some(known) = self.users.get()
+            && self.certificate_logins.is_chosen(user, &**known)
+        {
+            return Ok(user.clone());
+        }
         // A single sign-on session is accepted without TLS, because a proxy may have terminated TLS.
-        if let Shown::Bearer(token) = &shown
-            && knows_users
+        if let Shown::Bearer(token) = &shown.header
             && let Some(user) = single_sign_on::session_user(self, token)
         {
-            return Ok(Visitor::User(user));
+            return Ok(user);
         }
-        let (user, password) = match shown {
-            shown if self.is_token(&shown) => return Ok(Visitor::Owner),
+        let takes_logins = self.is_tls || from.to_canonical().is_loopback();
+        let (user, password) = match shown.header.clone() {
             Shown::Basic { user, password } if takes_logins => (user, password),
-            Shown::Basic { .. } if knows_users => return Err(Refused::InTheClear),
+            Shown::Basic { .. } => return Err(Refused::InTheClear),
             // Do not prompt for a password: the client would send it before learning that this is unsafe.
             _ if !takes_logins => return Err(Refused::NeedsToken),
-            Shown::Bearer(token) => {
-                let user = self.oauth_user(&token).ok_or(Refused::WrongToken)?;
-                return Ok(Visitor::User(user));
-            }
-            _ => return Err(Refused::ShowsNothing),
+            Shown::Bearer(token) => return self.oauth_user(&token).ok_or(Refused::WrongToken),
+            Shown::Nothing => return Err(Refused::ShowsNothing),
         };
-        let known = self.known.get().ok_or(Refused::TooSoon)?;
+        let known = self.users.get().ok_or(Refused::TooSoon)?;
         // Addresses take turns, and so do the users behind one address.
         static TURNS: Permits = Permits::new(1);
         let address = Application::at(from);
@@ -344,7 +362,7 @@ impl Access {
         );
         let place = Arc::clone(&self.password_checks).acquire_owned().await;
         drop(turns);
-        let (users, name) = (Arc::clone(&known.users), user.clone());
+        let (users, name) = (Arc::clone(known), user.clone());
         let knows = spawn_blocking(move || {
             let knows = match users.know(&name, &password) {
                 true => Ok(()),
@@ -357,15 +375,7 @@ impl Access {
         });
         knows.await.unwrap_or(Err(Refused::WrongPassword))?;
         let used = Credential::of_kind("password");
-        Ok(Visitor::User(Principal::user(&user).with_credential(used)))
-    }
-
-    /// Builds the response to a rejected request. `guesses` means that the request had credentials, in which case the response is delayed.
-    pub async fn refuse(&self, refused: Refused, guesses: bool) -> Response {
-        if guesses {
-            self.delay(refused).await;
-        }
-        refused.response()
+        Ok(Principal::user(&user).with_credential(used))
     }
 
     /// Makes guessing credentials as slow as on a Kafka listener.
@@ -375,47 +385,15 @@ impl Access {
         }
     }
 
-    /// Whether `authorize` accepts only a token, even from a user who may open the console.
-    pub fn settings_need_token(&self) -> bool {
-        self.token.is_some() && !self.is_guarded
-    }
-
-    /// Whether anyone may make changes without authenticating.
-    pub fn is_open(&self) -> bool {
-        self.token.is_none() && !self.is_guarded
-    }
-
-    /// Whether the credentials are a token that grants full access.
-    pub(crate) fn is_token(&self, shown: &Shown) -> bool {
+    /// The name of the token in the audit log, if the credentials are a token that grants full access.
+    pub(crate) fn token_kind(&self, shown: &Shown) -> Option<&'static str> {
         let Shown::Bearer(shown) = shown else {
-            return false;
+            return None;
         };
-        let owners = self.known.get().map(|known| known.owners_token.as_str());
+        let owners = Some(self.owners_token.as_str());
         let set = self.token.as_ref().map(Password::text);
         let is_shown = |known: &str| is_same(known.as_bytes(), shown.as_bytes());
         let mut tokens = [("data_directory_token", owners), ("http_token", set)].into_iter();
-        let kind = tokens.find_map(|(kind, known)| known.is_some_and(is_shown).then_some(kind));
-        kind.inspect(|kind| http_audit::note_token(kind)).is_some()
+        tokens.find_map(|(kind, known)| known.is_some_and(is_shown).then_some(kind))
     }
-}
-
-fn log_in_by_certificate(user: &Principal) -> Visitor {
-    http_audit::note_login(crate::login_audit::CERTIFICATE, Ok(user));
-    Visitor::User(user.clone())
-}
-
-/// Whether Kafka clients must authenticate, while the HTTP listener requires no certificate.
-fn is_weaker_than_listeners(config: &BrokerConfig) -> bool {
-    let needs = |client_auth: ClientAuth| client_auth == ClientAuth::Required;
-    let requires_certificate =
-        config.http_tls && needs(config.for_listener(PAGES, None).ssl_client_auth);
-    // In earlier releases, `ssl.client.auth` made the HTTP listener require a certificate, regardless of the Kafka listeners.
-    let required_by_default = config.http_tls && needs(config.ssl_client_auth);
-    !requires_certificate && (required_by_default || config.knows_its_clients())
-}
-
-fn is_local_only(listener: &Listener) -> bool {
-    let host = listener.host.as_str();
-    let address = host.parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
 }

@@ -2,9 +2,8 @@
 //!
 //! Wherever the console would ask for a login, a caller without valid credentials may see no names at all.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use axum::extract::{ConnectInfo, FromRequestParts};
 use axum::http::request::Parts;
@@ -13,10 +12,11 @@ use axum::response::{IntoResponse, Response};
 
 use crate::http::{HttpState, Peer};
 use crate::http_access::{Access, Refused, Visitor};
-use crate::http_audit;
 use crate::http_credentials::Presented;
+use crate::http_gate::rules::{Login, Policy, Source};
+use crate::http_gate::{Audience, Class};
+use crate::{http_audit, http_gate};
 use dohle_security::authorizer::{CLUSTER, Requester};
-use dohle_security::http_login::Shown;
 use dohle_security::{Operation, ResourceType};
 
 /// Replaces the name of a topic or group. No topic can have this name.
@@ -27,112 +27,102 @@ pub const HIDDEN_DETAILS: &str =
 /// The request header by which a client declares that it reads status routes with credentials. Release 0.1's commands do not.
 pub const AUTHENTICATED_READS_HEADER: &str = "dohle-authenticated-reads";
 
-/// As an extractor, this type rejects invalid credentials only in a request with `AUTHENTICATED_READS_HEADER`, so probes work with
+/// The class by which a probe decides whether to show names.
+const STATUS_WITH_NAMES: Class = Class::Read(Audience::Operators);
+
+/// As an extractor of a probe, this type rejects invalid credentials only in a request with `AUTHENTICATED_READS_HEADER`, so probes work with
 /// any `Authorization` header.
 #[derive(Clone)]
 pub struct Caller {
     /// `None` if credentials are required, but missing or invalid.
     visitor: Option<Visitor>,
+    login: Login,
+    policy: Policy,
+    source: Source,
     host: IpAddr,
     access: Arc<Access>,
 }
 
-#[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denied {
     Unauthenticated(Refused),
     /// Holds the missing permission, as in "describe the cluster".
     Unauthorized(&'static str),
+    CrossSite,
+    UnknownHost,
+}
+
+impl From<Refused> for Denied {
+    fn from(refused: Refused) -> Self {
+        Self::Unauthenticated(refused)
+    }
+}
+
+impl Denied {
+    /// For the log.
+    pub fn why(self) -> &'static str {
+        match self {
+            Self::Unauthenticated(refused) => refused.why(),
+            Self::Unauthorized(_) => "not authorized",
+            Self::CrossSite => "cross-site request",
+            Self::UnknownHost => "the Host header is not a name of this node",
+        }
+    }
 }
 
 impl IntoResponse for Denied {
     fn into_response(self) -> Response {
-        match self {
-            Self::Unauthenticated(refused) => refused.response(),
-            Self::Unauthorized(action) => {
-                let message = format!("this user is not authorized to {action}\n");
-                (StatusCode::FORBIDDEN, message).into_response()
+        let message = match self {
+            Self::Unauthenticated(refused) => return refused.response(),
+            Self::Unauthorized(action) => &format!("this user is not authorized to {action}\n"),
+            Self::CrossSite => {
+                "cross-site request rejected; behind a reverse proxy, set http.external.url to the URL that browsers use\n"
             }
-        }
-    }
-}
-
-/// The credentials of a request, and its source address.
-pub(crate) struct Credentials<'a> {
-    pub(crate) shown: Presented,
-    pub(crate) from: SocketAddr,
-    path: &'a str,
-}
-
-impl<'a> Credentials<'a> {
-    pub(crate) fn of(parts: &'a Parts) -> Result<Self, Denied> {
-        let peer = parts.extensions.get::<ConnectInfo<Peer>>();
-        let peer = peer.ok_or(Denied::Unauthenticated(Refused::NeedsToken))?;
-        Ok(Self {
-            shown: peer.credentials(&parts.headers),
-            from: peer.from,
-            path: parts.uri.path(),
-        })
-    }
-
-    /// Logs and delays a failed login. A request without credentials is not a login attempt.
-    pub(crate) async fn finish_login(
-        &self,
-        access: &Arc<Access>,
-        outcome: Result<Visitor, Refused>,
-    ) -> Result<Caller, Denied> {
-        let refused = match outcome {
-            Ok(visitor) => return Ok(Caller::new(visitor, self.from.ip(), Arc::clone(access))),
-            Err(refused) => refused,
+            Self::UnknownHost => {
+                "to use this host name in a browser, add its URL to http.external.url, or make Kafka clients log in; \
+                 IP addresses, the hosts in advertised.listeners and host names without a dot are always accepted\n"
+            }
         };
-        if self.shown.has_secret() {
-            let client = self.from.ip().to_string();
-            if let Some(unlogged) = access.refusals.admit(&client, Instant::now()) {
-                let (path, reason) = (self.path, refused.why());
-                dohle_base::warn!(client = %self.from, path, reason, unlogged, "HTTP login failed");
-            }
-            access.delay(refused).await;
-        }
-        Err(Denied::Unauthenticated(refused))
+        (StatusCode::FORBIDDEN, message.to_owned()).into_response()
     }
 }
 
 impl Caller {
-    pub fn new(visitor: Visitor, host: IpAddr, access: Arc<Access>) -> Self {
-        http_audit::note_visitor(&visitor);
+    /// Checks the credentials. The caller has no permissions until `enter` succeeds.
+    pub(crate) async fn identify(
+        access: &Arc<Access>,
+        shown: &Presented,
+        host: IpAddr,
+        source: Source,
+    ) -> Self {
+        let policy = access.policy();
         Self {
-            visitor: Some(visitor),
+            visitor: None,
+            login: access.log_in(policy, shown, host).await,
+            policy,
+            source,
             host,
-            access,
+            access: Arc::clone(access),
         }
     }
 
-    /// Requires credentials wherever the console does.
-    pub async fn log_in(parts: &Parts, access: &Arc<Access>) -> Result<Self, Denied> {
-        let credentials = Credentials::of(parts)?;
-        let (shown, host) = (credentials.shown.clone(), credentials.from.ip());
-        let outcome = access.visitor(shown, host).await;
-        credentials.finish_login(access, outcome).await
+    /// Applies the rules of `class`, and notes the outcome for the audit log.
+    pub(crate) fn enter(&mut self, class: Class, shown: &Presented) -> Result<(), Denied> {
+        let admitted = self.policy.admit(class, &self.login, self.source);
+        self.access.note_login(shown, &self.login, &admitted);
+        let visitor = admitted?;
+        self.access.check_operation(&visitor, self.host, class)?;
+        self.visitor = Some(visitor);
+        Ok(())
     }
 
-    /// Like `log_in`, but also requires credentials if `http.token` is set.
-    pub async fn log_in_to_write(parts: &Parts, access: &Arc<Access>) -> Result<Self, Denied> {
-        let credentials = Credentials::of(parts)?;
-        let (shown, host) = (credentials.shown.clone(), credentials.from.ip());
-        let outcome = access.writer(shown, host).await;
-        credentials.finish_login(access, outcome).await
+    /// Whether the gate would accept the same credentials for a route of `class`. Does not apply ACLs.
+    pub fn is_admitted_to(&self, class: Class) -> bool {
+        self.policy.admit(class, &self.login, self.source).is_ok()
     }
 
     pub fn host(&self) -> IpAddr {
         self.host
-    }
-
-    /// A request that makes a change already has a caller, from `http::check_access`.
-    async fn of(parts: &Parts, access: &Arc<Access>) -> Result<Self, Denied> {
-        match parts.extensions.get::<Self>() {
-            Some(caller) => Ok(caller.clone()),
-            None => Self::log_in(parts, access).await,
-        }
     }
 
     pub fn visitor(&self) -> Option<&Visitor> {
@@ -173,13 +163,24 @@ impl Caller {
     }
 
     /// Whether names would be hidden from this caller's host if it sent no credentials.
-    pub async fn needs_credentials_for_names(&self) -> bool {
-        let visitor = self.access.visitor(Shown::Nothing.into(), self.host).await;
-        let anonymous = Self {
-            visitor: visitor.ok(),
-            ..self.clone()
-        };
-        !anonymous.may_describe_all()
+    pub fn needs_credentials_for_names(&self) -> bool {
+        !self.admits_anonymous(STATUS_WITH_NAMES)
+    }
+
+    /// Whether a route for clients may show record values. `console.password` does not count, because such a route does not delay a wrong guess.
+    pub fn may_see_values_as_client(&self) -> bool {
+        self.visitor != Some(Visitor::Unrestricted)
+            || self.admits_anonymous(http_gate::CONSOLE_READ)
+    }
+
+    fn admits_anonymous(&self, class: Class) -> bool {
+        let login = Login::Anonymous(Refused::ShowsNothing);
+        self.policy.admit(class, &login, self.source).is_ok()
+    }
+
+    pub fn require_describe_all(&self) -> Result<(), Denied> {
+        let denied = Denied::Unauthorized("describe all topics and groups");
+        self.may_describe_all().then_some(()).ok_or(denied)
     }
 
     pub fn require_describe(&self, topics: &[String], groups: &[String]) -> Result<(), Denied> {
@@ -200,37 +201,30 @@ impl FromRequestParts<HttpState> for Caller {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Denied> {
-        let host = Credentials::of(parts)?.from.ip();
+        // The gate has identified the caller, unless the route is a probe.
+        if let Some(caller) = parts.extensions.get::<Self>() {
+            return Ok(caller.clone());
+        }
+        let peer = parts.extensions.get::<ConnectInfo<Peer>>();
+        let ConnectInfo(peer) = peer.ok_or(Refused::NeedsToken)?;
         let expects_login = parts.headers.contains_key(AUTHENTICATED_READS_HEADER)
             && parts.headers.contains_key(header::AUTHORIZATION);
-        match Self::of(parts, &state.access).await {
+        match http_gate::admit(state, peer, parts, STATUS_WITH_NAMES).await {
             Ok(caller) => Ok(caller),
             // A node that is starting cannot tell whether credentials are valid.
             Err(Denied::Unauthenticated(refused))
                 if expects_login && refused != Refused::TooSoon =>
             {
-                Err(Denied::Unauthenticated(refused))
+                Err(refused.into())
             }
             Err(_) => Ok(Self {
                 visitor: None,
-                host,
+                login: Login::Failed(Refused::ShowsNothing),
+                policy: state.access.policy(),
+                source: http_gate::source_of(state, peer, parts),
+                host: peer.from.ip(),
                 access: Arc::clone(&state.access),
             }),
-        }
-    }
-}
-
-/// An extractor that admits only callers who may describe every topic and group.
-#[non_exhaustive]
-pub struct DescribesAll;
-
-impl FromRequestParts<HttpState> for DescribesAll {
-    type Rejection = Denied;
-
-    async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Denied> {
-        match Caller::of(parts, &state.access).await?.may_describe_all() {
-            true => Ok(Self),
-            false => Err(Denied::Unauthorized("describe all topics and groups")),
         }
     }
 }

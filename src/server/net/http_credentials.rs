@@ -27,7 +27,10 @@ impl Presented {
         let certificate_user = certificate_user
             .filter(|_| header.is_none() && !is_forwarded(headers))
             .cloned();
-        let header = Shown::parse(header.map(|value| value.as_bytes()));
+        let header = match Shown::parse(header.map(|value| value.as_bytes())) {
+            Shown::Bearer(token) => password_in(&token).unwrap_or(Shown::Bearer(token)),
+            header => header,
+        };
         Self {
             header,
             certificate_user,
@@ -38,6 +41,17 @@ impl Presented {
     pub fn has_secret(&self) -> bool {
         self.header != Shown::Nothing
     }
+
+    /// The user that the request claims to be, for the log.
+    pub(crate) fn user_name(&self) -> Option<String> {
+        let name = match &self.header {
+            Shown::Basic { user, .. } => Some(user.as_str()),
+            Shown::Nothing | Shown::Bearer(_) => {
+                self.certificate_user.as_ref().map(Principal::name)
+            }
+        };
+        name.map(crate::failed_login::shown)
+    }
 }
 
 impl From<Shown> for Presented {
@@ -47,6 +61,13 @@ impl From<Shown> for Presented {
             certificate_user: None,
         }
     }
+}
+
+/// Every Iceberg client can send a bearer token, but not a password. The token `basic:USER:PASSWORD` therefore stands for a Basic login.
+fn password_in(token: &str) -> Option<Shown> {
+    let (user, password) = token.strip_prefix("basic:")?.split_once(':')?;
+    let (user, password) = (user.to_owned(), password.to_owned());
+    Some(Shown::Basic { user, password })
 }
 
 /// Any client can send these headers, but only loses its login by doing so.

@@ -8,19 +8,21 @@
 //! | `POST /logs/skip/<first>-<last>/<commit or abort>?topic=&partition=` | the same, with an outcome for undecided transactions | the same |
 //! | `GET /logs/jobs/<id>` | the job's report | Describe on the cluster |
 //!
-//! `http::check_access` checks Alter. Topics that the user may not describe are left out, as if they did not exist.
+//! The gate checks Alter. Topics that the user may not describe are left out, as if they did not exist.
 
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{FromRequestParts, Path, Query};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Json, Router};
 
 use crate::http::HttpState;
 use crate::http_caller::Caller;
+use crate::http_gate::{Audience, Class};
+use crate::http_routes::Routes;
 use dohle_base::cold::ColdSort;
 use dohle_explain::damage::{OffsetRange, Scope};
 use dohle_host::task::spawn_blocking;
@@ -30,13 +32,18 @@ use dohle_partition_driver::storage::repairs::jobs::{MAX_RUNNING_JOBS, Task};
 use dohle_partition_driver::storage::repairs::status::{damaged_ranges, damaged_replicas};
 use dohle_security::{Operation, ResourceType};
 
-pub(crate) fn routes() -> Router<HttpState> {
-    Router::new()
-        .route("/logs/damage", get(damage))
-        .route("/logs/verify", post(verify))
-        .route("/logs/skip/{offsets}", post(skip))
-        .route("/logs/skip/{offsets}/{outcome}", post(skip))
-        .route("/logs/jobs/{id}", get(job))
+pub(crate) fn routes() -> Routes {
+    const READ: Class = Class::Read(Audience::Operators);
+    Routes::default()
+        .get("/logs/damage", READ, get(damage))
+        .post("/logs/verify", Class::Administer, post(verify))
+        .post("/logs/skip/{offsets}", Class::Administer, post(skip))
+        .post(
+            "/logs/skip/{offsets}/{outcome}",
+            Class::Administer,
+            post(skip),
+        )
+        .get("/logs/jobs/{id}", READ, get(job))
 }
 
 /// A user who may describe the cluster.
@@ -53,7 +60,7 @@ impl FromRequestParts<HttpState> for Operator {
     type Rejection = Response;
 
     async fn from_request_parts(parts: &mut Parts, state: &HttpState) -> Result<Self, Response> {
-        let caller = Caller::log_in(parts, &state.access).await;
+        let caller = Caller::from_request_parts(parts, state).await;
         let caller = caller.map_err(IntoResponse::into_response)?;
         let Some(node) = state.node.get().cloned() else {
             return Err(error(

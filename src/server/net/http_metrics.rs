@@ -14,7 +14,7 @@ use axum::routing::{MethodRouter, get};
 use tokio::sync::Mutex;
 
 use crate::http::HttpState;
-use crate::http_caller::{Caller, Credentials, Denied};
+use crate::http_caller::Caller;
 use crate::http_responses::{HeldBodies, HeldBody};
 use dohle_base::memory::budget;
 use dohle_host::task::spawn_blocking;
@@ -37,10 +37,9 @@ pub(crate) fn route() -> MethodRouter<HttpState> {
 
 async fn scrape(state: HttpState, parts: Parts, renderer: Arc<Mutex<Renderer>>) -> Response {
     let arrived = Instant::now();
-    let restricted = match log_in(&state, &parts).await {
-        Ok(caller) => caller.filter(|caller| !caller.may_describe_all()),
-        Err(denied) => return denied.into_response(),
-    };
+    // There is no caller if the metrics are public.
+    let caller = parts.extensions.get::<Caller>().cloned();
+    let restricted = caller.filter(|caller| !caller.may_describe_all());
     let (head, _) = [(header::CONTENT_TYPE, CONTENT_TYPE)]
         .into_response()
         .into_parts();
@@ -72,20 +71,6 @@ async fn scrape(state: HttpState, parts: Parts, renderer: Arc<Mutex<Renderer>>) 
         Ok(body) => body.respond(head),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
-}
-
-/// `None` if the metrics are public.
-async fn log_in(state: &HttpState, parts: &Parts) -> Result<Option<Caller>, Denied> {
-    let access = &state.access;
-    if !access.metrics_require_login {
-        return Ok(None);
-    }
-    let credentials = Credentials::of(parts)?;
-    let (shown, host) = (credentials.shown.clone(), credentials.from.ip());
-    let outcome = access.identify(shown, host).await;
-    let caller = credentials.finish_login(access, outcome).await?;
-    caller.require_describe_cluster()?;
-    Ok(Some(caller))
 }
 
 fn may_see(caller: &Caller, label: &str, value: &str) -> bool {

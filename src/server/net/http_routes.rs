@@ -1,149 +1,228 @@
-//! A set of HTTP routes, together with the rules that authorize requests to them.
+//! A set of HTTP routes. Each is declared with its method and its `Class`, which `http_gate` enforces.
 //!
-//! The defaults are restrictive. A route added with `Routes::new` cannot reveal a topic or group through a GET request or an error, and a change
-//! needs `Alter` on the cluster. `Routes::filtered` and `Routes::authorize` relax these rules.
+//! Unless a route is `filtered`, only a caller who may describe every topic and group can read it, or see why a change through it failed.
+
+use std::collections::HashMap;
+use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{FromRequestParts as _, Request, State};
-use axum::http::StatusCode;
-use axum::middleware::{self, Next};
+use axum::extract::MatchedPath;
+use axum::http::Method;
+use axum::http::request::Parts;
 use axum::response::{IntoResponse as _, Response};
+use axum::routing::MethodRouter;
+use futures_util::future::BoxFuture;
 
 use crate::http::HttpState;
-use crate::http_caller::{Caller, DescribesAll, HIDDEN_DETAILS};
-use dohle_security::Operation;
+use crate::http_caller::Denied;
+use crate::http_gate::Class;
 
-const MAX_LOGGED_ERROR_BYTES: usize = 64 * 1024;
+/// The method of a route that accepts all methods.
+pub const ANY: &str = "ANY";
 
-/// The permission that a request needs, unless its method is safe, such as GET.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Authorization {
-    /// This operation on the cluster resource.
-    Cluster(Operation),
-    /// `Alter` on the cluster resource, and permission to open the console. For changes that expose, import or delete records.
-    ClusterData,
-    /// No permission is checked in advance. The handler must authorize the request and reject cross-site requests.
-    Handler,
+pub struct Declaration {
+    /// `GET` includes `HEAD`.
+    pub method: &'static str,
+    pub path: &'static str,
+    pub class: Class,
 }
 
-/// Routes for the HTTP port. A change needs `Alter` on the cluster resource, unless a rule covers its path.
-#[derive(Default)]
+type Reject = Arc<dyn Fn(Denied, Parts) -> BoxFuture<'static, Response> + Send + Sync>;
+/// Returns `None` for a path that does not exist.
+pub type Classify = fn(&Parts) -> Option<Class>;
+
+#[derive(Clone)]
+pub(crate) struct Rule {
+    pub(crate) class: Class,
+    pub(crate) is_filtered: bool,
+    reject: Option<Reject>,
+}
+
+impl Rule {
+    pub(crate) async fn reject(&self, denied: Denied, parts: Parts) -> Response {
+        match &self.reject {
+            Some(reject) => reject(denied, parts).await,
+            None => denied.into_response(),
+        }
+    }
+}
+
 #[must_use]
-pub struct Routes {
-    restricted: Router<HttpState>,
-    filtered: Router<HttpState>,
-    rules: Rules,
+pub struct Routes<S = HttpState> {
+    router: Router<S>,
+    rules: Vec<(Declaration, Rule)>,
+    /// Classifies the requests of the fallback, whose rule is in `rules` under the path `FALLBACK`.
+    classify: Option<Classify>,
+    /// The routes that the fallback serves.
+    of_fallback: &'static [Declaration],
 }
 
-impl Routes {
-    /// Only a caller who may describe every topic and group can read these routes, or see why a change through them failed.
-    pub fn new(router: Router<HttpState>) -> Self {
+/// No route has this path.
+const FALLBACK: &str = "";
+
+impl<S: Clone + Send + Sync + 'static> Default for Routes<S> {
+    fn default() -> Self {
         Self {
-            restricted: router,
-            ..Self::default()
+            router: Router::new(),
+            rules: Vec::new(),
+            classify: None,
+            of_fallback: &[],
         }
     }
+}
 
-    /// Anyone can send a GET request to these routes. Each handler must name only the topics and groups that its `Caller` may describe.
-    pub fn filtered(router: Router<HttpState>) -> Self {
-        Self {
-            filtered: router,
-            ..Self::default()
-        }
+impl<S: Clone + Send + Sync + 'static> Routes<S> {
+    pub fn get(self, path: &'static str, class: Class, handler: MethodRouter<S>) -> Self {
+        self.route("GET", path, class, handler)
     }
 
-    /// Adds a rule for `path` and the paths below it. With a trailing slash, the rule covers only the paths below.
-    pub fn authorize(mut self, path: &'static str, authorization: Authorization) -> Self {
-        self.rules.0.push((path, authorization));
+    pub fn put(self, path: &'static str, class: Class, handler: MethodRouter<S>) -> Self {
+        self.route("PUT", path, class, handler)
+    }
+
+    pub fn post(self, path: &'static str, class: Class, handler: MethodRouter<S>) -> Self {
+        self.route("POST", path, class, handler)
+    }
+
+    pub fn delete(self, path: &'static str, class: Class, handler: MethodRouter<S>) -> Self {
+        self.route("DELETE", path, class, handler)
+    }
+
+    pub fn any(self, path: &'static str, class: Class, handler: MethodRouter<S>) -> Self {
+        self.route(ANY, path, class, handler)
+    }
+
+    /// For a service that does its own routing. `declared` lists its routes for the manual and for tests, and must agree with `classify`.
+    pub fn fallback(
+        mut self,
+        classify: Classify,
+        declared: &'static [Declaration],
+        handler: MethodRouter<S>,
+    ) -> Self {
+        (self.classify, self.of_fallback) = (Some(classify), declared);
+        self.router = self.router.fallback(handler);
+        self.declare(ANY, FALLBACK, Class::Administer)
+    }
+
+    fn route(
+        mut self,
+        method: &'static str,
+        path: &'static str,
+        class: Class,
+        handler: MethodRouter<S>,
+    ) -> Self {
+        self.router = self.router.route(path, handler);
+        self.declare(method, path, class)
+    }
+
+    fn declare(mut self, method: &'static str, path: &'static str, class: Class) -> Self {
+        let rule = Rule {
+            class,
+            is_filtered: false,
+            reject: None,
+        };
+        self.rules.push((
+            Declaration {
+                method,
+                path,
+                class,
+            },
+            rule,
+        ));
         self
+    }
+
+    /// States that the handlers added so far name only the topics and groups that their `Caller` may describe.
+    pub fn filtered(mut self) -> Self {
+        for (_, rule) in &mut self.rules {
+            rule.is_filtered = true;
+        }
+        self
+    }
+
+    /// Formats the gate's rejections for the routes added so far.
+    pub fn rejecting_with(
+        mut self,
+        reject: impl Fn(Denied, Parts) -> BoxFuture<'static, Response> + Send + Sync + 'static,
+    ) -> Self {
+        let reject: Reject = Arc::new(reject);
+        for (_, rule) in &mut self.rules {
+            rule.reject = Some(Arc::clone(&reject));
+        }
+        self
+    }
+
+    /// Adds layers or a state. The layers run after the gate.
+    pub fn map<T>(self, wrap: impl FnOnce(Router<S>) -> Router<T>) -> Routes<T> {
+        Routes {
+            router: wrap(self.router),
+            rules: self.rules,
+            classify: self.classify,
+            of_fallback: self.of_fallback,
+        }
     }
 
     pub fn merge(mut self, other: Self) -> Self {
-        self.restricted = self.restricted.merge(other.restricted);
-        self.filtered = self.filtered.merge(other.filtered);
-        self.rules.0.extend(other.rules.0);
+        self.router = self.router.merge(other.router);
+        self.rules.extend(other.rules);
+        if other.classify.is_some() {
+            (self.classify, self.of_fallback) = (other.classify, other.of_fallback);
+        }
         self
     }
 
-    pub(crate) fn into_parts(self, state: &HttpState) -> (Router<HttpState>, Rules) {
-        let mut restricted = self.restricted;
-        if restricted.has_routes() {
-            let layer = middleware::from_fn_with_state(state.clone(), restrict);
-            restricted = restricted.route_layer(layer);
-        }
-        (self.filtered.merge(restricted), self.rules)
+    pub fn declarations(&self) -> Vec<Declaration> {
+        let declared = self.rules.iter().map(|(declaration, _)| declaration);
+        let routed = declared.filter(|declaration| declaration.path != FALLBACK);
+        routed.chain(self.of_fallback).copied().collect()
     }
-}
 
-/// Enforces the rule of `Routes::new`.
-async fn restrict(State(state): State<HttpState>, request: Request, next: Next) -> Response {
-    let (mut parts, body) = request.into_parts();
-    if parts.method.is_safe() {
-        return match DescribesAll::from_request_parts(&mut parts, &state).await {
-            Ok(_) => next.run(Request::from_parts(parts, body)).await,
-            Err(denied) => denied.into_response(),
+    pub(crate) fn into_parts(self) -> (Router<S>, RuleTable) {
+        let mut table = RuleTable {
+            by_path: HashMap::new(),
+            classify: self.classify,
         };
-    }
-    let caller = Caller::from_request_parts(&mut parts, &state).await;
-    let uri = parts.uri.clone();
-    let response = next.run(Request::from_parts(parts, body)).await;
-    let status = response.status();
-    if !reports_cluster_state(status) || caller.is_ok_and(|caller| caller.may_describe_all()) {
-        return response;
-    }
-    let body = axum::body::to_bytes(response.into_body(), MAX_LOGGED_ERROR_BYTES).await;
-    let body = body.unwrap_or_default();
-    let body = String::from_utf8_lossy(&body);
-    let (path, reason) = (uri.path(), body.trim());
-    dohle_base::info!(path, reason, "HTTP admin request failed");
-    let message =
-        format!("the request failed, and the broker has logged the cause; {HIDDEN_DETAILS}\n");
-    (status, message).into_response()
-}
-
-/// Whether an error response may reveal cluster state. The exempt statuses concern only the request itself, its credentials, or the node's
-/// availability.
-fn reports_cluster_state(status: StatusCode) -> bool {
-    status.as_u16() >= 400 && !matches!(status.as_u16(), 400 | 401 | 403 | 405 | 503)
-}
-
-#[derive(Default)]
-pub(crate) struct Rules(Vec<(&'static str, Authorization)>);
-
-impl Rules {
-    /// The rule with the longest matching path applies.
-    pub(crate) fn for_path(&self, path: &str) -> Authorization {
-        let covers = |prefix: &str| {
-            let rest = path.strip_prefix(prefix);
-            rest.is_some_and(|rest| {
-                prefix.ends_with('/') || rest.is_empty() || rest.starts_with('/')
-            })
-        };
-        let rules = self.0.iter().filter(|(prefix, _)| covers(prefix));
-        let longest = rules.max_by_key(|(prefix, _)| prefix.len());
-        longest.map_or(Authorization::Cluster(Operation::Alter), |(_, rule)| *rule)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Authorization::{Cluster, ClusterData, Handler};
-    use super::*;
-
-    #[test]
-    fn a_rule_covers_whole_path_segments() {
-        let inner = Routes::default().authorize("/b/c", ClusterData);
-        let outer = Routes::default().authorize("/a", ClusterData);
-        let routes = inner.merge(outer.authorize("/b/", Handler));
-        for (path, expected) in [
-            ("/a", ClusterData),
-            ("/a/x", ClusterData),
-            ("/ax", Cluster(Operation::Alter)),
-            ("/b", Cluster(Operation::Alter)),
-            ("/b/x", Handler),
-            ("/b/c/x", ClusterData),
-        ] {
-            assert_eq!(routes.rules.for_path(path), expected, "{path}");
+        for (Declaration { method, path, .. }, rule) in self.rules {
+            table.by_path.entry(path).or_default().push((method, rule));
         }
+        (self.router, table)
+    }
+}
+
+pub(crate) struct RuleTable {
+    by_path: HashMap<&'static str, Vec<(&'static str, Rule)>>,
+    classify: Option<Classify>,
+}
+
+impl RuleTable {
+    /// The rule of the route that the router has chosen. The error lists the path's other methods, as for an `Allow` header.
+    pub(crate) fn find(&self, parts: &Parts) -> Result<Rule, String> {
+        let matched = parts.extensions.get::<MatchedPath>();
+        let rules = self
+            .by_path
+            .get(matched.map_or(FALLBACK, MatchedPath::as_str));
+        let rules = rules.map_or(&[][..], Vec::as_slice);
+        let wanted = match parts.method {
+            Method::HEAD => "GET",
+            _ => parts.method.as_str(),
+        };
+        let found = rules
+            .iter()
+            .find(|(method, _)| [wanted, ANY].contains(method));
+        let Some((_, rule)) = found else {
+            let methods = rules
+                .iter()
+                .map(|(method, _)| method.replace("GET", "GET,HEAD"));
+            return Err(methods.collect::<Vec<_>>().join(","));
+        };
+        let class = match matched {
+            Some(_) => Some(rule.class),
+            None => self.classify.and_then(|classify| classify(parts)),
+        };
+        Ok(Rule {
+            class: class.ok_or_else(String::new)?,
+            ..rule.clone()
+        })
     }
 }

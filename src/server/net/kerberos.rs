@@ -4,6 +4,7 @@
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
@@ -18,6 +19,7 @@ use dohle_security::kerberos::{
     ShortNameRules,
 };
 use dohle_security::sasl::Step;
+use dohle_tls::reload::Reloaded;
 
 const JAAS: &str = "sasl.jaas.config";
 const SHARED_JAAS: &str = "sasl.kerberos.jaas.config";
@@ -34,13 +36,13 @@ static REPLAY_CACHE: Mutex<ReplayCache> = Mutex::new(ReplayCache::new(1_000_000)
 /// The GSSAPI mechanism of one listener.
 pub(crate) struct Kerberos {
     service: ArcSwap<Service>,
-    /// The inputs of `service`. The lock also serializes reloads.
+    /// The lock serializes reloads.
     loaded: Mutex<Loaded>,
 }
 
 struct Loaded {
-    options: Options,
-    keytab: Vec<u8>,
+    /// By the options and the contents of the keytab.
+    service: Reloaded<Arc<Service>, (Options, Vec<u8>)>,
     checked: Instant,
 }
 
@@ -57,11 +59,11 @@ impl Kerberos {
     ) -> Result<Self, ListenerSecurityError> {
         let options = Options::read(config, listener)?;
         let keytab = options.read_keytab()?;
+        let service = Arc::new(options.service(&keytab)?);
         Ok(Self {
-            service: ArcSwap::from_pointee(options.service(&keytab)?),
+            service: ArcSwap::new(Arc::clone(&service)),
             loaded: Mutex::new(Loaded {
-                options,
-                keytab,
+                service: Reloaded::new((options, keytab), service),
                 checked: Instant::now(),
             }),
         })
@@ -79,13 +81,15 @@ impl Kerberos {
 
     fn reload(&self, loaded: &mut Loaded, options: Options) -> Result<bool, ListenerSecurityError> {
         let keytab = options.read_keytab()?;
-        if keytab == loaded.keytab && options == loaded.options {
-            return Ok(false);
+        let load = |_: &Arc<Service>, (options, keytab): &(Options, Vec<u8>)| {
+            options.service(keytab).map(Arc::new)
+        };
+        let is_new = loaded.service.refresh((options, keytab), load)?;
+        if is_new {
+            self.service.store(Arc::clone(loaded.service.get()));
+            dohle_base::info!(keytab = %loaded.service.inputs().0.keytab.display(), "reloaded Kerberos keytab");
         }
-        self.service.store(options.service(&keytab)?.into());
-        dohle_base::info!(keytab = %options.keytab.display(), "reloaded Kerberos keytab");
-        (loaded.options, loaded.keytab) = (options, keytab);
-        Ok(true)
+        Ok(is_new)
     }
 
     /// Reloads the keytab after a failed login. The KDC uses a new key immediately, and Java clients do not retry a failed login, so waiting for the
@@ -95,9 +99,10 @@ impl Kerberos {
         if let Some(mut loaded) =
             loaded.filter(|loaded| loaded.checked.elapsed() >= MIN_RELOAD_INTERVAL)
         {
-            let options = loaded.options.clone();
-            // The periodic refresh reports errors.
-            let _ = self.reload(&mut loaded, options);
+            let options = loaded.service.inputs().0.clone();
+            if let Err(error) = self.reload(&mut loaded, options) {
+                dohle_base::warn!(%error, "cannot reload Kerberos keytab after a failed login; keeping the previous keys");
+            }
             loaded.checked = Instant::now();
         }
     }
@@ -479,7 +484,7 @@ mod tests {
         assert!(!kerberos.refresh(&config, "IN").unwrap());
         fs::write(file.path(), &keytab(2)[..20]).unwrap();
         assert!(kerberos.refresh(&config, "IN").is_err());
-        assert_eq!(kerberos.loaded.lock().keytab, keytab(1));
+        assert_eq!(kerberos.loaded.lock().service.inputs().1, keytab(1));
         fs::write(file.path(), keytab(2)).unwrap();
         assert!(kerberos.refresh(&config, "IN").unwrap());
     }

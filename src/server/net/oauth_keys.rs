@@ -5,8 +5,7 @@
 //! file is unreadable or partially written, or the JWKS endpoint does not respond, the previous keys stay in use.
 
 use std::io::ErrorKind;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -23,32 +22,25 @@ use dohle_security::key_schedule::KeySchedule;
 use dohle_security::oauth::Bearers;
 use dohle_security::oidc::{LoginError, Verifier, is_console_token};
 use dohle_security::user_groups::{GroupClaim, UserGroups};
+use dohle_tls::reload::{Contents, contents};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a key file is checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A file's inode, length and change time; `None` if the file is missing.
-type Stamp = Option<(u64, u64, i64, i64)>;
-
-fn stamp(path: &Path) -> Stamp {
-    let found = std::fs::metadata(path).ok()?;
-    Some((found.ino(), found.len(), found.ctime(), found.ctime_nsec()))
-}
-
 #[derive(Debug)]
 enum Source {
     /// The listener accepts unsecured tokens, and needs no keys.
     Nobody,
-    /// A key file, with its `Stamp` at the last read.
-    File(PathBuf, Mutex<Stamp>),
+    /// A key file, with its contents at the last read.
+    File(PathBuf, Mutex<Option<Contents>>),
     Url(String),
 }
 
 impl Source {
     fn has_changed(&self) -> bool {
         match self {
-            Self::File(path, read) => *read.lock() != stamp(path),
+            Self::File(path, read) => *read.lock() != Some(contents(path)),
             Self::Nobody | Self::Url(_) => false,
         }
     }
@@ -218,8 +210,8 @@ impl Authority {
         let (from, found) = match &self.source {
             Source::Nobody => return Ok(false),
             Source::File(path, read) => {
-                // Record the file's stamp before reading, so that a write during the read counts as a change.
-                *read.lock() = stamp(path);
+                // Record the contents before they are parsed, so that a write during the read counts as a change.
+                *read.lock() = Some(contents(path));
                 let text = dohle_base::config::read_text(path);
                 if text
                     .as_ref()

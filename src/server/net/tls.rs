@@ -6,7 +6,6 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::SystemTime;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -26,25 +25,24 @@ use dohle_security::certification_path::CertificateRejection;
 use dohle_security::{certificate, subject};
 use dohle_tls::client_certificates::ClientCertificates;
 use dohle_tls::options::{TRUST_STORE, authorities, provider, versions};
+use dohle_tls::reload::{Refreshed, Reloaded, StoreInputs, Stores};
 use dohle_tls::server_key::ServerKeys;
 use dohle_tls::{TlsError, error, explained};
 
-/// A file's modification time and size, to detect changes.
-type Stamp = Option<(SystemTime, u64)>;
+type Trusted = Vec<CertificateDer<'static>>;
 
-/// The inputs from which a listener's TLS config was built.
-struct TlsInputs {
+/// The options and the stores from which the active TLS config was built.
+struct Loaded {
     options: BrokerOptions,
-    stamps: [Stamp; 2],
-    /// When to reload the files even if they are unchanged, in seconds since the Unix epoch: when the new certificate becomes valid, or the current one
-    /// expires.
-    reload_at: Option<i64>,
+    stores: Stores<Arc<ServerKeys>, Trusted>,
 }
 
 /// The active TLS config.
 struct Served {
     config: Arc<ServerConfig>,
     keys: Arc<ServerKeys>,
+    /// Warnings about the key store.
+    notes: Vec<String>,
     as_client: Arc<SingleCertAndKey>,
     needs_certificate: bool,
     /// Verifies clients against the trust store alone. `None` if the listener requests no certificate.
@@ -56,21 +54,18 @@ pub struct Tls {
     /// `ssl.kernel.enable`
     is_kernel_tls_enabled: AtomicBool,
     visitors: ListenerUsers,
-    loaded_inputs: Mutex<TlsInputs>,
+    loaded: Mutex<Loaded>,
 }
 
 impl Tls {
     pub(crate) fn new(options: BrokerOptions, visitors: ListenerUsers) -> Result<Self, TlsError> {
-        let stamps = stamps(&options);
+        let stores = load_stores(&options)?;
+        let served = served(&options, visitors, stores.keys.get(), stores.trust.get())?;
         Ok(Self {
-            served: ArcSwap::from_pointee(served(&options, visitors)?),
+            served: ArcSwap::from_pointee(served),
             is_kernel_tls_enabled: AtomicBool::new(options.ssl_kernel_enable),
             visitors,
-            loaded_inputs: Mutex::new(TlsInputs {
-                options,
-                stamps,
-                reload_at: None,
-            }),
+            loaded: Mutex::new(Loaded { options, stores }),
         })
     }
 
@@ -99,13 +94,14 @@ impl Tls {
     }
 
     /// The leaf certificates that are presented to clients.
+    #[cfg(test)]
     pub(crate) fn certificates(&self) -> Vec<CertificateDer<'static>> {
         self.served.load().keys.certificates()
     }
 
     /// Warnings about the key store.
     pub fn notes(&self) -> Vec<String> {
-        about_key_store(&self.served.load().keys.notes)
+        about_key_store(&self.served.load().notes)
     }
 
     /// Checks that a key store can replace the current one.
@@ -115,35 +111,36 @@ impl Tls {
         next.check_after(&self.served.load().keys, options, now)
     }
 
-    /// Reloads the certificates if the config or the files have changed, and returns whether it did. If the new certificate is unusable, or clients
-    /// would reject it now, the current one stays in place. The new one is retried only when it changes or becomes valid, or when the current one
-    /// expires.
-    pub fn refresh(&self, options: BrokerOptions) -> Result<bool, TlsError> {
-        let stamps = stamps(&options);
+    /// Applies the options, and reloads each store that has changed. A certificate that is unusable, or that clients would reject now, does not
+    /// replace the current one, and is tried again by the next call.
+    pub fn refresh(&self, options: BrokerOptions) -> Refreshed<TlsError> {
         let now = UnixTime::now().as_secs().cast_signed();
-        let mut made = self.loaded_inputs.lock();
-        let is_written = made.stamps != stamps;
-        let is_due = made.reload_at.is_some_and(|at| at <= now);
-        if !is_written && !is_due && made.options == options {
-            return Ok(false);
-        }
-        *made = TlsInputs {
-            options,
-            stamps,
-            reload_at: None,
+        let mut loaded = self.loaded.lock();
+        let load_keys = |before: &Arc<ServerKeys>| {
+            let keys = ServerKeys::of(&options)?;
+            keys.check_after(before, &options, now)?;
+            Ok(Arc::new(keys))
         };
-        let new = served(&made.options, self.visitors)?;
-        let before = self.served.load_full();
-        let ends = before.keys.expires();
-        let later = [new.keys.begins(), ends.saturating_add(1)].into_iter();
-        made.reload_at = later.filter(|at| *at > now).min();
-        new.keys.check_after(&before.keys, &made.options, now)?;
-        made.reload_at = None;
-        self.served.store(Arc::new(new));
-        let kernel_may = made.options.ssl_kernel_enable;
-        self.is_kernel_tls_enabled
-            .store(kernel_may, Ordering::Relaxed);
-        Ok(is_written || before.keys.certificates() != self.certificates())
+        let build = |keys: &Arc<ServerKeys>, trusted: &Trusted| {
+            served(&options, self.visitors, keys, trusted)
+        };
+        let mut refreshed = loaded.stores.refresh(
+            (StoreInputs::of_key_store(&options), load_keys),
+            (trust_inputs(&options), || load_trusted(&options)),
+            |keys, trusted| build(keys, trusted).map(drop),
+        );
+        let has_new_store =
+            matches!(refreshed.keys, Ok(true)) || matches!(refreshed.trust, Ok(true));
+        if has_new_store || loaded.options != options {
+            match build(loaded.stores.keys.get(), loaded.stores.trust.get()) {
+                Ok(served) => self.served.store(Arc::new(served)),
+                Err(error) => refreshed.keys = refreshed.keys.and(Err(error)),
+            }
+            self.is_kernel_tls_enabled
+                .store(options.ssl_kernel_enable, Ordering::Relaxed);
+            loaded.options = options;
+        }
+        refreshed
     }
 
     /// Performs the handshake. Also returns whether the kernel now encrypts outgoing data, which is possible only if `is_kernel_tls_enabled` is set.
@@ -218,26 +215,38 @@ fn note_refused(shown: &CertificateDer<'_>, reason: CertificateRejection) {
         .try_with(|refused| refused.set(Some(format!("rejected certificate ({name}): {reason}"))));
 }
 
-fn stamps(options: &BrokerOptions) -> [Stamp; 2] {
-    let files = [
-        &options.ssl_keystore_location,
-        &options.ssl_truststore_location,
-    ];
-    files.map(|path| {
-        let found = std::fs::metadata(path.as_ref()?).ok()?;
-        Some((found.modified().ok()?, found.len()))
+fn load_stores(options: &BrokerOptions) -> Result<Stores<Arc<ServerKeys>, Trusted>, TlsError> {
+    Ok(Stores {
+        keys: Reloaded::new(
+            StoreInputs::of_key_store(options),
+            Arc::new(ServerKeys::of(options)?),
+        ),
+        trust: Reloaded::new(trust_inputs(options), load_trusted(options)?),
     })
+}
+
+fn trust_inputs(options: &BrokerOptions) -> StoreInputs {
+    let is_needed = options.ssl_client_auth != ClientAuth::None;
+    StoreInputs::of_trust_store(options).with(&[is_needed.then_some("needed")])
+}
+
+/// A listener that requests no certificate uses its trust store only for a warning.
+fn load_trusted(options: &BrokerOptions) -> Result<Trusted, TlsError> {
+    match authorities(options) {
+        Err(_) if options.ssl_client_auth == ClientAuth::None => Ok(Vec::new()),
+        trusted => Ok(trusted?.unwrap_or_default()),
+    }
 }
 
 const KEY_STORE: &str = "ssl.keystore.location";
 
-/// Trusts the CAs in the trust store, plus `more`.
+/// Trusts the CAs of the trust store, plus `more`.
 fn client_certificates(
     options: &BrokerOptions,
     visitors: ListenerUsers,
-    more: Vec<CertificateDer<'static>>,
+    mut trusted: Trusted,
+    more: Trusted,
 ) -> Result<ClientCertificates, TlsError> {
-    let mut trusted = authorities(options)?.unwrap_or_default();
     if trusted.is_empty() {
         let reason = match options.ssl_truststore_location {
             Some(_) => {
@@ -269,12 +278,16 @@ pub(crate) enum ListenerUsers {
     Probes,
 }
 
-fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, TlsError> {
+fn served(
+    options: &BrokerOptions,
+    visitors: ListenerUsers,
+    keys: &Arc<ServerKeys>,
+    trusted: &Trusted,
+) -> Result<Served, TlsError> {
     let builder = ServerConfig::builder_with_provider(Arc::new(provider(options)?))
         .with_protocol_versions(&versions(options)?)
         .map_err(|reason| error("ssl.enabled.protocols", reason))?;
-    let mut keys = ServerKeys::of(options)?;
-    let mut note = missing_authority(options, &keys);
+    let mut note = missing_authority(trusted, keys);
     let builder = match options.ssl_client_auth {
         ClientAuth::None => builder.with_no_client_auth(),
         ClientAuth::Requested | ClientAuth::Required => {
@@ -282,8 +295,8 @@ fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, Tl
                 ListenerUsers::Probes => keys.certificates(),
                 _ => Vec::new(),
             };
-            let believed = client_certificates(options, visitors, own)?;
-            match (visitors, refused_broker(&believed, &keys)) {
+            let believed = client_certificates(options, visitors, trusted.clone(), own)?;
+            match (visitors, refused_broker(&believed, keys)) {
                 (ListenerUsers::Brokers, Some(reason)) => return Err(error(KEY_STORE, reason)),
                 (ListenerUsers::PossibleBrokers, Some(reason)) => note = Some(reason),
                 _ => {}
@@ -291,27 +304,27 @@ fn served(options: &BrokerOptions, visitors: ListenerUsers) -> Result<Served, Tl
             builder.with_client_cert_verifier(Arc::new(believed))
         }
     };
-    keys.notes.extend(note);
     let trust_store = (options.ssl_client_auth != ClientAuth::None)
-        .then(|| client_certificates(options, visitors, Vec::new()));
-    let keys = Arc::new(keys);
+        .then(|| client_certificates(options, visitors, trusted.clone(), Vec::new()));
     Ok(Served {
         trust_store: trust_store.transpose()?,
-        config: Arc::new(builder.with_cert_resolver(Arc::clone(&keys) as _)),
+        config: Arc::new(builder.with_cert_resolver(Arc::clone(keys) as _)),
         as_client: keys.as_client(),
-        keys,
+        keys: Arc::clone(keys),
+        notes: keys.notes.iter().cloned().chain(note).collect(),
         needs_certificate: options.ssl_client_auth == ClientAuth::Required,
     })
 }
 
 /// Warns about an issuer that is not sent to clients, which may not have it. An intermediate CA is easily left out of the chain.
-fn missing_authority(options: &BrokerOptions, keys: &ServerKeys) -> Option<String> {
-    // If the trust store is needed, a read error is reported elsewhere.
-    let trusted = authorities(options).ok().flatten()?;
+fn missing_authority(trusted: &Trusted, keys: &ServerKeys) -> Option<String> {
+    if trusted.is_empty() {
+        return None;
+    }
     let key = keys.first();
     let own = certificate::parse(key.cert.first()?)?;
     let issuer = own.issuer();
-    let mut known = key.cert.iter().chain(&trusted);
+    let mut known = key.cert.iter().chain(trusted);
     let is_known = known.any(|der| {
         certificate::parse(der).is_some_and(|certificate| certificate.subject() == issuer)
     });
@@ -341,12 +354,16 @@ pub(crate) fn faults(options: &BrokerOptions, visitors: ListenerUsers) -> Vec<Tl
         provider(options).err(),
         ServerKeys::of(options).err(),
         requests_certificate
-            .then(|| client_certificates(options, visitors, Vec::new()).err())
+            .then(|| {
+                load_trusted(options)
+                    .and_then(|trusted| client_certificates(options, visitors, trusted, Vec::new()))
+                    .err()
+            })
             .flatten(),
     ];
     let mut faults: Vec<TlsError> = parts.into_iter().flatten().collect();
     if faults.is_empty() {
-        faults.extend(served(options, visitors).err());
+        faults.extend(Tls::new(options.clone(), visitors).err());
     }
     faults
 }

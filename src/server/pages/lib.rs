@@ -13,7 +13,6 @@ pub mod response;
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
 use maud::Markup;
@@ -23,6 +22,7 @@ use dohle_client::Client;
 use dohle_explain::Finding;
 use dohle_net::http_access::Access;
 use dohle_net::http_caller::Caller;
+use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_security::Operation;
 use response::PageError;
@@ -35,9 +35,9 @@ pub type Render = Box<dyn FnOnce() -> Result<Markup, PageError> + Send>;
 
 /// A service's part of the console.
 pub trait Pages: Send + Sync {
-    /// The console authenticates these routes, and passes the user as `Extension<Arc<dyn Viewer>>`. Each handler must apply that user's ACLs.
-    fn page_routes(&self) -> Router {
-        Router::new()
+    /// The console passes the user as `Extension<Arc<dyn Viewer>>`. Each handler must apply that user's ACLs.
+    fn page_routes(&self) -> Routes<()> {
+        Routes::default()
     }
 
     /// Whether a POST request for this path changes nothing, so that a read-only console accepts it.

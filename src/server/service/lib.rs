@@ -30,7 +30,7 @@ pub trait Service: Send + Sync {
 
     /// Called once, before the node joins its cluster. Handlers must therefore expect `HttpState::node` to be empty.
     ///
-    /// Start from `Routes::new`, which hides topics and groups from callers who may not describe them.
+    /// Each route needs a `Class`. Unless it is `filtered`, it hides topics and groups from callers who may not describe them all.
     fn routes(&self, _http: &HttpState) -> Routes {
         Routes::default()
     }

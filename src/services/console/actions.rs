@@ -32,10 +32,10 @@ mod transactions;
 mod trim;
 mod users;
 
+use axum::Extension;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use axum::{Extension, Router};
 use bytes::Bytes;
 use maud::{Markup, html};
 
@@ -49,16 +49,23 @@ pub(crate) use buttons::{
     group_list_buttons, hanging_finder, quota_buttons, service_button, topic_buttons,
     topic_list_buttons, transaction_button, user_buttons,
 };
+use dohle_net::http_gate::{CONSOLE_READ, CONSOLE_WRITE};
+use dohle_net::http_routes::Routes;
 use dohle_pages::fields::Fields;
 use dohle_pages::response::{PageError, Params};
 use forms::Form;
 pub(crate) use permissions::may_on_any;
 pub(crate) use picker::Picker;
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/actions/{action}", get(show).merge(post(submit)))
-        .route("/console/actions/{action}/preview", post(show_posted))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/actions/{action}", CONSOLE_READ, get(show))
+        .post("/console/actions/{action}", CONSOLE_WRITE, post(submit))
+        .post(
+            "/console/actions/{action}/preview",
+            CONSOLE_WRITE,
+            post(show_posted),
+        )
 }
 
 fn unknown_action(viewer: &Viewer, slug: &str) -> Response {

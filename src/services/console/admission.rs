@@ -1,8 +1,7 @@
-//! The checks that a request passes before it reaches its handler: login, authorization, read-only mode and quotas.
+//! The checks that a request passes after the HTTP gate: read-only mode and quotas. `login` has the pages of single sign-on.
 
 pub(crate) mod listings;
 pub(crate) mod login;
-pub(crate) mod password;
 pub(crate) mod quota;
 pub(crate) mod read_only;
 pub(crate) mod viewer;

@@ -1,11 +1,12 @@
 //! The console's static files. Every page loads all style sheets and scripts in this table.
 
-use axum::Router;
 use axum::http::header;
 use axum::routing::get;
 use maud::{Markup, html};
 
 use crate::state::ConsoleState;
+use dohle_net::http_gate::Class;
+use dohle_net::http_routes::Routes;
 
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -42,16 +43,20 @@ const ASSETS: &[(&str, &str, &str)] = &[
     ),
 ];
 
-pub(crate) fn routes() -> Router<ConsoleState> {
+pub(crate) fn routes() -> Routes<ConsoleState> {
     ASSETS
         .iter()
-        .fold(Router::new(), |router, &(path, kind, content)| {
+        .fold(Routes::default(), |routes, &(path, kind, content)| {
             // The files change with each release, so browsers must revalidate them.
             let headers = [
                 (header::CONTENT_TYPE, kind),
                 (header::CACHE_CONTROL, "no-cache"),
             ];
-            router.route(path, get(move || async move { (headers, content) }))
+            routes.get(
+                path,
+                Class::Probe,
+                get(move || async move { (headers, content) }),
+            )
         })
 }
 

@@ -5,9 +5,9 @@ mod streams;
 
 use std::cmp::Reverse;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -26,6 +26,8 @@ use dohle_client::facts::soon;
 use dohle_client::lag::{self, Lag};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::topics::CONSUMER_OFFSETS;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, empty, grouped, more, segment};
 use dohle_pages::response::{PageError, Params, json_response};
 
@@ -33,12 +35,12 @@ const PAGE_SIZE: usize = 100;
 /// Sorting by lag reads the offsets of every matching group.
 const MAX_SORTED: usize = 5000;
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/groups", get(list_page))
-        .route("/groups", get(list_json))
-        .route("/console/groups/{group}", get(detail::show))
-        .route("/groups/{group}", get(detail::as_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/groups", CONSOLE_READ, get(list_page))
+        .get("/groups", CONSOLE_READ, get(list_json))
+        .get("/console/groups/{group}", CONSOLE_READ, get(detail::show))
+        .get("/groups/{group}", CONSOLE_READ, get(detail::as_json))
 }
 
 #[derive(Debug, Serialize)]

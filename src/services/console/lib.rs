@@ -4,7 +4,7 @@
 //! without scripts and load nothing from other sites; `live.js` refreshes their figures through the public JSON routes. The cluster's users
 //! and ACLs control access (`admission`): a resource that a user may not describe appears not to exist.
 //!
-//! Each area has a `routes()` function, listed in `router`. Shared by all: `admission`, `render`, `routing`, `assets` and `state`.
+//! Each area has a `routes()` function, listed in `routes`. Shared by all: `admission`, `render`, `routing`, `assets` and `state`.
 
 mod actions;
 mod admission;
@@ -25,17 +25,17 @@ use std::sync::Arc;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, header};
 use axum::middleware::{self, FromFnLayer, Next};
-use axum::response::{Redirect, Response};
+use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
 
-pub use admission::password::LoginOptions;
 use admission::viewer::Viewer;
-use admission::{listings, login, password, quota, read_only, viewer};
+use admission::{listings, login, quota, read_only, viewer};
 use cluster::{access, balance, brokers, clients, findings, overview};
 use dohle_base::config::BrokerConfig;
 use dohle_net::http::HttpState;
-use dohle_net::http_routes::{Authorization, Routes};
+use dohle_net::http_gate::Class;
+use dohle_net::http_routes::Routes;
 use dohle_node::hooks::Hooks;
 use dohle_pages::Pages;
 use dohle_registry::SchemaRegistry;
@@ -70,10 +70,14 @@ impl Console {
 
     pub fn http_routes(&self, http: &HttpState) -> Routes {
         let state = ConsoleState::new(http, self.clone());
-        // `viewer` authenticates every request. The handlers filter pages and authorize changes by the ACLs.
-        Routes::filtered(router(state))
-            .authorize("/console/", Authorization::Handler)
-            .authorize("/topics/", Authorization::Handler)
+        // The handlers filter pages and authorize changes by the ACLs.
+        routes(&state)
+            .filtered()
+            .rejecting_with(move |denied, request| {
+                let response = login::prompt(&state, &request, denied.into_response());
+                let (state, response) = (State(state.clone()), with_security_headers(response));
+                Box::pin(render::base_path::apply(state, response))
+            })
     }
 }
 
@@ -81,17 +85,11 @@ impl Console {
 type Middleware<T> = fn(T, Request, Next) -> routing::ResponseFuture;
 type Layer<T> = FromFnLayer<Middleware<T>, ConsoleState, (T, Request)>;
 
-fn router(state: ConsoleState) -> Router<HttpState> {
-    let with_viewer = |run: Middleware<Extension<Viewer>>| -> Layer<Extension<Viewer>> {
-        middleware::from_fn_with_state(state.clone(), run)
-    };
-    let with_state = |run: Middleware<State<ConsoleState>>| -> Layer<State<ConsoleState>> {
-        middleware::from_fn_with_state(state.clone(), run)
-    };
+fn routes(state: &ConsoleState) -> Routes {
     let of_services = state.services.pages.iter().map(|pages| pages.page_routes());
     of_services
-        .fold(Router::<()>::new(), |all, routes| all.merge(routes))
-        .with_state::<ConsoleState>(())
+        .fold(Routes::default(), Routes::merge)
+        .map(|router| router.with_state::<ConsoleState>(()))
         .merge(overview::routes())
         .merge(topic_list::routes())
         .merge(topic_routes::routes())
@@ -108,42 +106,46 @@ fn router(state: ConsoleState) -> Router<HttpState> {
         .merge(findings::routes())
         .merge(traffic::routes())
         .merge(actions::routes())
-        .route_layer(with_viewer(|viewer, request, next| {
-            Box::pin(listings::lease(viewer, request, next))
-        }))
-        .route_layer(with_viewer(|viewer, request, next| {
-            Box::pin(quota::meter(viewer, request, next))
-        }))
-        .route_layer(with_viewer(|viewer, request, next| {
-            Box::pin(read_only::enforce(viewer, request, next))
-        }))
-        .route_layer(with_viewer(|viewer, request, next| {
-            Box::pin(password::enforce(viewer, request, next))
-        }))
-        .route_layer(middleware::from_fn_with_state(state.clone(), viewer::admit))
-        .route_layer(with_state(|state, request, next| {
-            Box::pin(login::prompt(state, request, next))
-        }))
+        .map(|router| with_viewer(router, state))
         // The routes below need no login.
         .merge(login::routes())
-        .route(
+        .get(
             "/console/",
+            Class::Probe,
             get(|| async { Redirect::permanent("/console") }),
         )
         .merge(assets::routes())
-        .route_layer(with_state(|_, request, next| {
-            Box::pin(add_security_headers(request, next))
+        .map(|router| {
+            let secure = |response| std::future::ready(with_security_headers(response));
+            let rebase =
+                middleware::map_response_with_state(state.clone(), render::base_path::apply);
+            let router = router.route_layer(middleware::map_response(secure));
+            router.route_layer(rebase).with_state(state.clone())
+        })
+}
+
+fn with_viewer(router: Router<ConsoleState>, state: &ConsoleState) -> Router<ConsoleState> {
+    let layer = |run: Middleware<Extension<Viewer>>| -> Layer<Extension<Viewer>> {
+        middleware::from_fn_with_state(state.clone(), run)
+    };
+    router
+        .route_layer(layer(|viewer, request, next| {
+            Box::pin(listings::lease(viewer, request, next))
         }))
-        .route_layer(middleware::map_response_with_state(
+        .route_layer(layer(|viewer, request, next| {
+            Box::pin(quota::meter(viewer, request, next))
+        }))
+        .route_layer(layer(|viewer, request, next| {
+            Box::pin(read_only::enforce(viewer, request, next))
+        }))
+        .route_layer(middleware::from_fn_with_state(
             state.clone(),
-            render::base_path::apply,
+            viewer::attach,
         ))
-        .with_state(state)
 }
 
 /// Lets pages load only the console's own files, and keeps other sites from framing them.
-async fn add_security_headers(request: Request, next: Next) -> Response {
-    let mut response = next.run(request).await;
+fn with_security_headers(mut response: Response) -> Response {
     let headers = response.headers_mut();
     for (name, value) in [
         (

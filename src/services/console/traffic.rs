@@ -12,9 +12,9 @@ mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
@@ -28,6 +28,8 @@ use dohle_base::types::NodeId;
 use dohle_client::ClientError;
 use dohle_explain::traffic::{Interval, LagSample, Query, Report};
 use dohle_host::task::spawn_blocking;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_pages::response::{PageError, json_response};
 pub(crate) use history::History;
@@ -45,10 +47,10 @@ pub(crate) struct Caches {
     history: Cache<History>,
 }
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/traffic", get(current_json))
-        .route("/traffic/history", get(history_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/traffic", CONSOLE_READ, get(current_json))
+        .get("/traffic/history", CONSOLE_READ, get(history_json))
 }
 
 /// The result is not filtered by ACLs. `None` if no snapshot is available within `max_wait`.

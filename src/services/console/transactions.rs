@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use axum::Extension;
 use axum::response::Response;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::actions::{hanging_finder, transaction_button};
@@ -16,6 +16,8 @@ use dohle_base::cold::{ColdSort, join_all};
 use dohle_client::Client;
 use dohle_client::facts::soon;
 use dohle_client::log_position::before_now;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, empty, finder, grouped, is_found};
 use dohle_pages::formats::visible;
 use dohle_pages::response::{PageError, Params};
@@ -29,8 +31,8 @@ pub(crate) const ONGOING: &str = "Ongoing";
 const MAX_LISTED: usize = 200;
 const CONCURRENT_LOOKUPS: usize = 16;
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new().route("/console/transactions", get(show))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default().get("/console/transactions", CONSOLE_READ, get(show))
 }
 
 async fn show(Extension(viewer): Extension<Viewer>, params: Params) -> Response {

@@ -301,13 +301,15 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
             println_line("object store: a test object was written, read, listed and deleted");
         }
     }
+    for note in dohle_assembly::upgrade_notes(&config) {
+        terminal::print_warning(note);
+    }
     for warning in &found.warnings {
         // Scripts expect only the warnings of earlier releases on standard output.
         let recent = [
             "a line break does not separate",
             "backslashes in the environment variable",
             "the unit M means minutes",
-            "require a login at the proxy",
         ];
         match recent.iter().any(|text| warning.contains(text)) {
             true => terminal::print_warning(warning),

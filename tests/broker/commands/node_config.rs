@@ -50,16 +50,16 @@ fn check_prints_new_warnings_to_standard_error() {
 }
 
 #[test]
-fn check_warns_if_only_the_console_password_protects_a_public_url() {
+fn check_names_the_configurations_whose_requests_start_to_fail() {
     const PASSWORD: &str = "console.password=hush";
-    const URL: &str = "http.external.url=https://kafka.example";
+    const MIXED: &str = "listeners=PLAINTEXT://:1,SASL_PLAINTEXT://:2\ninter.broker.listener.name=SASL_PLAINTEXT\nsasl.enabled.mechanisms=SCRAM-SHA-256";
     let dir = tempfile::tempdir().unwrap();
     for (options, expected) in [
-        (&[PASSWORD, URL][..], true),
-        (&[PASSWORD], false),
-        (&[URL], false),
-        (&[PASSWORD, URL, "http.token=t"], false),
-        (&[PASSWORD, URL, "http.listen="], false),
+        (&[PASSWORD][..], true),
+        (&[MIXED], true),
+        (&[], false),
+        (&[MIXED, "http.token=t"], false),
+        (&[PASSWORD, "http.listen="], false),
     ] {
         fs::write(dir.path().join("a.properties"), options.join("\n")).unwrap();
         let output = Command::new(DOHLE)
@@ -67,7 +67,7 @@ fn check_warns_if_only_the_console_password_protects_a_public_url() {
             .current_dir(dir.path())
             .output()
             .unwrap();
-        let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("only the console");
+        let warns = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains("since release 0.5");
         assert!(
             output.status.success() && warns(&output.stderr) == expected && !warns(&output.stdout),
             "{options:?}: {output:?}"

@@ -47,6 +47,8 @@ pub struct BrokerConfig {
     /// Replaces the text of `log.dirs`, which cannot express every path.
     exact_log_dir: Option<PathBuf>,
     pub(super) repeated_lists: Vec<&'static str>,
+    /// The listeners' security options whose values were read from a file that a variable names.
+    pub(super) value_files: Vec<(String, PathBuf)>,
     /// Warnings about the translation of the options, which the resulting values do not show.
     pub(super) load_warnings: Vec<String>,
     /// The dynamic configs: the cluster-wide defaults, and this broker's overrides.
@@ -236,6 +238,7 @@ impl BrokerConfig {
             without_effect: Arc::clone(&self.without_effect),
             exact_log_dir: self.exact_log_dir.clone(),
             repeated_lists: self.repeated_lists.clone(),
+            value_files: self.value_files.clone(),
             load_warnings: self.load_warnings.clone(),
             ..BrokerConfig::default()
         };
@@ -281,6 +284,23 @@ impl BrokerConfig {
         let own = own.map(|(name, (from, _))| (name.as_str(), from));
         let all = set.chain(own).filter(|(_, from)| **from == origin);
         all.map(|(name, _)| name).collect()
+    }
+
+    /// The options of listeners whose values came from files, as with `KAFKA_SSL_KEYSTORE_KEY_FILE`, and those files.
+    pub fn value_files(&self) -> &[(String, PathBuf)] {
+        &self.value_files
+    }
+
+    /// The config with newer values for `value_files`. Dynamic configs and the command line keep their precedence.
+    pub fn with_file_values(
+        &self,
+        values: &BTreeMap<String, String>,
+    ) -> Result<BrokerConfig, InvalidConfig> {
+        let mut config = self.before_changes();
+        for (name, value) in values {
+            config.set_static(name, value, Origin::Environment)?;
+        }
+        Ok(config.with_dynamic(&self.cluster, &self.node))
     }
 
     /// The config with these dynamic overrides. Values that no longer parse are ignored.

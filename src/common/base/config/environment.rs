@@ -2,11 +2,12 @@
 //!
 //! `KAFKA_LOG_RETENTION_MS` and `KAFKA_CFG_LOG_RETENTION_MS` both set `log.retention.ms`. Two underscores stand for an underscore, three
 //! for a dash. This module also does the work of those images' scripts: it handles password files and users, and derives listeners from
-//! the advertised ones. Clients and Java use `KAFKA_` variables too, so a variable that names no option is reported but never rejected.
+//! the advertised ones. Clients and Java use `KAFKA_` variables too, so a variable that names no option is only reported, unless it may be meant to restrict access (`guarded_variables`).
 //! The module does no I/O: the caller supplies the function that reads files.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::listener::Listener;
 use super::settings::{Setting, Settings};
@@ -118,6 +119,8 @@ pub(super) struct FromEnvironment {
     pub settings: Vec<(String, String)>,
     /// Names and values that apply only if no other source sets them.
     pub defaults: Vec<(String, String)>,
+    /// See `BrokerConfig::value_files`.
+    pub value_files: Vec<(String, PathBuf)>,
     /// Variables that look like options but match none.
     pub unknown: Vec<String>,
     /// Options whose variable has ambiguous backslashes, and the warnings.
@@ -148,6 +151,7 @@ pub(super) fn options(
         })
         .collect();
     named.cold_sort();
+    let mut client_auth = Vec::new();
     for (is_bitnamis, name, variable, value) in named {
         let for_scripts = name.strip_suffix(IN_FILE).unwrap_or(name);
         if FOR_SCRIPTS.contains(&for_scripts) || is_kubernetes_variable(name, value) {
@@ -156,16 +160,36 @@ pub(super) fn options(
         if value.is_empty() && empty_is_unset(name) {
             continue;
         }
+        if let Some(option) = client_auth_option(for_scripts).filter(|_| !is_bitnamis) {
+            let value = script.value(&format!("{PREFIX}{for_scripts}"))?;
+            client_auth
+                .extend((!value.trim().is_empty()).then(|| (option, value.trim().to_owned())));
+            continue;
+        }
         let name = with_bitnami_listener(name)
             .filter(|_| is_bitnamis)
             .unwrap_or(name.to_owned());
-        let literal = option(&name, value, read).map_err(|reason| (variable.to_owned(), reason))?;
+        let source = Cell::new(None);
+        let read_source = |path: &Path| {
+            source.set(Some(path.to_owned()));
+            read(path)
+        };
+        let literal =
+            option(&name, value, &read_source).map_err(|reason| (variable.to_owned(), reason))?;
         let Some((option, mut value, is_inline)) = literal else {
             found.unknown.push(variable.to_owned());
             continue;
         };
         found.settings.retain(|(known, _)| *known != option);
         found.warnings.retain(|(known, _)| *known != option);
+        found.value_files.retain(|(known, _)| *known != option);
+        let is_reloaded = option.contains("ssl.") || option.ends_with("sasl.jaas.config");
+        found.value_files.extend(
+            source
+                .take()
+                .filter(|_| is_reloaded)
+                .map(|path| (option.clone(), path)),
+        );
         if is_inline {
             let literal = value.clone();
             if !is_legacy {
@@ -177,6 +201,13 @@ pub(super) fn options(
                 .extend(warning.map(|warning| (option.clone(), warning)));
         }
         found.settings.push((option, value));
+    }
+    for (option, value) in client_auth {
+        // A variable that would open a listener yields to the configuration file.
+        match value.eq_ignore_ascii_case("required") {
+            true => found.push(&option, value),
+            false => found.defaults.push((option, value)),
+        }
     }
     found.listen_where_advertised();
     found.add_external_users(&script)?;
@@ -191,6 +222,19 @@ pub(super) fn options(
     let password = password.trim_end_matches(['\r', '\n']);
     found.controller_password = (!password.is_empty()).then(|| password.to_owned());
     Ok(found)
+}
+
+/// The option for one of Bitnami's variables that request client certificates. A variable that names the option takes precedence.
+fn client_auth_option(name: &str) -> Option<String> {
+    const OPTION: &str = "ssl.client.auth";
+    let listener = match name.strip_prefix("TLS_")? {
+        "CLIENT_AUTH" => return Some(OPTION.to_owned()),
+        rest => rest.strip_suffix("_CLIENT_AUTH")?,
+    };
+    Some(format!(
+        "listener.name.{}.{OPTION}",
+        listener.to_ascii_lowercase()
+    ))
 }
 
 /// Whether an empty value of this variable means unset, as it does in the images' scripts. Compose expands every undefined `${NAME}` to an empty value.
@@ -305,7 +349,10 @@ fn is_known(option: &str) -> bool {
 
 /// Whether Kubernetes set this variable for service discovery, as it does for a service named `kafka`.
 fn is_kubernetes_variable(name: &str, value: &str) -> bool {
-    let is_service = name.contains("SERVICE_") && !name.ends_with("KERBEROS_SERVICE_NAME");
+    // A listener may be named SERVICE.
+    let is_of_listener = name.ends_with("_CLIENT_AUTH") || name.contains("LISTENER_NAME_");
+    let is_service =
+        name.contains("SERVICE_") && !name.ends_with("KERBEROS_SERVICE_NAME") && !is_of_listener;
     value.starts_with("tcp://") || is_service || name.starts_with("PORT_")
 }
 

@@ -109,6 +109,7 @@ pub fn examine(
         }
     }
     let mut config = BrokerConfig::default();
+    config.value_files.clone_from(&surroundings.value_files);
     config.load_warnings = surroundings.warnings_in_effect(&settings);
     faults.extend(stray_secrets::take_joined(&mut settings));
     faults.extend(providers::fetch(&mut settings));
@@ -144,6 +145,12 @@ pub fn examine(
         let known = faults.iter().any(|fault| fault.key() == setting.name);
         faults.extend(apply(&mut config, setting, format).err().filter(|_| !known));
     }
+    faults.extend(super::guarded_variables::faults(
+        &surroundings.unknown,
+        variables,
+        &config,
+        &controllers,
+    ));
     for option in listener_rules::ignored_options(&config, &items(&controllers)) {
         config.note_without_effect(option);
     }
@@ -292,7 +299,7 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
     if let Some(option) = kafka_only::without_effect(key).or_else(of_topics) {
         return Ok(option);
     }
-    let protects = GUARDED.iter().any(|prefix| key.starts_with(prefix));
+    let protects = is_guarded(key);
     let typo = if has_known_prefix(key) { 4 } else { 2 };
     match nearest(key) {
         // Kafka ignores unknown names, so its files accumulate options of plugins and old releases.
@@ -307,6 +314,10 @@ fn without_effect(key: &str, is_kafkas: bool) -> Result<WithoutEffect, String> {
         }
         _ => Err("unknown option (run dohle config to list all options)".to_owned()),
     }
+}
+
+pub(super) fn is_guarded(key: &str) -> bool {
+    GUARDED.iter().any(|prefix| key.starts_with(prefix))
 }
 
 /// The most similar option name, and its edit distance.

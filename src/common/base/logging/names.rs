@@ -71,6 +71,7 @@ const MOVED: &[(&str, &str)] = &[
     ("dohle_data_plane::topics", "dohle::api"),
     ("dohle_data_plane", "dohle::api"),
     ("dohle_metadata_driver", "dohle::runtime"),
+    ("dohle_tls", "dohle::net"),
     ("dohle_zab_log::rescue", "dohle::runtime::metadata_repair"),
     ("dohle_host", "dohle::runtime"),
     ("dohle_import", "dohle::broker::import"),

@@ -4,7 +4,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use parking_lot::Mutex;
 use rustls::pki_types::pem::PemObject;
@@ -20,10 +19,13 @@ use super::connection::{Stream, stream};
 use super::trust::Trust;
 use dohle_host::task::spawn_blocking;
 use dohle_security::{certificate, names};
+use dohle_tls::reload::{Reloaded, StoreInputs, Stores};
 use dohle_tls::signing_key::signing_key;
 
 const NO_CERTIFICATE: &str = "the file contains no PEM certificate; only PEM is supported";
 const NO_KEY: &str = "the file contains no unencrypted PEM key; convert the key with openssl pkey or openssl pkcs12 -nodes";
+const NOT_FOR_NODES: &str =
+    "the certificate is not valid for server authentication, or contains no host name";
 const UNREADABLE: &str = "the file contains an invalid certificate";
 
 /// The PEM files of `ensemble.tls.*`.
@@ -51,8 +53,13 @@ pub struct Tls(Arc<LoadedTls>);
 
 struct LoadedTls {
     files: TlsFiles,
-    now: Mutex<(Stamps, Sides)>,
+    /// The lock serializes reloads.
+    stores: Mutex<Stores<Identity, Arc<Trust>>>,
+    sides: Mutex<Sides>,
 }
+
+/// This node's certificate chain and key.
+type Identity = Arc<CertifiedKey>;
 
 #[derive(Clone)]
 struct Sides {
@@ -63,9 +70,6 @@ struct Sides {
     rejection_reason: Option<String>,
 }
 
-/// The modification time and size of each file, to detect changes.
-type Stamps = [Option<(SystemTime, u64)>; 3];
-
 impl std::fmt::Debug for Tls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Tls")
@@ -74,9 +78,15 @@ impl std::fmt::Debug for Tls {
 
 impl Tls {
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
-        let now = Mutex::new((stamps(files), Sides::load(files)?));
-        let files = files.clone();
-        Ok(Self(Arc::new(LoadedTls { files, now })))
+        let stores = Stores {
+            trust: Reloaded::new(files.trust_inputs(), load_trust(files)?),
+            keys: Reloaded::new(files.key_inputs(), load_identity(files)?),
+        };
+        Ok(Self(Arc::new(LoadedTls {
+            files: files.clone(),
+            sides: Mutex::new(Sides::new(files, stores.keys.get(), stores.trust.get())?),
+            stores: Mutex::new(stores),
+        })))
     }
 
     /// Returns the errors in the individual files or, if there are none, in their combination.
@@ -88,25 +98,25 @@ impl Tls {
         ];
         match each.iter().any(Option::is_some) {
             true => each.into_iter().flatten().collect(),
-            false => Vec::from_iter(Sides::load(files).err()),
+            false => Vec::from_iter(Self::load(files).err()),
         }
     }
 
     /// Why peers that trust the same CA would reject this node.
     pub fn rejection_reason(&self) -> Option<String> {
-        self.0.now.lock().1.rejection_reason.clone()
+        self.0.sides.lock().rejection_reason.clone()
     }
 
-    /// This node's certificate.
+    /// The certificate that this node presents.
     pub fn own(&self) -> CertificateDer<'static> {
-        self.0.now.lock().1.own.clone()
+        self.0.sides.lock().own.clone()
     }
 
     async fn sides(&self) -> Sides {
         let made = Arc::clone(&self.0);
         // Use a blocking thread, because the metadata thread must not block on disk I/O.
         let looked = spawn_blocking(move || made.refresh()).await;
-        looked.unwrap_or_else(|_| self.0.now.lock().1.clone())
+        looked.unwrap_or_else(|_| self.0.sides.lock().clone())
     }
 
     /// Also returns the peer's certificate.
@@ -148,68 +158,98 @@ impl Tls {
     }
 }
 
+/// Reloads the files that have changed, and logs the outcome. Blocks on the disk.
+pub fn reload(tls: &Tls) {
+    tls.0.refresh();
+}
+
 impl LoadedTls {
-    /// Reloads changed files. If they are unusable, keeps the current configuration until one of them changes again, because the files are replaced
-    /// one at a time.
     fn refresh(&self) -> Sides {
-        let stamps = stamps(&self.files);
-        let mut now = self.now.lock();
-        if now.0 != stamps {
-            now.0 = stamps;
-            let next = Sides::load(&self.files).map_err(|error| error.to_string());
-            let next = next.and_then(|next| match &next.rejection_reason {
-                Some(reason) if now.1.rejection_reason.is_none() => Err(reason.clone()),
-                None if is_node_certificate(&now.1.own) && !is_node_certificate(&next.own) => {
-                    Err("the certificate is not valid for server authentication, or contains no host name".to_owned())
+        let (files, mut stores) = (&self.files, self.stores.lock());
+        let current = self.sides.lock().clone();
+        let check = |identity: &Identity, trust: &Arc<Trust>| {
+            let next = Sides::new(files, identity, trust)?;
+            match next.rejection_reason {
+                Some(reason) if current.rejection_reason.is_none() => Err(TlsError::Config(reason)),
+                None if is_node_certificate(&current.own) && !is_node_certificate(&next.own) => {
+                    Err(file_error(&files.certificate, &NOT_FOR_NODES))
                 }
-                _ => Ok(next),
-            });
-            match next {
-                Ok(next) => {
-                    dohle_base::info!("reloaded the ensemble TLS certificates");
-                    now.1 = next;
+                _ => Ok(()),
+            }
+        };
+        let refreshed = stores.refresh(
+            (files.key_inputs(), |_: &Identity| load_identity(files)),
+            (files.trust_inputs(), || load_trust(files)),
+            check,
+        );
+        let mut has_changed = false;
+        for (file, outcome) in [
+            (&files.ca, refreshed.trust),
+            (&files.certificate, refreshed.keys),
+        ] {
+            match outcome {
+                Ok(false) => {}
+                Ok(true) => {
+                    dohle_base::info!(file = %file.display(), "reloaded the ensemble TLS certificates");
+                    has_changed = true;
                 }
                 Err(error) => {
-                    dohle_base::error!(%error, "failed to reload the ensemble TLS certificates; keeping the previous ones");
+                    dohle_base::error!(%error, "failed to reload the ensemble TLS certificates; keeping the previous ones, and retrying");
                 }
             }
         }
-        now.1.clone()
+        // `check` has built this pair already.
+        if has_changed && let Ok(next) = Sides::new(files, stores.keys.get(), stores.trust.get()) {
+            *self.sides.lock() = next;
+        }
+        self.sides.lock().clone()
     }
 }
 
-fn stamps(files: &TlsFiles) -> Stamps {
-    [&files.ca, &files.certificate, &files.key].map(|path| {
-        let found = std::fs::metadata(path).ok()?;
-        Some((found.modified().ok()?, found.len()))
-    })
+impl TlsFiles {
+    fn trust_inputs(&self) -> StoreInputs {
+        StoreInputs::of_files([&self.ca])
+    }
+
+    fn key_inputs(&self) -> StoreInputs {
+        StoreInputs::of_files([&self.certificate, &self.key])
+    }
+}
+
+fn load_trust(files: &TlsFiles) -> Result<Arc<Trust>, TlsError> {
+    let trust = Trust::new(&certificates(&files.ca)?);
+    trust
+        .map(Arc::new)
+        .ok_or_else(|| file_error(&files.ca, &UNREADABLE))
+}
+
+fn load_identity(files: &TlsFiles) -> Result<Identity, TlsError> {
+    let chain = certificates(&files.certificate)?;
+    let own = chain.first().and_then(certificate::parse);
+    let own = own.ok_or_else(|| file_error(&files.certificate, &UNREADABLE))?;
+    let key = signing_key(key(&files.key)?, &own).map_err(TlsError::Config)?;
+    Ok(Arc::new(CertifiedKey::new(chain.clone(), key)))
 }
 
 impl Sides {
-    fn load(files: &TlsFiles) -> Result<Self, TlsError> {
+    fn new(files: &TlsFiles, identity: &Identity, trust: &Arc<Trust>) -> Result<Self, TlsError> {
         let config = |error: &dyn std::fmt::Display| TlsError::Config(error.to_string());
         let provider = Arc::new(dohle_tls::provider::default_provider());
-        let trust = Trust::new(&certificates(&files.ca)?);
-        let trust = Arc::new(trust.ok_or_else(|| file_error(&files.ca, &UNREADABLE))?);
-        let own = certificates(&files.certificate)?;
-        let first = own.first().cloned();
+        let first = identity.cert.first();
         let first = first.ok_or_else(|| file_error(&files.certificate, &NO_CERTIFICATE))?;
-        let rejection_reason = trust.rejection_reason(&own, files.own_host.as_deref());
-        let known = certificate::parse(&first);
-        let known = known.ok_or_else(|| file_error(&files.certificate, &UNREADABLE))?;
-        let key = signing_key(key(&files.key)?, &known).map_err(TlsError::Config)?;
-        let shown = Arc::new(SingleCertAndKey::from(CertifiedKey::new(own, key)));
+        let rejection_reason = trust.rejection_reason(&identity.cert, files.own_host.as_deref());
+        let shown = Arc::new(SingleCertAndKey::from(Arc::clone(identity)));
         let versions = &[&rustls::version::TLS13];
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(versions)
             .map_err(|error| config(&error))?
-            .with_client_cert_verifier(Arc::clone(&trust) as _)
+            .with_client_cert_verifier(Arc::clone(trust) as _)
             .with_cert_resolver(Arc::clone(&shown) as _);
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(versions)
             .map_err(|error| config(&error))?
             .dangerous()
-            .with_custom_certificate_verifier(trust)
+            .with_custom_certificate_verifier(Arc::clone(trust) as _)
             .with_client_cert_resolver(shown);
         Ok(Self {
             acceptor: TlsAcceptor::from(Arc::new(server)),

@@ -3,14 +3,16 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, put};
-use axum::{Json, Router};
+use axum::routing::{delete, get, put};
 
 use super::{HttpState, changed};
 use crate::http_caller::Caller;
+use crate::http_gate::Class;
+use crate::http_routes::Routes;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_controller::balance::drain_blockers;
@@ -18,16 +20,18 @@ use dohle_controller::command::ApiError;
 use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_peer::balance_status;
 use dohle_node::ensemble::balancer;
+use dohle_security::Operation;
 
-pub(super) fn routes() -> Router<HttpState> {
-    Router::new()
-        .route("/balance", get(balance).put(pause_balance))
-        .route("/balance/now", put(request_rebalance))
-}
-
-/// The errors of these routes can name any topic, so they are not for `Routes::filtered`.
-pub(super) fn drain_routes() -> Router<HttpState> {
-    Router::new().route("/balance/draining/{node}", put(drain).delete(undrain))
+pub(super) fn routes() -> Routes {
+    const CONFIGURE: Class = Class::Configure(Operation::Alter);
+    Routes::default()
+        .get("/balance", Class::Probe, get(balance))
+        .put("/balance", CONFIGURE, put(pause_balance))
+        .put("/balance/now", CONFIGURE, put(request_rebalance))
+        .filtered()
+        // The errors of a drain can name any topic.
+        .put("/balance/draining/{node}", CONFIGURE, put(drain))
+        .delete("/balance/draining/{node}", CONFIGURE, delete(undrain))
 }
 
 async fn balance(State(state): State<HttpState>, caller: Caller) -> Response {

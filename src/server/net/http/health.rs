@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use axum::Router;
 use axum::extract::{FromRequestParts as _, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
@@ -14,17 +13,19 @@ use serde_json::Value;
 
 use super::HttpState;
 use crate::http_caller::{Caller, HIDDEN_DETAILS};
+use crate::http_gate::Class;
+use crate::http_routes::Routes;
 use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_peer::view;
 use dohle_partition_driver::storage::repairs::status::repairable_replicas;
 
-pub(super) fn routes() -> Router<HttpState> {
-    Router::new()
-        .route("/health/live", get(|| async { "live\n" }))
-        .route("/health/ready", get(ready))
-        .route("/health/reads", get(reads))
-        .route("/health/in-sync", get(in_sync))
-        .route("/ensemble", get(ensemble))
+pub(super) fn routes() -> Routes {
+    Routes::default()
+        .get("/health/live", Class::Probe, get(|| async { "live\n" }))
+        .get("/health/ready", Class::Probe, get(ready))
+        .get("/health/reads", Class::Probe, get(reads))
+        .get("/health/in-sync", Class::Probe, get(in_sync))
+        .get("/ensemble", Class::Probe, get(ensemble))
 }
 
 async fn ready(State(state): State<HttpState>, mut parts: Parts) -> Response {

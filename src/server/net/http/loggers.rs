@@ -2,19 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, put};
+use axum::routing::{delete, get, put};
 
 use super::HttpState;
+use crate::http_gate::Class;
+use crate::http_routes::Routes;
 use dohle_node::clients::audit_trail::change_log_level;
+use dohle_security::Operation;
 
-pub(super) fn routes() -> Router<HttpState> {
-    Router::new()
-        .route("/loggers", get(loggers))
-        .route("/loggers/{logger}", put(set_level).delete(unset_level))
+pub(super) fn routes() -> Routes {
+    const CONFIGURE: Class = Class::Configure(Operation::AlterConfigs);
+    Routes::default()
+        .get("/loggers", Class::Probe, get(loggers))
+        .put("/loggers/{logger}", CONFIGURE, put(set_level))
+        .delete("/loggers/{logger}", CONFIGURE, delete(unset_level))
 }
 
 async fn loggers(State(state): State<HttpState>) -> Response {

@@ -3,14 +3,21 @@
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use std::time::Instant;
+
 use super::*;
 use crate::http_access::Users;
+use crate::http_gate::Audience;
 use dohle_audit_events::{Event, Queue};
 use dohle_host::wall_clock;
 use dohle_node::hooks::{EventHook, Hooks};
 use dohle_node::monitoring::readiness::Phase;
+use dohle_security::Operation;
 use dohle_security::authorizer::Requester;
 use dohle_security::http_login::basic;
+
+/// The only class of changes that a node accepts before it has joined.
+const LOG_LEVELS: Class = Class::Configure(Operation::AlterConfigs);
 
 struct Served {
     address: SocketAddr,
@@ -172,8 +179,13 @@ impl Users for Operators {
 #[tokio::test]
 async fn a_new_route_reveals_no_names_by_default() {
     let conflict = || async { (StatusCode::CONFLICT, "secret") };
-    let route = get(|| async { "secret" }).put(conflict);
-    let routes = Routes::new(Router::new().route("/new", route));
+    let routes = Routes::default()
+        .get(
+            "/new",
+            Class::Read(Audience::Operators),
+            get(|| async { "secret" }),
+        )
+        .put("/new", Class::Administer, axum::routing::put(conflict));
     let served = start_with_routes(&["listeners=SASL_PLAINTEXT://h:1"], routes).await;
     let dir = tempfile::tempdir().unwrap();
     std::fs::create_dir(dir.path().join(dohle_log::ZAB_DIR)).unwrap();
@@ -195,6 +207,21 @@ async fn a_new_route_reveals_no_names_by_default() {
     }
 }
 
+#[tokio::test]
+async fn an_undeclared_method_or_path_reaches_no_handler() {
+    let handler = get(|| async {}).delete(|| async {});
+    let routes = Routes::default().get("/new", Class::Probe, handler);
+    let routes = routes.map(|router| router.route("/hidden", get(|| async {})));
+    let served = start_with_routes(&[], routes).await;
+    for (method, path, status) in [
+        ("GET", "/new", 200),
+        ("DELETE", "/new", 405),
+        ("GET", "/hidden", 404),
+    ] {
+        assert_eq!(served.status(method, path).await, status, "{method} {path}");
+    }
+}
+
 struct EventLines(parking_lot::Mutex<Queue>);
 
 impl Default for EventLines {
@@ -212,8 +239,9 @@ impl EventHook for EventLines {
 #[tokio::test]
 async fn a_new_route_is_audited_unless_it_declares_that_it_changes_nothing() {
     let dry_run = || async { http_audit::declare_no_change() };
-    let route = get(|| async {}).put(|| async {}).post(dry_run);
-    let routes = Routes::new(Router::new().route("/new", route));
+    let routes = Routes::default()
+        .put("/new", LOG_LEVELS, axum::routing::put(|| async {}))
+        .post("/new", LOG_LEVELS, axum::routing::post(dry_run));
     let (events, mut hooks) = (Arc::new(EventLines::default()), Hooks::default());
     hooks.on_event(events.clone());
     let served = start_with_hooks(&[], routes, hooks).await;

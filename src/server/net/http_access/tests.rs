@@ -1,7 +1,5 @@
 //! Tests which credentials each configuration accepts.
 
-use parking_lot::Mutex;
-
 use super::*;
 use dohle_security::Authorizer;
 use dohle_security::acl::AclSet;
@@ -17,6 +15,9 @@ impl Users for Two {
     }
     fn are_asked(&self) -> bool {
         self.authenticates
+    }
+    fn are_asked_here(&self) -> bool {
+        false
     }
     fn allow(&self, principal: &Principal, _: IpAddr, operation: Operation) -> bool {
         principal.name() == "alice" || operation == Operation::AlterConfigs
@@ -91,9 +92,15 @@ async fn links_have_the_same_access_rules_as_the_console() {
         let set: Vec<String> = set.iter().map(|option| (*option).to_owned()).collect();
         let access = Access::new(&dohle_base::config::load(None, &set).unwrap());
         access.begin(dir.path(), Arc::new(users)).unwrap();
-        let from = from.parse().unwrap();
-        let shows = access.visitor(Shown::Nothing.into(), from).await.is_ok();
-        let links = access.check_data(Shown::Nothing.into(), from).await.is_ok();
+        let (policy, address) = (access.policy(), from.parse().unwrap());
+        let login = access.log_in(policy, &Shown::Nothing.into(), address).await;
+        let source = Source {
+            is_local: from == here,
+            is_own_host: true,
+            is_browser: false,
+        };
+        let classes = [crate::http_gate::CONSOLE_READ, Class::Administer];
+        let [shows, links] = classes.map(|class| policy.admit(class, &login, source).is_ok());
         assert_eq!((shows, links), (is_open, is_open), "{set:?} {from}");
     }
 }
@@ -127,7 +134,7 @@ async fn a_change_needs_a_token_or_an_authorized_user() {
     let votes_for_known = &[votes[0], votes[1], "brokers ask"][..];
     let table = [
         (&[][..], Shown::Nothing, THERE, Ok(())),
-        (some_do_not, Shown::Nothing, THERE, Ok(())),
+        (some_do_not, Shown::Nothing, THERE, Err(Refused::NeedsToken)),
         (encrypted, Shown::Nothing, THERE, Ok(())),
         (votes, Shown::Nothing, THERE, Ok(())),
         (logins, Shown::Nothing, HERE, Err(Refused::ShowsNothing)),

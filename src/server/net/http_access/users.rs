@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 
 use crate::listener_security::{Sasl, Secured};
-use dohle_base::config::PAGES;
+use dohle_base::config::{BrokerConfig, PAGES};
 use dohle_controller::records;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
 use dohle_security::acl::{AclSet, PatternType, Permission};
@@ -65,6 +65,10 @@ pub trait Users: Send + Sync {
     fn are_asked_here(&self) -> bool {
         true
     }
+    /// The node's current options, if they can change.
+    fn options(&self) -> Option<Arc<BrokerConfig>> {
+        None
+    }
     /// The listeners whose identity providers the HTTP port trusts.
     fn listeners(&self) -> Option<Arc<Secured>> {
         None
@@ -76,6 +80,7 @@ pub struct NodeUsers {
     pub authorizer: Authorizer,
     pub metadata: MetadataHandle,
     pub listeners: Arc<ArcSwap<Secured>>,
+    pub config: Arc<ArcSwap<BrokerConfig>>,
 }
 
 /// The SASL configs of the listeners that require no more credentials than the HTTP listener does. If a listener requires a certificate as well as a
@@ -174,6 +179,10 @@ impl Users for NodeUsers {
         self.authorizer.is_on()
             && principal != "User:*"
             && acls.any(|acl| acl.permission == Permission::Allow && acl.principal == principal)
+    }
+
+    fn options(&self) -> Option<Arc<BrokerConfig>> {
+        Some(self.config.load_full())
     }
 
     fn listeners(&self) -> Option<Arc<Secured>> {

@@ -159,18 +159,51 @@ fn a_changed_file_is_taken_and_a_bad_one_is_not() {
     let store = write_new(&one());
     let options = || options(&[("ssl.keystore.location", &store)]);
     let tls = Tls::new(options(), ListenerUsers::Clients).unwrap();
-    assert!(!tls.refresh(options()).unwrap());
+    assert!(!tls.refresh(options()).keys.unwrap());
     let mut others = options();
     others.log_retention_hours += 1;
-    assert!(!tls.refresh(others).unwrap(), "an option of something else");
+    assert!(
+        !tls.refresh(others).keys.unwrap(),
+        "an option of something else"
+    );
+    tls.refresh(options());
     let before = tls.served.load_full();
     write_new("nothing");
-    assert!(tls.refresh(options()).is_err());
+    assert!(tls.refresh(options()).keys.is_err());
     assert!(Arc::ptr_eq(&before, &tls.served.load_full()));
-    assert!(!tls.refresh(options()).unwrap(), "it is not tried again");
+    assert!(
+        !tls.refresh(options()).keys.unwrap(),
+        "the error is reported once"
+    );
     write_new(&format!("{}\n", one()));
-    assert!(tls.refresh(options()).unwrap());
+    assert!(tls.refresh(options()).keys.unwrap());
     assert!(!Arc::ptr_eq(&before, &tls.served.load_full()));
+}
+
+#[test]
+fn a_refused_key_store_does_not_delay_the_removal_of_a_ca() {
+    let dir = tempfile::tempdir().unwrap();
+    let [(_, own, key), (_, kept, _), (_, removed, _)] = [pem(), pem(), pem()];
+    let keys = write(dir.path(), "server.pem", &format!("{key}{own}"));
+    let trust = write(dir.path(), "ca.pem", &format!("{kept}{removed}"));
+    let options = || {
+        options(&[
+            ("ssl.keystore.location", &keys),
+            ("ssl.truststore.location", &trust),
+            ("ssl.client.auth", "required"),
+        ])
+    };
+    let tls = Tls::new(options(), ListenerUsers::Clients).unwrap();
+    let is_trusted = |pem: &str| {
+        use rustls::pki_types::pem::PemObject as _;
+        tls.is_trusted(&[CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()])
+    };
+    assert!(is_trusted(&removed));
+    write(dir.path(), "server.pem", "nothing");
+    write(dir.path(), "ca.pem", &kept);
+    let refreshed = tls.refresh(options());
+    assert!(refreshed.keys.is_err() && refreshed.trust.unwrap());
+    assert!(is_trusted(&kept) && !is_trusted(&removed));
 }
 
 /// Clients that can connect now must still be able to connect after a certificate is replaced.
@@ -194,26 +227,29 @@ fn an_unusable_certificate_does_not_replace_a_usable_one() {
     let options = || options(&[("ssl.keystore.location", &store)]);
     let tls = Tls::new(options(), ListenerUsers::Clients).unwrap();
     write_new("localhost", 2001, 2900);
-    assert!(tls.refresh(options()).unwrap(), "the one before had ended");
+    assert!(
+        tls.refresh(options()).keys.unwrap(),
+        "the one before had ended"
+    );
     let good = tls.certificates();
     write_new("localhost", 2002, 2021);
-    let message = tls.refresh(options()).unwrap_err().to_string();
+    let message = tls.refresh(options()).keys.unwrap_err().to_string();
     assert_eq!(
         message,
         "ssl.keystore.location: the certificate has expired"
     );
-    assert!(!tls.refresh(options()).unwrap(), "it is not tried again");
+    assert!(
+        !tls.refresh(options()).keys.unwrap(),
+        "the error is reported once"
+    );
     write_new("localhost", 2803, 2900);
-    let message = tls.refresh(options()).unwrap_err().to_string();
+    let message = tls.refresh(options()).keys.unwrap_err().to_string();
     assert!(message.ends_with("is not valid yet"), "{message}");
-    assert!(!tls.refresh(options()).unwrap(), "it is not valid yet");
+    assert!(!tls.refresh(options()).keys.unwrap(), "it is not valid yet");
     write_new("other", 2004, 2900);
-    let message = tls.refresh(options()).unwrap_err().to_string();
+    let message = tls.refresh(options()).keys.unwrap_err().to_string();
     assert!(message.contains("lacks a subjectAltName"), "{message}");
     assert_eq!(tls.certificates(), good);
-    let again_at = tls.loaded_inputs.lock().reload_at.replace(0);
-    assert!(again_at.unwrap() > 0);
-    assert!(tls.refresh(options()).is_err(), "it is looked at once more");
 }
 
 #[test]
@@ -246,7 +282,7 @@ fn a_certificate_ends_with_the_authority_between_it_and_the_root() {
         "server.pem",
         &(chain(2020).concat() + &"\n".repeat(50)),
     );
-    let refused = tls.refresh(options()).unwrap_err().to_string();
+    let refused = tls.refresh(options()).keys.unwrap_err().to_string();
     assert!(refused.ends_with(ended), "{refused}");
     let (_, notes) = inspect_key_store(&options()).unwrap();
     assert!(notes.concat().contains(ended), "{notes:?}");

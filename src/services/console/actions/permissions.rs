@@ -178,7 +178,10 @@ pub(super) fn authorize(viewer: &Viewer, action: Action, name: &str) -> Result<(
 }
 
 fn lacks_token(viewer: &Viewer) -> bool {
-    viewer.user().is_some() && viewer.state().access.settings_need_token()
+    viewer.user().is_some()
+        && !viewer
+            .caller()
+            .is_admitted_to(dohle_net::http_gate::Class::Administer)
 }
 
 fn authorize_cluster_configs(viewer: &Viewer) -> Result<(), PageError> {

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use axum::Router;
-use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::extract::{ConnectInfo, Query, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use maud::{DOCTYPE, Markup, html};
 
@@ -15,7 +14,8 @@ use crate::routing::{get, post};
 use crate::state::ConsoleState;
 use dohle_net::http::Peer;
 use dohle_net::http_audit;
-use dohle_net::same_site::is_same_origin;
+use dohle_net::http_gate::Class;
+use dohle_net::http_routes::Routes;
 use dohle_net::single_sign_on::{Redirection, SingleSignOn, browser_request};
 use dohle_security::oidc::{LoginError, Prompt, return_path, with_query};
 
@@ -26,34 +26,34 @@ const MECHANISM: &str = "oidc";
 
 type Parameters = Query<BTreeMap<String, String>>;
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/login", get(start))
-        .route("/console/login/callback", get(callback))
-        .route("/console/login/password", get(choose_password))
-        .route("/console/logout", post(log_out))
-        .route("/console/logout/provider", get(log_out_of_provider))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/login", Class::Probe, get(start))
+        .get("/console/login/callback", Class::Probe, get(callback))
+        .get(
+            "/console/login/password",
+            Class::Probe,
+            get(choose_password),
+        )
+        .post("/console/logout", Class::Probe, post(log_out))
+        .get(
+            "/console/logout/provider",
+            Class::Probe,
+            get(log_out_of_provider),
+        )
 }
 
 /// If a browser sends no credentials, replaces the 401 response with one that lets the user log in.
-pub(crate) async fn prompt(
-    State(state): State<ConsoleState>,
-    request: Request,
-    next: Next,
-) -> Response {
-    let has_credentials = request.headers().contains_key(header::AUTHORIZATION);
-    let Some(sign_on) = SingleSignOn::of(&state.access).filter(|_| !has_credentials) else {
-        return next.run(request).await;
-    };
-    let (method, uri) = (request.method().clone(), request.uri().clone());
-    let headers = request.headers().clone();
-    let mut response = next.run(request).await;
-    if response.status() != StatusCode::UNAUTHORIZED {
+pub(crate) fn prompt(state: &ConsoleState, request: &Parts, mut response: Response) -> Response {
+    let headers = &request.headers;
+    let is_due = response.status() == StatusCode::UNAUTHORIZED
+        && !headers.contains_key(header::AUTHORIZATION);
+    let Some(sign_on) = SingleSignOn::of(&state.access).filter(|_| is_due) else {
         return response;
-    }
+    };
     let challenge = response.headers().get(header::WWW_AUTHENTICATE).cloned();
     let accepts_passwords = challenge.is_some() && sign_on.has_password_mechanism();
-    let browser = browser_request(&method, &uri, &headers);
+    let browser = browser_request(&request.method, &request.uri, headers);
     let (path, message) = match browser.is_change {
         true => (
             "/console",
@@ -66,7 +66,7 @@ pub(crate) async fn prompt(
         let body = html! { p { (message) } (links(path, accepts_passwords)) };
         (StatusCode::UNAUTHORIZED, page("Log in", body))
     };
-    match browser.prompt(sign_on.cookies(&headers).method(), accepts_passwords) {
+    match browser.prompt(sign_on.cookies(headers).method(), accepts_passwords) {
         Prompt::Unchanged => response,
         Prompt::NoChallenge => {
             response.headers_mut().remove(header::WWW_AUTHENTICATE);
@@ -150,10 +150,6 @@ async fn choose_password(
 
 /// Logs the user out. Shows a page instead of redirecting, because the identity provider would log the user in again at once.
 async fn log_out(State(state): State<ConsoleState>, headers: HeaderMap) -> Response {
-    http_audit::declare_no_change();
-    if !is_same_origin(&headers) {
-        return (StatusCode::FORBIDDEN, "cross-site request rejected\n").into_response();
-    }
     let Some(sign_on) = SingleSignOn::of(&state.access) else {
         return disabled();
     };

@@ -7,7 +7,7 @@ use axum::response::Response;
 
 use crate::admission::viewer::Viewer;
 use crate::render::layout::{Section, html_response};
-use dohle_net::http_access::Visitor;
+use dohle_net::http_gate::CONSOLE_WRITE;
 use dohle_pages::response::{PageError, json_response};
 
 /// Fails if the console is read-only.
@@ -24,9 +24,7 @@ pub(crate) fn check(viewer: &Viewer) -> Result<(), PageError> {
 /// Whether to show the viewer buttons that change something. The ACLs must be checked as well.
 pub(crate) fn offers_changes(viewer: &Viewer) -> bool {
     // Without a login, changes need `http.token` if it is set, and a browser cannot send it.
-    let is_anonymous = viewer.caller().visitor() == Some(&Visitor::Unrestricted);
-    let lacks_token = is_anonymous && !viewer.state().access.is_open();
-    check(viewer).is_ok() && !lacks_token
+    check(viewer).is_ok() && viewer.caller().is_admitted_to(CONSOLE_WRITE)
 }
 
 pub(crate) async fn enforce(

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Extension;
-use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use maud::{Markup, html};
@@ -18,16 +17,18 @@ use crate::state::ConsoleState;
 use dohle_base::cold::CollectMap;
 use dohle_client::config_units::readable;
 use dohle_controller::security_image::SecurityImage;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, empty, finder, is_found, segment};
 use dohle_pages::response::{PageError, Params, json_response};
 use dohle_security::ResourceType;
 use dohle_security::acl::{Acl, AclFilter, PatternFilter, PatternType, Permission};
 use dohle_security::quota::{EntityName, QuotaEntity};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/access", get(show))
-        .route("/access", get(as_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/access", CONSOLE_READ, get(show))
+        .get("/access", CONSOLE_READ, get(as_json))
 }
 
 /// The maximum number of ACLs on a page.

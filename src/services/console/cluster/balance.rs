@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::actions::balance_button;
@@ -14,12 +14,14 @@ use crate::routing::get;
 use crate::state::ConsoleState;
 use dohle_controller::balance::overview::Progress;
 use dohle_host::task::spawn_blocking;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_node::ensemble::balancer::Status;
 use dohle_pages::components::{Tone, bytes, empty, grouped, segment, tile};
 use dohle_pages::response::PageError;
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new().route("/console/balance", get(show))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default().get("/console/balance", CONSOLE_READ, get(show))
 }
 
 pub(super) async fn find(state: &ConsoleState, viewer: &Viewer) -> Result<Status, PageError> {

@@ -1,7 +1,6 @@
 //! The Brokers page (replicas, disks, rebalancing and the ensemble), and the page with the options of one broker.
 
 use axum::Extension;
-use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use maud::{Markup, html};
@@ -22,15 +21,17 @@ use dohle_controller::image::MetadataImage;
 use dohle_host::task::spawn_blocking;
 use dohle_metadata_driver::zab_peer::balance_status::Spread;
 use dohle_metadata_driver::zab_peer::view;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, bytes, empty, grouped, tile, trouble};
 use dohle_pages::response::{PageError, json_response};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/brokers", get(all))
-        .route("/brokers", get(all_json))
-        .route("/console/brokers/{id}", get(options))
-        .route("/brokers/{id}/options", get(options_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/brokers", CONSOLE_READ, get(all))
+        .get("/brokers", CONSOLE_READ, get(all_json))
+        .get("/console/brokers/{id}", CONSOLE_READ, get(options))
+        .get("/brokers/{id}/options", CONSOLE_READ, get(options_json))
 }
 
 #[derive(Debug, Serialize, PartialEq)]

@@ -1,7 +1,6 @@
 //! The Clients page: connected clients with their user, address, library and throughput.
 
 use axum::Extension;
-use axum::Router;
 use axum::response::Response;
 use maud::{Markup, html};
 
@@ -13,14 +12,16 @@ use dohle_base::cold::ColdSort;
 use dohle_client::facts;
 use dohle_explain::diagnostics::{ClientActivity, TopicActivity};
 use dohle_explain::{Finding, client};
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{bytes, empty, grouped, segment};
 use dohle_pages::findings;
 use dohle_pages::response::{PageError, Params, json_response};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/clients", get(show))
-        .route("/clients", get(as_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/clients", CONSOLE_READ, get(show))
+        .get("/clients", CONSOLE_READ, get(as_json))
 }
 
 /// A page shows at most this many clients, choosing the busiest. The number of topics per client is also limited.

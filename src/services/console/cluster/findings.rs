@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use axum::Extension;
-use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
 use maud::{Markup, html};
@@ -31,19 +30,21 @@ use dohle_explain::options::Subject;
 use dohle_explain::partition::{self, PartitionFacts};
 use dohle_explain::{Answer, Finding, client, cluster, damage, disk, group, retention};
 use dohle_host::task::spawn_blocking;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::segment;
 use dohle_pages::findings::shown;
 use dohle_pages::response::{PageError, json_response};
 use dohle_security::{Operation, ResourceType};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/explain", get(show))
-        .route("/console/explain/{what}", get(show))
-        .route("/console/explain/{what}/{name}", get(show))
-        .route("/explain", get(as_json))
-        .route("/explain/{what}", get(as_json))
-        .route("/explain/{what}/{name}", get(as_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/explain", CONSOLE_READ, get(show))
+        .get("/console/explain/{what}", CONSOLE_READ, get(show))
+        .get("/console/explain/{what}/{name}", CONSOLE_READ, get(show))
+        .get("/explain", CONSOLE_READ, get(as_json))
+        .get("/explain/{what}", CONSOLE_READ, get(as_json))
+        .get("/explain/{what}/{name}", CONSOLE_READ, get(as_json))
 }
 
 /// The maximum number of unhealthy topics to inspect.

@@ -1,7 +1,7 @@
 //! The Memory page: each broker's memory budget by purpose, with the findings about it.
 
+use axum::Extension;
 use axum::response::Response;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::admission::viewer::Viewer;
@@ -11,14 +11,16 @@ use crate::state::ConsoleState;
 use dohle_client::facts;
 use dohle_explain::Finding;
 use dohle_explain::memory::Report;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, bytes, grouped, tile, trouble};
 use dohle_pages::findings;
 use dohle_pages::response::{PageError, json_response};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/memory", get(show))
-        .route("/memory", get(as_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/memory", CONSOLE_READ, get(show))
+        .get("/memory", CONSOLE_READ, get(as_json))
 }
 
 async fn find(viewer: &Viewer) -> Result<(Vec<Report>, Vec<Finding>), PageError> {

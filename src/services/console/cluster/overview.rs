@@ -1,7 +1,6 @@
 //! The Overview page: the state of the cluster, limited to what the viewer may see, and its traffic in the last hour.
 
 use axum::Extension;
-use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use maud::{Markup, html};
@@ -16,15 +15,17 @@ use crate::traffic::{self, History};
 use dohle_base::types::NodeId;
 use dohle_controller::image::MetadataImage;
 use dohle_host::task::spawn_blocking;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_node::monitoring::rates::Past;
 use dohle_pages::components::{Tone, grouped, problem_tile, tile};
 use dohle_pages::response::{PageError, json_response};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console", get(show))
-        .route("/overview", get(as_json))
-        .route("/rates", get(rates_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console", CONSOLE_READ, get(show))
+        .get("/overview", CONSOLE_READ, get(as_json))
+        .get("/rates", CONSOLE_READ, get(rates_json))
 }
 
 #[derive(Debug, Serialize, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::extract::{DefaultBodyLimit, Path, State};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use axum::{Extension, Json, Router};
+use axum::{Extension, Json};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
@@ -29,19 +29,25 @@ use dohle_client::record_json::{self, OwnedRecord};
 use dohle_client::{NewRecord, Placed, Producer, ProducerOptions, partition_of_key};
 use dohle_host::task::spawn_blocking;
 use dohle_net::http_audit;
+use dohle_net::http_gate::{CONSOLE_READ, CONSOLE_WRITE};
+use dohle_net::http_routes::Routes;
 use dohle_pages::response::{PageError, Params, json_response};
 use dohle_registry_client::Field;
 use dohle_security::Operation;
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route(
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get(
             "/console/topics/{topic}/produce",
-            get(show_form)
-                .merge(post(submit_form))
-                .layer(DefaultBodyLimit::max(write_form::MAX_BODY_BYTES)),
+            CONSOLE_READ,
+            get(show_form),
         )
-        .route("/topics/{topic}/messages", post(submit_json))
+        .post(
+            "/console/topics/{topic}/produce",
+            CONSOLE_WRITE,
+            post(submit_form).layer(DefaultBodyLimit::max(write_form::MAX_BODY_BYTES)),
+        )
+        .post("/topics/{topic}/messages", CONSOLE_WRITE, post(submit_json))
 }
 
 fn require_write(state: &ConsoleState, viewer: &Viewer, topic: &str) -> Result<(), PageError> {

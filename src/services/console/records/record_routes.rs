@@ -11,7 +11,7 @@ use axum::body::Body;
 use axum::extract::{Path, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
-use axum::{Extension, Json, Router};
+use axum::{Extension, Json};
 use serde_json::json;
 
 use crate::admission::viewer::Viewer;
@@ -26,6 +26,8 @@ use crate::routing::get;
 use crate::state::{ConsoleState, MAX_TAILS};
 use crate::topics::topic_pages::path;
 use crate::topics::topic_routes::require_topic;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::response::{PageError, Params, json_response};
 
 const PAGE_TIME: Duration = Duration::from_secs(3);
@@ -41,17 +43,18 @@ const TAIL_BUDGET: Budget = Budget {
     first_offsets: 32,
 };
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/topics/{topic}", get(list_page))
-        .route(
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/topics/{topic}", CONSOLE_READ, get(list_page))
+        .get(
             "/console/topics/{topic}/records/{position}",
+            CONSOLE_READ,
             get(record_page),
         )
-        .route("/console/topics/{topic}/tail", get(tail))
-        .route("/topics/{topic}/messages", get(list_json))
-        .route("/topics/{topic}/messages.csv", get(list_csv))
-        .route("/topics/{topic}/search", get(search_json))
+        .get("/console/topics/{topic}/tail", CONSOLE_READ, get(tail))
+        .get("/topics/{topic}/messages", CONSOLE_READ, get(list_json))
+        .get("/topics/{topic}/messages.csv", CONSOLE_READ, get(list_csv))
+        .get("/topics/{topic}/search", CONSOLE_READ, get(search_json))
 }
 
 fn open(

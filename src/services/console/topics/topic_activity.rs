@@ -4,9 +4,9 @@
 
 use std::cmp::Reverse;
 
+use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -20,16 +20,18 @@ use crate::topics::topic_pages::{Tab, of_topic};
 use crate::topics::topic_routes::require_topic;
 use crate::traffic::{self, LagFields, MissingBroker, Snapshot, TopicFigures, Visible};
 use dohle_base::cold::ColdSort;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, bytes, empty, grouped, tile};
 use dohle_pages::response::{PageError, json_response};
 
 /// The limit on the rows of each table.
 const MAX_ROWS: usize = 200;
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/topics/{topic}/activity", get(show))
-        .route("/topics/{topic}/activity", get(as_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/topics/{topic}/activity", CONSOLE_READ, get(show))
+        .get("/topics/{topic}/activity", CONSOLE_READ, get(as_json))
 }
 
 #[derive(Debug, Serialize)]

@@ -3,9 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 use serde::Serialize;
 
@@ -24,6 +24,8 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::TopicImage;
 use dohle_explain::tiers::Usage;
 use dohle_host::task::spawn_blocking;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, bytes, empty, grouped, or_dash, segment, trouble};
 use dohle_pages::response::{PageError, Params, json_response};
 
@@ -78,10 +80,10 @@ const COLUMNS: [Column; 6] = [
     },
 ];
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/topics", get(show))
-        .route("/topics", get(as_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get("/console/topics", CONSOLE_READ, get(show))
+        .get("/topics", CONSOLE_READ, get(as_json))
 }
 
 #[derive(Debug, Clone)]

@@ -1,8 +1,8 @@
 //! The routes for one topic's partitions and options.
 
+use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::{Extension, Router};
 
 use crate::admission::viewer::Viewer;
 use crate::cluster::configs;
@@ -12,14 +12,24 @@ use crate::state::ConsoleState;
 use crate::topics;
 use crate::topics::{tiers, topic_pages};
 use dohle_client::To;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::response::{PageError, json_response};
 
-pub(crate) fn routes() -> Router<ConsoleState> {
-    Router::new()
-        .route("/console/topics/{topic}/partitions", get(partitions_page))
-        .route("/topics/{topic}", get(one_topic_json))
-        .route("/console/topics/{topic}/options", get(options_page))
-        .route("/topics/{topic}/options", get(options_json))
+pub(crate) fn routes() -> Routes<ConsoleState> {
+    Routes::default()
+        .get(
+            "/console/topics/{topic}/partitions",
+            CONSOLE_READ,
+            get(partitions_page),
+        )
+        .get("/topics/{topic}", CONSOLE_READ, get(one_topic_json))
+        .get(
+            "/console/topics/{topic}/options",
+            CONSOLE_READ,
+            get(options_page),
+        )
+        .get("/topics/{topic}/options", CONSOLE_READ, get(options_json))
 }
 
 /// Fails unless the topic exists and the viewer may describe it.

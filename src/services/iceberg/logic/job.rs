@@ -518,7 +518,12 @@ impl Work<'_> {
                     Ok(schema) => self.converter.add_schema(id, schema),
                     Err(error) => return Ok(self.fail(error)),
                 },
-                Some(Pause::KeySchema(id)) => match self.source.schema(id).await {
+                Some(Pause::KeySchema(id)) => match self
+                    .source
+                    .schema(id)
+                    .await
+                    .and_then(crate::rows::SchemaLookup::for_key)
+                {
                     Ok(schema) => self.keys.decoder.add_schema(id, schema),
                     Err(error) => return Ok(self.fail(error)),
                 },

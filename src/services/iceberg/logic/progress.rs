@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 
 use crate::epochs::TableEpochs;
 use crate::error::{Result, TableError};
@@ -109,6 +110,17 @@ pub struct Progress {
     pub(crate) delivered: Option<(String, u64)>,
     #[serde(default, skip_serializing_if = "UpsertState::is_empty")]
     pub(crate) upserts: UpsertState,
+}
+
+/// Removes the committer's state from a metadata file, because the reason for a dead letter may quote a record. Readers need none of that state.
+pub fn without_record_values(metadata: &[u8]) -> serde_json::Result<String> {
+    let mut metadata: BTreeMap<String, Box<RawValue>> = serde_json::from_slice(metadata)?;
+    if let Some(text) = metadata.get_mut("properties") {
+        let mut properties: BTreeMap<String, String> = serde_json::from_str(text.get())?;
+        properties.remove(PROGRESS);
+        *text = serde_json::value::to_raw_value(&properties)?;
+    }
+    serde_json::to_string(&metadata)
 }
 
 impl Progress {

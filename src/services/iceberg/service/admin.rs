@@ -9,11 +9,10 @@ mod kept;
 use std::sync::Arc;
 
 use axum::extract::{Query, State};
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::{get, put};
-use axum::{Extension, Json, Router};
+use axum::routing::{delete, get, put};
+use axum::{Extension, Json};
 use serde::Deserialize;
 
 use crate::Tables;
@@ -22,10 +21,10 @@ use crate::status::gather::{StatusHandler, gather};
 use dohle_iceberg_logic::DEAD_LETTER_SUFFIX;
 use dohle_iceberg_logic::status::{TableStatus, duckdb};
 use dohle_net::http::HttpState;
-use dohle_net::http_access::{Access, Visitor};
+use dohle_net::http_access::Access;
 use dohle_net::http_caller::Caller;
-use dohle_net::http_routes::{Authorization, Routes};
-use dohle_net::same_site::is_own_name;
+use dohle_net::http_gate::{Audience, CONSOLE_READ, Class};
+use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_node::hooks::Hooks;
 use dohle_security::{Operation, ResourceType};
@@ -40,11 +39,12 @@ pub fn register(tables: &Tables, hooks: &mut Hooks) {
 }
 
 pub fn routes(tables: &Tables) -> Routes {
-    let router = Router::new()
-        .route("/tables", get(show).delete(changes::drop_table))
-        .route("/tables/owner", put(changes::take_over));
-    Routes::filtered(router.route_layer(Extension(tables.clone())))
-        .authorize("/tables", Authorization::ClusterData)
+    Routes::default()
+        .get("/tables", Class::Read(Audience::Operators), get(show))
+        .delete("/tables", Class::Administer, delete(changes::drop_table))
+        .put("/tables/owner", Class::Administer, put(changes::take_over))
+        .filtered()
+        .map(|router| router.route_layer(Extension(tables.clone())))
 }
 
 /// The tables of one topic or of all, as far as the caller may see them.
@@ -123,13 +123,10 @@ async fn show(
     State(state): State<HttpState>,
     Extension(tables): Extension<Tables>,
     Query(Selection { name }): Query<Selection>,
-    request: Parts,
+    caller: Caller,
+    headers: HeaderMap,
 ) -> Result<Response, Rejection> {
     let (node, access) = (started_node(&state)?, &state.access);
-    let caller = match Caller::log_in(&request, access).await {
-        Ok(caller) => caller,
-        Err(denied) => return Ok(denied.into_response()),
-    };
     let table = name.as_deref().map(|name| {
         let table = without_namespace(node, name);
         table.strip_suffix(DEAD_LETTER_SUFFIX).unwrap_or(table)
@@ -142,13 +139,9 @@ async fn show(
     let mut statuses = visible(&tables, node, &caller, &is_selected).await;
     add_kept_sizes(&tables, &mut statuses).await;
     if name.is_some() {
-        add_queries(node, access, &caller, &request.headers, &mut statuses);
+        add_queries(node, access, &caller, &headers, &mut statuses);
     }
-    // As in the console, a page of another site must not read records by pointing its own host name at this node.
-    let host = host(&request.headers);
-    let is_known_host =
-        is_own_name(host, Some(&*node.metadata())) || access.external_urls.has_host(host);
-    if !is_known_host && caller.visitor() == Some(&Visitor::Unrestricted) {
+    if !caller.is_admitted_to(CONSOLE_READ) {
         statuses.iter_mut().for_each(TableStatus::hide_records);
     }
     Ok(Json(statuses).into_response())

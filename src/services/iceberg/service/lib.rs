@@ -22,6 +22,7 @@ mod records;
 mod rest;
 mod rest_client;
 mod retention;
+mod schema_access;
 mod schemas;
 mod source;
 mod status;

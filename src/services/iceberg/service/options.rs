@@ -32,6 +32,7 @@ dohle_base::service_options! {
             iceberg_catalog_truststore_password: Option<Password> = "iceberg.catalog.truststore.password" "" Any, None, ReadOnly, "The password of iceberg.catalog.truststore.location.";
             iceberg_catalog_request_timeout_ms: i64 = "iceberg.catalog.request.timeout.ms" "30000" AtLeast(100), Ms, ReadOnly, "How long a request to the external catalog may make no progress before it fails.";
             iceberg_catalog_max_metadata_bytes: Option<i64> = "iceberg.catalog.max.metadata.bytes" "" AtLeast(65_536), Bytes, ReadOnly, "The largest table metadata file that the external catalog accepts. The oldest snapshots expire early to stay below it. If unset, it is 1000000 for BigLake, and unlimited for other catalogs.";
+            iceberg_schema_subjects: Vec<String> = "iceberg.schema.subjects" "" Any, None, ReadOnly, "Subjects whose schemas every table may decode, whatever the ACLs. A trailing * matches any suffix. Without an entry, a table decodes the schemas of its topic, and those that all producers or all consumers of the topic may describe.";
             iceberg_schema_registry_url: Option<String> = "iceberg.schema.registry.url" "" Any, None, ReadOnly, "The http:// or https:// URL of the schema registry from which tables get their columns, or a comma-separated list of its URLs. If unset, tables use the built-in registry, or schema.registry.url for topics without a subject there.";
             iceberg_schema_registry_basic_auth_user_info: Option<Password> = "iceberg.schema.registry.basic.auth.user.info" "" Any, None, ReadOnly, "The credentials for iceberg.schema.registry.url, as user:password.";
         }
@@ -56,6 +57,19 @@ const DEPENDENCIES: [(&str, &str); 6] = [
 
 /// The limit in Google's documentation, which Google raises on request.
 const BIGLAKE_METADATA_BYTES: usize = 1_000_000;
+
+/// Describes the records that release 0.4 decoded with these options, and this release does not.
+pub fn upgrade_note(config: &BrokerConfig) -> Option<&'static str> {
+    let options = TablesOptions::of(config);
+    let has_tables = config.remote_log_storage_system_enable
+        || options.iceberg_warehouse_url.is_some()
+        || options.iceberg_catalog_url.is_some();
+    let has_acls = dohle_security::authorizer::configured(config).is_on();
+    (has_tables && has_acls && options.iceberg_schema_subjects.is_empty()).then_some(
+        "iceberg.schema.subjects: since release 0.5, a table decodes the schema of another subject than TOPIC-key or TOPIC-value only if all producers or \
+         all consumers of its topic may describe it. Otherwise the table waits, or treats the schema as unknown. List such subjects in this option",
+    )
+}
 
 /// The catalog's limit on the size of a table's metadata file.
 pub(crate) fn max_metadata_bytes(config: &BrokerConfig) -> Option<usize> {

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::extract::{Path, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
 use axum::routing::get;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::{Tables, admin};
 use dohle_iceberg_logic::status::{self, TableStatus, explain};
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, badge, bytes, empty, or_dash, segment};
 use dohle_pages::formats::one_line;
 use dohle_pages::response::PageError;
@@ -22,11 +24,15 @@ const SECTION: &str = "/console/tables";
 const TAB: &str = "/table";
 
 impl Pages for Tables {
-    fn page_routes(&self) -> Router {
-        Router::new()
-            .route("/console/tables", get(list_page))
-            .route("/console/topics/{topic}/table", get(topic_page))
-            .with_state(self.clone())
+    fn page_routes(&self) -> Routes<()> {
+        Routes::default()
+            .get("/console/tables", CONSOLE_READ, get(list_page))
+            .get(
+                "/console/topics/{topic}/table",
+                CONSOLE_READ,
+                get(topic_page),
+            )
+            .map(|router| router.with_state(self.clone()))
     }
 
     fn navigation(&self) -> &'static [Entry] {

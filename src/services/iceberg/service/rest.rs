@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::{Path, Query, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
+use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use axum::routing::any;
-use axum::{Json, Router};
+use axum::routing::{any, post};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
@@ -21,15 +21,14 @@ use crate::{Tables, warehouse};
 use dohle_base::cold::CollectMap;
 use dohle_bucket::Endpoint;
 use dohle_controller::MetadataImage;
-use dohle_iceberg_logic::TableError;
+use dohle_iceberg_logic::{TableError, without_record_values};
 use dohle_net::http::HttpState;
-use dohle_net::http_access::Visitor;
 use dohle_net::http_audit;
 use dohle_net::http_caller::Caller;
-use dohle_net::http_routes::{Authorization, Routes};
-use dohle_net::same_site::is_own_name;
+use dohle_net::http_gate::{Audience, Class};
+use dohle_net::http_routes::Routes;
 use dohle_node::Node;
-use dohle_security::{Operation, ResourceType, http_login};
+use dohle_security::{Operation, ResourceType};
 
 /// Without a controller, readers get this broker's last known state after this time.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,13 +45,26 @@ const ENDPOINTS: [&str; 7] = [
 
 pub fn routes(tables: &Tables) -> Routes {
     let tables = tables.clone();
-    let handler =
-        move |State(state): State<HttpState>, Path(path): Path<String>, request: Request| {
-            let tables = tables.clone();
-            async move { serve(&tables, &state, &path, request).await }
-        };
-    let router = Router::new().route("/iceberg/v1/{*resource}", any(handler));
-    Routes::filtered(router).authorize("/iceberg/", Authorization::Handler)
+    let handler = move |State(state): State<HttpState>,
+                        Path(path): Path<String>,
+                        caller: Caller,
+                        request: Request| {
+        let tables = tables.clone();
+        async move { serve(&tables, &state, &caller, &path, request).await }
+    };
+    Routes::default()
+        .post(
+            "/iceberg/v1/oauth/tokens",
+            Class::Probe,
+            post(refuse_token_request),
+        )
+        .any(
+            "/iceberg/v1/{*resource}",
+            Class::Read(Audience::Clients),
+            any(handler),
+        )
+        .filtered()
+        .rejecting_with(|denied, _| Box::pin(login_error(denied.into_response())))
 }
 
 /// A status, the name of an exception in Iceberg's Java library, and a message.
@@ -143,15 +155,8 @@ fn resolve<'a>(method: &Method, path: &'a str, namespace: &str) -> Result<Resour
     }
 }
 
-/// Every Iceberg client can send a bearer token, but not a password. The token `basic:USER:PASSWORD` therefore stands for a Basic login.
-fn basic_login(headers: &HeaderMap) -> Option<HeaderValue> {
-    let value = std::str::from_utf8(headers.get(header::AUTHORIZATION)?.as_bytes()).ok()?;
-    let (user, password) = value.strip_prefix("Bearer basic:")?.split_once(':')?;
-    HeaderValue::from_str(&http_login::basic(user, password)).ok()
-}
-
 /// Rewrites the HTTP port's response to a failed login in Iceberg's format.
-async fn login_error(response: Response) -> RestError {
+async fn login_error(response: Response) -> Response {
     let status = response.status();
     let body = axum::body::to_bytes(response.into_body(), MAX_BODY_BYTES).await;
     let mut message = String::from_utf8_lossy(&body.unwrap_or_default())
@@ -160,21 +165,7 @@ async fn login_error(response: Response) -> RestError {
     if message == "invalid token" {
         message = format!("missing or {message}; for a password, use basic:USER:PASSWORD");
     }
-    RestError::new(status, message)
-}
-
-/// Whether a browser uses a host name that another site may have pointed to this broker (DNS rebinding).
-fn is_rebound(headers: &HeaderMap, state: &HttpState, image: &MetadataImage) -> bool {
-    let text = |name: &str| {
-        headers
-            .get(name)
-            .and_then(|it| it.to_str().ok())
-            .unwrap_or_default()
-    };
-    let (host, urls) = (text("host"), &state.access.external_urls);
-    text("user-agent").starts_with("Mozilla/")
-        && !is_own_name(host, Some(image))
-        && !urls.has_host(host)
+    RestError::new(status, message).into_response()
 }
 
 /// The store's address is a default, so that a client in another network can replace it.
@@ -223,8 +214,12 @@ async fn load(
     http_audit::note_topic_access(Operation::Read, &record.topic);
     let path = record.metadata_location.unwrap_or_default();
     let file = tables.catalogs()?.read_metadata_file(&path).await?;
-    let metadata: &RawValue = serde_json::from_slice(&file)
-        .map_err(|error| TableError::invalid(format!("cannot read {path}: {error}")))?;
+    let metadata = match caller.may_see_values_as_client() {
+        true => serde_json::from_slice::<&RawValue>(&file).map(|raw| raw.get().to_owned()),
+        false => without_record_values(&file),
+    };
+    let metadata =
+        metadata.map_err(|error| TableError::invalid(format!("cannot read {path}: {error}")))?;
     let path = Value::from(path);
     let body = format!(r#"{{"metadata-location":{path},"metadata":{metadata},"config":{{}}}}"#);
     let headers = [
@@ -235,7 +230,7 @@ async fn load(
 }
 
 /// This endpoint has OAuth's error format.
-fn refuse_token_request() -> Response {
+async fn refuse_token_request() -> Response {
     let description = "this catalog issues no tokens; configure the client with no authentication, or with a token such as basic:USER:PASSWORD";
     let body = json!({"error": "unsupported_grant_type", "error_description": description});
     (StatusCode::BAD_REQUEST, Json(body)).into_response()
@@ -244,34 +239,18 @@ fn refuse_token_request() -> Response {
 async fn serve(
     tables: &Tables,
     state: &HttpState,
+    caller: &Caller,
     path: &str,
     request: Request,
 ) -> Result<Response, RestError> {
-    http_audit::declare_no_change();
-    if path == "oauth/tokens" {
-        return Ok(refuse_token_request());
-    }
-    let (mut parts, body) = request.into_parts();
-    if let Some(login) = basic_login(&parts.headers) {
-        parts.headers.insert(header::AUTHORIZATION, login);
-    }
-    let caller = match Caller::log_in(&parts, &state.access).await {
-        Ok(caller) => caller,
-        Err(denied) => return Err(login_error(denied.into_response()).await),
-    };
+    let (parts, body) = request.into_parts();
     // An unread body would close the connection, which the client expects to reuse.
     drop(axum::body::to_bytes(body, MAX_BODY_BYTES).await);
     let node = state
         .node
         .get()
         .ok_or_else(|| TableError::unavailable("this broker is starting; retry later"))?;
-    if caller.visitor() == Some(&Visitor::Unrestricted)
-        && is_rebound(&parts.headers, state, &node.metadata())
-    {
-        let message = "to use this host name in a browser, add its URL to http.external.url";
-        return Err(RestError::new(StatusCode::FORBIDDEN, message));
-    }
-    respond(tables, node, &caller, &parts, path).await
+    respond(tables, node, caller, &parts, path).await
 }
 
 async fn respond(

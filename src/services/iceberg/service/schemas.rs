@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::options::TablesOptions;
+use crate::schema_access::{self, SchemaAccess};
 use dohle_base::config::{BrokerConfig, Password};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_host::task::spawn_blocking;
@@ -87,8 +88,10 @@ impl Schemas {
         id: SchemaId,
         read_at: Instant,
     ) -> Result<SchemaLookup> {
+        let own = Arc::clone(&self);
+        let guard = Guard(self.node.authorizer.is_on().then_some(own));
         if let Some(outside) = self.outside.clone() {
-            return spawn_blocking(move || outside.lookup(topic, id))
+            return spawn_blocking(move || outside.lookup(topic, id, &guard))
                 .await
                 .map_err(unavailable)?;
         }
@@ -101,10 +104,11 @@ impl Schemas {
             && schemas.subjects() == (false, false)
         {
             // Both registries can have the id. The one with the topic's subject decides.
-            let is_built_in = schemas.contains(id);
+            let (is_built_in, topic, guard) =
+                (schemas.contains(id), Arc::clone(&topic), guard.clone());
             let lookup = move || match is_built_in && fallback.subjects(&topic)? == (false, false) {
                 true => Ok(None),
-                false => fallback.lookup(topic, id).map(Some),
+                false => fallback.lookup(topic, id, &guard).map(Some),
             };
             if let Some(found) = spawn_blocking(lookup).await.map_err(unavailable)?? {
                 return Ok(found);
@@ -113,13 +117,14 @@ impl Schemas {
         if !schemas.contains(id) {
             return Ok(SchemaLookup::Unknown);
         }
-        let parsed = spawn_blocking(move || schemas.schema(id))
-            .await
-            .map_err(unavailable)?;
-        Ok(parsed.map_or_else(
-            |error| SchemaLookup::Invalid(error.message),
-            SchemaLookup::Found,
-        ))
+        let parse = move || match guard.allows(&topic, || Ok(schemas.subjects_of(id)))? {
+            true => Ok(schemas.schema(id).map_or_else(
+                |error| SchemaLookup::Invalid(error.message),
+                SchemaLookup::Found,
+            )),
+            false => Ok(SchemaLookup::Forbidden),
+        };
+        spawn_blocking(parse).await.map_err(unavailable)?
     }
 
     pub(crate) async fn latest(self: Arc<Self>, topic: Arc<str>) -> Result<SchemaId> {
@@ -173,6 +178,46 @@ impl Schemas {
             .of_topic(&self.node, topic, Instant::now())
             .await;
         Ok(schemas.map_err(unavailable)?.subjects())
+    }
+}
+
+/// Applies `schema_access`. Holds `None` if there is no authorizer.
+#[derive(Clone)]
+struct Guard(Option<Arc<Schemas>>);
+
+impl Guard {
+    /// `false` means `SchemaAccess::Forbidden`. A doubt is an error.
+    fn allows(&self, topic: &str, subjects: impl FnOnce() -> Result<Vec<String>>) -> Result<bool> {
+        let Some(Schemas { node, .. }) = self.0.as_deref() else {
+            return Ok(true);
+        };
+        let (image, listed) = (
+            node.metadata(),
+            TablesOptions::of(&node.config()).iceberg_schema_subjects,
+        );
+        let decide = |subjects: &[String]| {
+            schema_access::decide(
+                (&node.authorizer, image.security().acls()),
+                topic,
+                subjects,
+                &listed,
+            )
+        };
+        // Avoid a request to the registry if the subjects do not matter.
+        if decide(&[]) == SchemaAccess::Allowed {
+            return Ok(true);
+        }
+        match decide(&subjects()?) {
+            SchemaAccess::Allowed => Ok(true),
+            SchemaAccess::Forbidden => {
+                dohle_base::warn!(
+                    topic,
+                    "a record names a schema that no user of its topic may describe; the table does not decode it"
+                );
+                Ok(false)
+            }
+            SchemaAccess::Doubtful => Err(SchemaLookup::missing_permission()),
+        }
     }
 }
 
@@ -254,7 +299,29 @@ impl OutsideRegistry {
         Ok(subjects)
     }
 
-    fn lookup(&self, topic: Arc<str>, id: SchemaId) -> Result<SchemaLookup> {
+    fn lookup(&self, topic: Arc<str>, id: SchemaId, guard: &Guard) -> Result<SchemaLookup> {
+        match self.find(Arc::clone(&topic), id)? {
+            SchemaLookup::Unknown => Ok(SchemaLookup::Unknown),
+            _ if !guard.allows(&topic, || self.subjects_of(&topic, id))? => {
+                Ok(SchemaLookup::Forbidden)
+            }
+            found => Ok(found),
+        }
+    }
+
+    /// A registry that cannot list the subjects of an id is searched only in the topic's subjects. An empty result is therefore a doubt.
+    fn subjects_of(&self, topic: &str, id: SchemaId) -> Result<Vec<String>> {
+        for field in [Field::Value, Field::Key] {
+            if let Some((_, subjects)) =
+                self.found(self.client.with_subjects(id, &field.subject(topic)))?
+            {
+                return Ok(subjects);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    fn find(&self, topic: Arc<str>, id: SchemaId) -> Result<SchemaLookup> {
         if matches!(id, SchemaId::Id(..0)) {
             return Ok(SchemaLookup::Unknown);
         }

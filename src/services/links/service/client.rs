@@ -5,13 +5,16 @@
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use dohle_base::config;
 use dohle_client::{Client, ClientOptions, servers};
 use dohle_controller::links::Link;
-use dohle_tls::server_certificates;
+use dohle_host::log_limit::Repeated;
+use dohle_tls::{reload, server_certificates};
 
+const MAX_FILE_BYTES: u64 = 1 << 20;
 const CHECK_FILES_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Creates a client from the options of a link, without connecting.
@@ -19,20 +22,19 @@ pub fn connect(link: &Link) -> Result<Client, String> {
     let wanted = servers(&link.bootstrap)?;
     let mut options = ClientOptions::default();
     if let Some(file) = &link.command_config {
-        // Reading a pipe or a device could block every node indefinitely.
-        if std::fs::metadata(file).is_ok_and(|found| !found.is_file()) {
-            return Err(format!("{file}: not a regular file"));
-        }
-        let pairs = config::client_options(Path::new(file)).map_err(|error| error.to_string())?;
+        let pairs = read_options(file, &wanted).map_err(|cause| {
+            static LOGGED: LazyLock<Repeated> = LazyLock::new(Repeated::default);
+            if let Some(unlogged) = LOGGED.admit(file, Instant::now()) {
+                dohle_base::warn!(link = link.name, %file, %cause, unlogged, "cannot use the client options of a cluster link");
+            }
+            format!(
+                "{file}: the file must be readable on every broker, and must contain bootstrap.servers={} with no other servers: a cluster link sends the \
+                 credentials in a file only to the cluster named in that file. The broker has logged the cause",
+                link.bootstrap
+            )
+        })?;
         let read = dohle_net::oauth_tokens::client_options(&pairs);
         options = read.map_err(|error| format!("{file}: {error}"))?;
-        if options.bootstrap != wanted {
-            return Err(format!(
-                "{file}: the file must contain bootstrap.servers={}: a cluster link sends the credentials in a file only to the \
-                 cluster named in that file",
-                link.bootstrap
-            ));
-        }
     }
     options.bootstrap = wanted;
     options.client_id = format!("dohle-link-{}", link.name);
@@ -44,6 +46,20 @@ pub fn connect(link: &Link) -> Result<Client, String> {
         false => None,
     };
     Ok(Client::new(options, tls))
+}
+
+/// The error is only for the log. Until a file has named the cluster, the user must learn nothing about it, not even whether it exists.
+fn read_options(file: &str, wanted: &[(String, u16)]) -> Result<Vec<(String, String)>, String> {
+    // Reading a pipe or a device could block every node indefinitely.
+    if std::fs::metadata(file).is_ok_and(|found| !found.is_file() || found.len() > MAX_FILE_BYTES) {
+        return Err("not a regular file, or larger than 1 MiB".to_owned());
+    }
+    let pairs = config::client_options(Path::new(file)).map_err(|error| error.to_string())?;
+    let named = pairs.iter().rfind(|(name, _)| name == "bootstrap.servers");
+    match named.is_some_and(|(_, named)| servers(named).is_ok_and(|named| named == wanted)) {
+        true => Ok(pairs),
+        false => Err("bootstrap.servers is missing, or names another cluster".to_owned()),
+    }
 }
 
 /// Detects changes to a link's client options, and to the key store and trust store that they name.
@@ -64,13 +80,14 @@ impl OptionFiles {
         }
     }
 
-    /// A file that has become unreadable does not count, so the link keeps the options that it has.
+    /// Files that cannot be used do not count, so the link keeps its client. That client still reloads each store that is usable.
     pub(super) fn have_changed(&mut self, link: &Link) -> bool {
         if self.checked_at.elapsed() < CHECK_FILES_INTERVAL {
             return false;
         }
         self.checked_at = Instant::now();
-        let has_changed = digest(link).is_some_and(|digest| self.digest != Some(digest));
+        let has_changed =
+            digest(link).is_some_and(|digest| self.digest != Some(digest)) && connect(link).is_ok();
         if has_changed {
             dohle_base::info!(
                 link = link.name,
@@ -82,18 +99,18 @@ impl OptionFiles {
 }
 
 fn digest(link: &Link) -> Option<u64> {
-    let file = Path::new(link.command_config.as_ref()?);
-    let pairs = file
-        .is_file()
-        .then(|| config::client_options(file).ok())??;
+    let pairs = read_options(
+        link.command_config.as_ref()?,
+        &servers(&link.bootstrap).ok()?,
+    )
+    .ok()?;
     let mut hasher = DefaultHasher::new();
     pairs.hash(&mut hasher);
     let stores = pairs
         .iter()
         .filter(|(key, _)| key.ends_with("store.location"));
     for store in stores.map(|(_, path)| PathBuf::from(path)) {
-        let contents = store.is_file().then(|| std::fs::read(&store).ok())??;
-        contents.hash(&mut hasher);
+        reload::contents(&store).ok()?.hash(&mut hasher);
     }
     Some(hasher.finish())
 }
@@ -112,7 +129,9 @@ mod tests {
         };
         let write = |protocol: &str, ca: &str| {
             let location = store.display();
-            let text = format!("security.protocol={protocol}\nssl.truststore.location={location}");
+            let text = format!(
+                "bootstrap.servers=a:1\nsecurity.protocol={protocol}\nssl.truststore.location={location}"
+            );
             std::fs::write(&file, text).unwrap();
             std::fs::write(&store, ca).unwrap();
             digest(&link).unwrap()
@@ -123,6 +142,30 @@ mod tests {
         assert_ne!(write("SASL_SSL", "first"), first);
         std::fs::remove_file(&store).unwrap();
         assert_eq!(digest(&link), None);
+    }
+
+    #[test]
+    fn an_error_reveals_nothing_about_a_file_that_names_no_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("probe");
+        let link = Link {
+            command_config: Some(path.display().to_string()),
+            ..Link::new("old", "a:1", ".*")
+        };
+        let missing = connect(&link).unwrap_err();
+        for text in [
+            "",
+            "\0",
+            "security.protocol=x",
+            "a=${file:/none:b}",
+            "bootstrap.servers=b:1",
+        ] {
+            std::fs::write(&path, text).unwrap();
+            assert_eq!(connect(&link).unwrap_err(), missing, "{text}");
+        }
+        std::fs::remove_file(&path).unwrap();
+        std::fs::create_dir(&path).unwrap();
+        assert_eq!(connect(&link).unwrap_err(), missing);
     }
 
     #[test]
@@ -153,7 +196,7 @@ mod tests {
             command_config: Some("/dev/null".to_owned()),
             ..link("a:1")
         };
-        assert!(connect(&device).unwrap_err().contains("not a regular file"));
+        assert!(connect(&device).unwrap_err().contains("must be readable"));
         // Without a file, there are no credentials to protect.
         let open = Link {
             command_config: None,

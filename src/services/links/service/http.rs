@@ -15,8 +15,8 @@ use std::time::Duration;
 use axum::extract::{Path, Query, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, put};
-use axum::{Extension, Json, Router};
+use axum::routing::{delete, get, put};
+use axum::{Extension, Json};
 
 use super::ClusterLinks;
 use super::defaults::StatusWithDefaults;
@@ -25,8 +25,9 @@ use dohle_controller::command::{ApiError, Command, Reply};
 use dohle_controller::image::MetadataImage;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote, Returns, Reverse};
 use dohle_net::http::{HttpState, changed};
-use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, Denied, DescribesAll};
-use dohle_net::http_routes::{Authorization, Routes};
+use dohle_net::http_caller::{AUTHENTICATED_READS_HEADER, Caller, Denied};
+use dohle_net::http_gate::Class;
+use dohle_net::http_routes::Routes;
 use dohle_node::clients::audit_trail::Watch;
 
 /// The timeout for requests to the source cluster.
@@ -39,17 +40,15 @@ const NEEDS_AUTHENTICATED_READS: &str = "cannot start the promotion: this node h
 type QueryParams = BTreeMap<String, String>;
 
 pub(crate) fn routes(service: &ClusterLinks) -> Routes {
-    let router = Router::new()
-        .route("/links/{link}", put(create).delete(delete))
-        .route("/links/{link}/promotion", put(promote))
-        .route("/links/{link}/reverse", put(reverse))
-        .route("/links/{link}/access", put(access));
-    let status = Router::new().route("/links", get(shown));
-    Routes::new(router.route_layer(Extension(service.clone())))
-        .merge(Routes::filtered(
-            status.route_layer(Extension(service.clone())),
-        ))
-        .authorize("/links", Authorization::ClusterData)
+    Routes::default()
+        .get("/links", Class::Probe, get(shown))
+        .filtered()
+        .put("/links/{link}", Class::Administer, put(create))
+        .delete("/links/{link}", Class::Administer, delete(remove))
+        .put("/links/{link}/promotion", Class::Administer, put(promote))
+        .put("/links/{link}/reverse", Class::Administer, put(reverse))
+        .put("/links/{link}/access", Class::Administer, put(access))
+        .map(|router| router.route_layer(Extension(service.clone())))
 }
 
 async fn shown(
@@ -116,7 +115,7 @@ async fn create(
     submit(&state, LinkCommand::Create(link)).await
 }
 
-async fn delete(State(state): State<HttpState>, Path(name): Path<String>) -> Response {
+async fn remove(State(state): State<HttpState>, Path(name): Path<String>) -> Response {
     submit(&state, LinkCommand::Delete(name)).await
 }
 
@@ -156,7 +155,7 @@ async fn promote(
         }
     }
     let preconditions = async {
-        if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names().await {
+        if may_poll_anonymously(&promote, &headers) && caller.needs_credentials_for_names() {
             let message = NEEDS_AUTHENTICATED_READS.to_owned();
             return Err((StatusCode::BAD_REQUEST, message));
         }
@@ -228,11 +227,14 @@ async fn reverse(
 /// Requires permission even when it changes nothing, because its output is sensitive.
 async fn access(
     Extension(service): Extension<ClusterLinks>,
-    _: DescribesAll,
+    caller: Caller,
     State(state): State<HttpState>,
     Path(link): Path<String>,
     Query(words): Query<QueryParams>,
 ) -> Response {
+    if let Err(denied) = caller.require_describe_all() {
+        return denied.into_response();
+    }
     let Some(node) = state.node.get() else {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     };

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::get;
-use axum::{Extension, Router};
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 
@@ -15,6 +15,8 @@ use crate::{ClusterLinks, authorize_promotion, filter_status};
 use dohle_base::cold::ColdSort;
 use dohle_controller::command::Command;
 use dohle_controller::links::{Link, LinkCommand, MirrorState, Promote};
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::actions::{Action, Actions, Change, Effect, Form, Kind};
 use dohle_pages::components::{Tone, badge, empty, grouped, preview_or_error, tile, warning};
 use dohle_pages::fields::{VERSION, version_of};
@@ -54,10 +56,10 @@ const CANCEL: Action = Action {
 };
 
 impl Pages for ClusterLinks {
-    fn page_routes(&self) -> Router {
-        Router::new()
-            .route("/console/links", get(list))
-            .with_state(self.clone())
+    fn page_routes(&self) -> Routes<()> {
+        Routes::default()
+            .get("/console/links", CONSOLE_READ, get(list))
+            .map(|router| router.with_state(self.clone()))
     }
 
     fn navigation(&self) -> &'static [Entry] {

@@ -56,6 +56,51 @@ struct Http<'a> {
     is_legacy: bool,
 }
 
+/// The most that a request can do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Effect {
+    Read,
+    Register,
+    /// Deletes schemas, or changes a setting.
+    Manage,
+}
+
+impl Effect {
+    /// Needs no body, so that a request can be authorized before its body is read. `path` is still percent-encoded.
+    pub fn of_route(method: &str, path: &str) -> Self {
+        let segments = segments_of(path);
+        let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+        match (method, without_context(&segments).1) {
+            ("POST", ["subjects", _, "versions"]) => Self::Register,
+            // Lookups and compatibility checks use POST, and no other route does.
+            ("GET" | "HEAD" | "POST" | "OPTIONS", _) => Self::Read,
+            _ => Self::Manage,
+        }
+    }
+
+    pub fn of(request: &Request) -> Self {
+        match request {
+            Request::Write(Change::Register(_)) => Self::Register,
+            Request::Write(_) | Request::Owner(Some(_)) => Self::Manage,
+            Request::Read(_) | Request::Owner(None) | Request::ClusterId | Request::Constant(_) => {
+                Self::Read
+            }
+        }
+    }
+}
+
+fn segments_of(path: &str) -> Vec<String> {
+    let segments = path.split('/').filter(|segment| !segment.is_empty());
+    segments.map(percent_decode).collect()
+}
+
+fn without_context<'a>(segments: &'a [&'a str]) -> (Option<&'a str>, &'a [&'a str]) {
+    match segments {
+        ["contexts", context, rest @ ..] if !rest.is_empty() => (Some(context), rest),
+        all => (None, all),
+    }
+}
+
 /// `path` and `query` are still percent-encoded.
 pub fn route(method: &str, path: &str, query: &str, body: &[u8]) -> Result<Request, Error> {
     parse(method, path, query, body, false)
@@ -73,13 +118,10 @@ fn parse(
     body: &[u8],
     is_legacy: bool,
 ) -> Result<Request, Error> {
-    let segments = path.split('/').filter(|segment| !segment.is_empty());
-    let segments: Vec<String> = segments.map(percent_decode).collect();
+    let segments = segments_of(path);
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
-    let (context, segments) = match segments.as_slice() {
-        ["contexts", context, rest @ ..] if !rest.is_empty() => (Some(context_name(context)), rest),
-        all => (None, all),
-    };
+    let (context, segments) = without_context(&segments);
+    let context = context.map(context_name);
     let pairs = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")));

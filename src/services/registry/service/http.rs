@@ -1,15 +1,15 @@
-//! The registry's HTTP handler: it authenticates, applies the limits, and sends each request to the local state or to the leader.
+//! The registry's HTTP handler: it applies the ACLs and the limits, and sends each request to the local state or to the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
+use axum::routing::any;
 use futures_util::StreamExt as _;
 use serde_json::json;
 use tokio::sync::Semaphore;
@@ -23,15 +23,15 @@ use crate::{Registry, blocking, memory, owner, starting};
 use dohle_audit_events::Via;
 use dohle_host::legacy;
 use dohle_net::http::{HttpState, is_registry_client};
-use dohle_net::http_access::Visitor;
+use dohle_net::http_access::Refused;
 use dohle_net::http_audit;
 use dohle_net::http_caller::{Caller, Denied};
-use dohle_net::http_routes::{Authorization, Routes};
-use dohle_net::same_site::{is_own_name, is_same_origin};
+use dohle_net::http_gate::{Audience, Class};
+use dohle_net::http_routes::{Classify, Declaration, Routes};
 use dohle_node::Node;
 use dohle_registry_logic::{
-    Change, Environment, Error, Origin, ROOTS, Request, answer, decide, existing_registration,
-    route, route_legacy,
+    Change, Effect, Environment, Error, Origin, ROOTS, Request, answer, decide,
+    existing_registration, route, route_legacy,
 };
 
 const MAX_BODY_BYTES: usize = 4 << 20;
@@ -58,60 +58,94 @@ impl Default for Limits {
     }
 }
 
-/// The registry is the router's fallback, because `dohle_registry_logic::route` does its routing.
+const READ: Class = Class::Read(Audience::Clients);
+const REGISTER: Class = Class::Write(Audience::Clients);
+const MANAGE: Class = Class::Write(Audience::Operators);
+
+macro_rules! declarations {
+    ($($class:ident: $($method:ident $path:literal),+;)+) => {
+        &[$($(Declaration { method: stringify!($method), path: $path, class: $class },)+)+]
+    };
+}
+
+/// Each path also exists under `/contexts/{context}`.
+const DECLARED: &[Declaration] = declarations! {
+    READ: GET "/subjects", GET "/subjects/{*rest}", GET "/schemas", GET "/schemas/{*rest}", GET "/config", GET "/config/{subject}",
+        GET "/mode", GET "/mode/{subject}", GET "/contexts", GET "/associations/{*rest}", GET "/v1/metadata/{*rest}", GET "/registry/owner",
+        POST "/subjects/{subject}", POST "/compatibility/{*rest}";
+    REGISTER: POST "/subjects/{subject}/versions";
+    MANAGE: DELETE "/subjects/{*rest}", PUT "/config", PUT "/config/{subject}", DELETE "/config", DELETE "/config/{subject}",
+        PUT "/mode", PUT "/mode/{subject}", DELETE "/mode", DELETE "/mode/{subject}", DELETE "/contexts/{context}",
+        PUT "/registry/owner", DELETE "/registry/owner";
+};
+
+fn class_of(method: &str, path: &str) -> Class {
+    match Effect::of_route(method, path) {
+        Effect::Read => READ,
+        Effect::Register => REGISTER,
+        Effect::Manage => MANAGE,
+    }
+}
+
 pub(crate) fn shared_routes(registry: &Arc<Registry>) -> Routes {
-    let registry = Arc::clone(registry);
-    let handler = move |State(http), request| handle_if_registry(registry, http, request);
-    let routes = Routes::filtered(Router::new().fallback(handler));
-    ROOTS.into_iter().fold(routes, |routes, root| {
-        routes.authorize(root, Authorization::Handler)
+    routes(registry, |parts| {
+        let path = parts.uri.path();
+        let is_below = |root: &&str| {
+            let rest = path.strip_prefix(*root);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let is_for_registry = ROOTS.iter().any(is_below) || is_registry_client(&parts.headers);
+        is_for_registry.then(|| class_of(parts.method.as_str(), path))
     })
 }
 
 pub(crate) fn dedicated_routes(registry: &Arc<Registry>) -> Routes {
-    let registry = Arc::clone(registry);
-    let handler = move |State(http), request| handle(registry, http, request);
-    Routes::filtered(Router::new().fallback(handler)).authorize("/", Authorization::Handler)
+    routes(registry, |parts| {
+        Some(class_of(parts.method.as_str(), parts.uri.path()))
+    })
 }
 
-async fn handle_if_registry(
-    registry: Arc<Registry>,
-    http: HttpState,
-    request: axum::extract::Request,
-) -> Response {
-    let is_below = |root: &&str| {
-        request
-            .uri()
-            .path()
-            .strip_prefix(*root)
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    };
-    let is_for_registry = ROOTS.iter().any(is_below) || is_registry_client(request.headers());
-    match is_for_registry {
-        true => handle(registry, http, request).await,
-        false => StatusCode::NOT_FOUND.into_response(),
-    }
+/// The registry is the router's fallback, because `dohle_registry_logic::route` does its routing.
+fn routes(registry: &Arc<Registry>, classify: Classify) -> Routes {
+    let (serving, counting) = (Arc::clone(registry), Arc::clone(registry));
+    let handler = move |State(http), caller, request| handle(serving, http, caller, request);
+    Routes::default()
+        .fallback(classify, DECLARED, any(handler))
+        .filtered()
+        .rejecting_with(move |denied, parts| {
+            http_audit::note_via(Via::Registry);
+            let is_serving = denied != Refused::TooSoon.into();
+            counting
+                .requests
+                .fetch_add(is_serving.into(), Ordering::Relaxed);
+            let response = error_response(&parts.headers, &login_error(denied));
+            Box::pin(std::future::ready(response))
+        })
 }
 
 async fn handle(
     registry: Arc<Registry>,
     http: HttpState,
+    caller: Caller,
     request: axum::extract::Request,
 ) -> Response {
     http_audit::note_via(Via::Registry);
     let (parts, body) = request.into_parts();
-    let media_type = [(header::CONTENT_TYPE, media_type(&parts.headers))];
-    let served = serve(&registry, &http, &parts, body).await;
+    let served = serve(&registry, &http, caller, &parts, body).await;
     // The response to a change is never rejected, because the change has already been applied.
     let served = served.and_then(|body| match parts.method.is_safe() {
         true => registry.limits.responses.hold(body),
         false => Ok(body.into()),
     });
-    let error = match served {
-        Ok(body) if body.is_empty() => return StatusCode::NO_CONTENT.into_response(),
-        Ok(body) => return (media_type, body).into_response(),
-        Err(error) => error,
-    };
+    match served {
+        Ok(body) if body.is_empty() => StatusCode::NO_CONTENT.into_response(),
+        Ok(body) => ([(header::CONTENT_TYPE, media_type(&parts.headers))], body).into_response(),
+        Err(error) => error_response(&parts.headers, &error),
+    }
+}
+
+fn error_response(headers: &HeaderMap, error: &Error) -> Response {
+    let media_type = [(header::CONTENT_TYPE, media_type(headers))];
     let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = (status, media_type, error.to_json()).into_response();
     if error.code == Error::UNAUTHENTICATED {
@@ -146,12 +180,13 @@ fn media_type(headers: &HeaderMap) -> &'static str {
 async fn serve(
     registry: &Arc<Registry>,
     http: &HttpState,
+    caller: Caller,
     parts: &Parts,
     body: Body,
 ) -> Result<String, Error> {
     let node = http.node.get().ok_or_else(starting)?;
     registry.requests.fetch_add(1, Ordering::Relaxed);
-    let outcome = dispatch(registry, node, http, parts, body).await;
+    let outcome = dispatch(registry, node, caller, parts, body).await;
     if outcome.as_ref().is_err_and(|error| error.status() >= 500) {
         registry.errors.fetch_add(1, Ordering::Relaxed);
     }
@@ -161,15 +196,10 @@ async fn serve(
 async fn dispatch(
     registry: &Arc<Registry>,
     node: &Arc<Node>,
-    http: &HttpState,
+    caller: Caller,
     parts: &Parts,
     body: Body,
 ) -> Result<String, Error> {
-    let mut caller = Caller::log_in(parts, &http.access)
-        .await
-        .map_err(login_error)?;
-    let is_anonymous = caller.visitor() == Some(&Visitor::Unrestricted);
-    reject_cross_site(node, http, parts, is_anonymous)?;
     let (_lease, body) = match parts.method.is_safe() {
         true => (None, Vec::new()),
         false => read_body(&registry.limits.requests, body).await?,
@@ -186,15 +216,11 @@ async fn dispatch(
         &body,
     )?;
     drop(body);
-    let is_change = matches!(request, Request::Write(_) | Request::Owner(Some(_)));
-    if !is_change {
-        // Lookups and compatibility checks use POST, which the audit log would otherwise record as a change.
-        http_audit::declare_no_change();
-    }
-    if is_anonymous && is_change {
-        caller = Caller::log_in_to_write(parts, &http.access)
-            .await
-            .map_err(login_error)?;
+    if Effect::of(&request) > Effect::of_route(parts.method.as_str(), parts.uri.path()) {
+        return Err(Error::new(
+            500,
+            "Internal error: the request does more than its route declares",
+        ));
     }
     let rights = Rights::new(node, caller);
     rights.authorize(&request)?;
@@ -351,43 +377,50 @@ async fn serve_locally(
 }
 
 fn login_error(denied: Denied) -> Error {
-    let cause = match denied {
-        Denied::Unauthenticated(refused) => refused.why(),
-        _ => "not authorized",
+    match denied {
+        Denied::Unauthenticated(Refused::TooSoon) => return starting(),
+        Denied::CrossSite | Denied::UnknownHost => {
+            let message = "Cross-site request rejected. In a browser, use the broker's advertised host name or IP address, or a URL in http.external.url.";
+            return Error::new(Error::FORBIDDEN, message);
+        }
+        Denied::Unauthenticated(_) | Denied::Unauthorized(_) => {}
+    }
+    let cause = denied.why();
+    let remedy = match denied {
+        Denied::Unauthenticated(Refused::NeedsToken) => {
+            "Use http.token, or log in over TLS if the cluster has users"
+        }
+        _ => {
+            "Log in as a user of this cluster, or as admin if console.password is set, or use http.token"
+        }
     };
     let code = match denied.into_response().status() {
         StatusCode::UNAUTHORIZED => Error::UNAUTHENTICATED,
         StatusCode::SERVICE_UNAVAILABLE => Error::UNAVAILABLE,
         _ => Error::FORBIDDEN,
     };
-    Error::new(
-        code,
-        format!(
-            "Authentication failed: {cause}. Log in as a user of this cluster, or use http.token."
-        ),
-    )
+    Error::new(code, format!("Authentication failed: {cause}. {remedy}."))
 }
 
-/// Only browsers are checked. Other clients may reach the broker by any name.
-fn reject_cross_site(
-    node: &Node,
-    http: &HttpState,
-    parts: &Parts,
-    is_anonymous: bool,
-) -> Result<(), Error> {
-    let headers = &parts.headers;
-    let is_browser = headers.contains_key(header::ORIGIN)
-        || text(headers, header::USER_AGENT).starts_with("Mozilla/");
-    let host = text(headers, header::HOST);
-    let is_rebound = is_browser
-        && is_anonymous
-        && !is_own_name(host, Some(&*node.metadata()))
-        && !http.access.external_urls.has_host(host);
-    match is_rebound || (!parts.method.is_safe() && !is_same_origin(headers)) {
-        true => Err(Error::new(
-            Error::FORBIDDEN,
-            "Cross-site request rejected. In a browser, use the broker's advertised host name or IP address, or a URL in http.external.url.",
-        )),
-        false => Ok(()),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_declarations_agree_with_the_routing() {
+        for &Declaration {
+            method,
+            path,
+            class,
+        } in DECLARED
+        {
+            for context in ["", "/contexts/.c", "//contexts/.c/"] {
+                assert_eq!(
+                    class_of(method, &format!("{context}{path}")),
+                    class,
+                    "{method} {path}"
+                );
+            }
+        }
     }
 }

@@ -6,13 +6,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Extension;
-use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
-use axum::routing::get;
+use axum::routing::{get, post};
 use bytes::Bytes;
 use dohle_base::cold::CollectMap;
 use dohle_client::ClientError;
+use dohle_net::http_gate::{CONSOLE_READ, CONSOLE_WRITE};
+use dohle_net::http_routes::Routes;
 use dohle_registry_client::{Reference, StoredSchema, diff, encode, readable};
 use dohle_registry_formats::Format;
 use maud::{Markup, html};
@@ -27,11 +28,12 @@ use dohle_pages::response::PageError;
 use dohle_pages::{Entry, Pages, TOPICS, Viewer, highlighting};
 
 impl Pages for SchemaRegistry {
-    fn page_routes(&self) -> Router {
-        Router::new()
-            .route("/console/schemas", get(all))
-            .route("/console/schemas/{subject}", get(schema_page).post(check))
-            .with_state(self.clone())
+    fn page_routes(&self) -> Routes<()> {
+        Routes::default()
+            .get("/console/schemas", CONSOLE_READ, get(all))
+            .get("/console/schemas/{subject}", CONSOLE_READ, get(schema_page))
+            .post("/console/schemas/{subject}", CONSOLE_WRITE, post(check))
+            .map(|router| router.with_state(self.clone()))
     }
 
     fn is_read_only_post(&self, path: &str) -> bool {

@@ -90,6 +90,21 @@ impl TopicSchemas {
             .or_else(|| self.snapshot.state.with_schema_id(id).next())
     }
 
+    /// The subjects that have the schema which `schema` returns.
+    pub fn subjects_of(&self, id: SchemaId) -> Vec<String> {
+        let Some(found) = self.find(id) else {
+            return Vec::new();
+        };
+        let mut versions: Vec<_> = self.snapshot.state.with_schema_id(id).collect();
+        if !versions.iter().any(|version| Arc::ptr_eq(version, found)) {
+            versions = vec![found];
+        }
+        versions
+            .iter()
+            .map(|version| version.subject.to_string())
+            .collect()
+    }
+
     pub fn contains(&self, id: SchemaId) -> bool {
         self.find(id).is_some()
     }

@@ -4,7 +4,6 @@ mod advice;
 
 use std::collections::BTreeSet;
 
-use axum::Router;
 use futures_util::future::{BoxFuture, join};
 
 use crate::TieredStorage;
@@ -17,6 +16,7 @@ use dohle_explain::Finding;
 use dohle_explain::partition::PartitionFacts;
 use dohle_explain::tiers::{Query, Subject};
 use dohle_net::http_caller::Caller;
+use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_pages::actions::Actions;
 use dohle_pages::{Entry, Pages};
@@ -46,7 +46,7 @@ impl Explainer for TierFindings {
 }
 
 impl Pages for TieredStorage {
-    fn page_routes(&self) -> Router {
+    fn page_routes(&self) -> Routes<()> {
         pages::routes(&self.restores)
     }
 

@@ -13,6 +13,7 @@ dohle_base::service_options! {
         }
         after "remote.log.backup.interval.ms" {
             remote_log_backup_grace_ms: i64 = "remote.log.backup.grace.ms" "0" AtLeast(0), Ms, ClusterWide, "How long the bucket keeps deleted topics, and records that retention or DeleteRecords has removed, so that dohle topics restore can restore them. A lower value also applies to earlier deletions.";
+            remote_log_backup_source_clusters: Vec<String> = "remote.log.backup.source.clusters" "" Any, None, ReadOnly, "The other clusters in the bucket whose backups dohle topics restore --cluster may read, by cluster id or directory. Everyone with Alter on this cluster can then read their topics.";
             remote_log_manager_task_interval_ms: i64 = "remote.log.manager.task.interval.ms" "30000" AtLeast(1), Ms, ReadOnly, "How often a leader looks for segments to upload or expire. dohle does so at least once a second. A replaced segment list stays in the bucket for two intervals.";
             remote_log_owner_heartbeat_interval_ms: i64 = "remote.log.owner.heartbeat.interval.ms" "10000" AtLeast(100), Ms, ReadOnly, "How often the cluster proves in the object store that it is running and owns its objects. After a reboot of all brokers, uploads pause for four intervals.";
             remote_log_manager_copy_max_bytes_per_second: i64 = "remote.log.manager.copy.max.bytes.per.second" "9223372036854775807" AtLeast(1), Bytes, ClusterWide, "The maximum rate at which a broker uploads segments to the remote tier.";

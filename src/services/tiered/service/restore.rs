@@ -326,8 +326,20 @@ impl Archive {
 
     /// `wanted` is a cluster id, or the name of the directory of a cluster or of a saved backup.
     pub async fn find_cluster(&self, wanted: Option<&str>) -> Result<String, String> {
-        let (bucket, clusters) = (&self.store.bucket, self.clusters().await?);
-        if let Some(name) = wanted.filter(|name| saved::era_of(name).is_some()) {
+        self.find_cluster_among(wanted, &|_| true, true).await
+    }
+
+    /// Like `find_cluster`, as if the bucket had only the directories that `is_visible` accepts. With `names_topics`, an error lists their topics.
+    pub(crate) async fn find_cluster_among(
+        &self,
+        wanted: Option<&str>,
+        is_visible: &(dyn Fn(&str) -> bool + Sync),
+        names_topics: bool,
+    ) -> Result<String, String> {
+        let (bucket, mut clusters) = (&self.store.bucket, self.clusters().await?);
+        clusters.retain(|directory| is_visible(directory));
+        if let Some(name) = wanted.filter(|name| saved::era_of(name).is_some() && is_visible(name))
+        {
             return Ok(format!("{}/", name.trim_end_matches('/')));
         }
         let matches = |directory: &&String| {
@@ -347,11 +359,6 @@ impl Archive {
             _ => format!("{bucket} has backups of several clusters; choose one with --cluster:"),
         };
         for cluster in &clusters {
-            let loaded = metadata::load(&*self.store, cluster).await;
-            let content = loaded.map_or_else(
-                |error| error.to_string(),
-                |candidate| topic_names(&candidate.saved),
-            );
             let heartbeat = match self.heartbeat(cluster).await? {
                 Some(last) => {
                     let age = age(last.time, dohle_host::wall_clock());
@@ -360,7 +367,15 @@ impl Archive {
                 None => "no heartbeat".to_owned(),
             };
             let name = cluster.trim_end_matches('/');
-            message += &format!("\n  {name}: {heartbeat}; {content}");
+            message += &format!("\n  {name}: {heartbeat}");
+            if names_topics {
+                let loaded = metadata::load(&*self.store, cluster).await;
+                let content = loaded.map_or_else(
+                    |error| error.to_string(),
+                    |candidate| topic_names(&candidate.saved),
+                );
+                message += &format!("; {content}");
+            }
         }
         Err(message)
     }

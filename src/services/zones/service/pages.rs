@@ -2,22 +2,24 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::response::Response;
 use axum::routing::get;
-use axum::{Extension, Router};
 use maud::{Markup, html};
 
 use crate::Zones;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::components::{Tone, bytes, tile};
 use dohle_pages::response::{PageError, json_response};
 use dohle_pages::{BROKERS, Entry, Pages, Viewer, findings};
 use dohle_zones_logic::report::{Summary, dollars};
 
 impl Pages for Zones {
-    fn page_routes(&self) -> Router {
-        Router::new()
-            .route("/console/zones", get(show))
-            .route("/zones", get(as_json))
+    fn page_routes(&self) -> Routes<()> {
+        Routes::default()
+            .get("/console/zones", CONSOLE_READ, get(show))
+            .get("/zones", CONSOLE_READ, get(as_json))
     }
 
     fn navigation(&self) -> &'static [Entry] {

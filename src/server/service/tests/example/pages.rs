@@ -4,8 +4,8 @@ use std::future::ready;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
+use axum::Extension;
 use axum::routing::get;
-use axum::{Extension, Router};
 use futures_util::future::BoxFuture;
 use maud::Markup;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -16,6 +16,8 @@ use dohle_base::logging::LogLevels;
 use dohle_console::Console;
 use dohle_net::http::{HttpState, serve_routes};
 use dohle_net::http_access::{Access, Users};
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_pages::actions::{Action, Actions, Change, Effect, Form, Kind};
 use dohle_pages::response::PageError;
 use dohle_pages::{Entry, Pages, TOPICS, Viewer};
@@ -32,8 +34,8 @@ const FREEZE: Action = Action {
 };
 
 impl Pages for Freezer {
-    fn page_routes(&self) -> Router {
-        Router::new().route("/console/freezer", get(show))
+    fn page_routes(&self) -> Routes<()> {
+        Routes::default().get("/console/freezer", CONSOLE_READ, get(show))
     }
 
     fn navigation(&self) -> &'static [Entry] {

@@ -9,11 +9,11 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, put};
-use axum::{Json, Router};
 use serde::{Deserialize, Serialize};
 
 use super::losses::Losses;
@@ -21,7 +21,8 @@ use super::preparation::{Preparation, Work};
 use super::{Claimant, Gate};
 use crate::store::Store;
 use dohle_controller::tiers::cluster_directory;
-use dohle_net::http_routes::{Authorization, Routes};
+use dohle_net::http_gate::{Audience, Class};
+use dohle_net::http_routes::Routes;
 use dohle_node::Node;
 use dohle_tiered_logic::TierError;
 use dohle_tiered_logic::ownership::claims::{Owner, topics_of};
@@ -77,9 +78,9 @@ pub(crate) fn routes(slot: &Slot) -> Routes {
         let response = change_owner(&started, &preparation, query).await;
         response.map_err(|reason| (StatusCode::CONFLICT, format!("{reason}\n")))
     };
-    let router = Router::new().route("/bucket", get(show));
-    Routes::new(router.route("/bucket/owner", put(change)))
-        .authorize("/bucket", Authorization::ClusterData)
+    Routes::default()
+        .get("/bucket", Class::Read(Audience::Operators), get(show))
+        .put("/bucket/owner", Class::Administer, put(change))
 }
 
 type Rejection = (StatusCode, String);

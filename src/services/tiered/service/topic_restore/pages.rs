@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Response;
 use axum::routing::get;
-use axum::{Extension, Router};
 use futures_util::future::BoxFuture;
 use maud::{Markup, html};
 
@@ -16,6 +16,8 @@ use dohle_client::config_units::to_kafka_value;
 use dohle_client::log_position::show;
 use dohle_explain::bytes;
 use dohle_net::http_caller::Caller;
+use dohle_net::http_gate::CONSOLE_READ;
+use dohle_net::http_routes::Routes;
 use dohle_node::peer_requests::Sender;
 use dohle_pages::actions::{Action, Actions, Change, Effect, Form, Kind};
 use dohle_pages::components::{
@@ -92,10 +94,10 @@ fn send(
     })
 }
 
-pub(crate) fn routes(restores: &Arc<Restores>) -> Router {
-    Router::new()
-        .route("/console/restore", get(list))
-        .with_state(Arc::clone(restores))
+pub(crate) fn routes(restores: &Arc<Restores>) -> Routes<()> {
+    Routes::default()
+        .get("/console/restore", CONSOLE_READ, get(list))
+        .map(|router| router.with_state(Arc::clone(restores)))
 }
 
 async fn list(

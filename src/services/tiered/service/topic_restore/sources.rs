@@ -7,6 +7,7 @@ use futures_util::{StreamExt as _, stream};
 use super::Restorer;
 use super::api::{Restorable, Wanted};
 use crate::grace;
+use crate::options::TieredOptions;
 use crate::restore::Archive;
 use crate::restore::staging::BackupReader;
 use dohle_base::config::{self, ConfigOverrides};
@@ -31,6 +32,19 @@ use dohle_tiered_logic::topic_restore::{Phase, Restore, Source};
 const CONCURRENT_PLANS: usize = 32;
 /// A page of the list ends with the name that brings it to this number of partitions.
 const PAGE_PARTITIONS: usize = 512;
+
+const OTHER_CLUSTERS: &str = "To read another cluster's backup, list that cluster in remote.log.backup.source.clusters on every broker.";
+
+/// This cluster's ACLs say nothing about another cluster's topics, so only the node's own options can open them. Clusters may share an id, so the id of
+/// this cluster opens no other directory.
+fn may_read(directory: &str, own: &str, allowed: &[String]) -> bool {
+    // A saved backup is one level below its cluster's directory.
+    let mut levels = directory.trim_end_matches('/').split('/');
+    let name = levels.next().unwrap_or_default();
+    let id = name.rsplit_once('-').map_or(name, |(id, _)| id);
+    let is_listed = |entry: &String| [name, id].contains(&entry.trim_end_matches('/'));
+    levels.count() <= 1 && (name == own.trim_end_matches('/') || allowed.iter().any(is_listed))
+}
 
 /// The restorable topics of one backup.
 pub(super) struct Sources {
@@ -141,7 +155,12 @@ impl Restorer {
         let mut sources = self.own_sources();
         if cluster.is_some() {
             let archive = Archive::in_broker(&self.store, &self.memory, &Default::default());
-            let cluster = archive.find_cluster(cluster).await?;
+            let allowed = TieredOptions::of(&self.node.config()).remote_log_backup_source_clusters;
+            let is_allowed = |directory: &str| may_read(directory, &sources.cluster, &allowed);
+            let found = archive
+                .find_cluster_among(cluster, &is_allowed, false)
+                .await;
+            let cluster = found.map_err(|error| format!("{error}\n{OTHER_CLUSTERS}"))?;
             if cluster != sources.cluster {
                 let saved = archive.load_metadata(&cluster).await?.saved;
                 sources = self.saved_sources(cluster, saved, sources.has_schemas);
@@ -338,4 +357,30 @@ pub(super) async fn plan_all<T>(
         all.push(plan?);
     }
     Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::may_read;
+
+    #[test]
+    fn only_the_own_directory_and_listed_clusters_can_be_read() {
+        let allowed = ["b".to_owned(), "c-1/".to_owned()];
+        for (directory, expected) in [
+            ("a-1/", true),
+            ("a-1/before-takeover-2", true),
+            ("a-2/", false),
+            ("a-1/../d-1/before-takeover-1", false),
+            ("b-7/", true),
+            ("c-1/", true),
+            ("c-2/", false),
+            ("d-1/before-takeover-1/", false),
+        ] {
+            assert_eq!(
+                may_read(directory, "a-1/", &allowed),
+                expected,
+                "{directory}"
+            );
+        }
+    }
 }

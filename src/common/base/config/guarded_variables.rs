@@ -1,0 +1,207 @@
+//! Rejects a `KAFKA_` variable that names no option, if it may be meant to restrict access. Ignoring it could leave a port open.
+//!
+//! Unlike a file, the environment also has the variables of clients and scripts. A variable therefore counts only if it resembles one of dohle's
+//! security options, or if the node uses the feature that it refers to.
+
+use super::environment::option_of;
+use super::load::{ConfigError, is_guarded, nearest};
+use super::value::items;
+use super::{AuthorizerClass, BrokerConfig, Origin, PAGES, SecurityProtocol, broker, kafka_only};
+use crate::legacy;
+
+const MAX_TYPO_DISTANCE: usize = 3;
+
+/// Options of clients and of the images' scripts. None of them restricts access to a broker.
+const HARMLESS: &str = "allow.anonymous.login allow.auto.create.topics allow.plaintext.listener sasl.enable sasl.enabled sasl.mechanisms sasl.password \
+    sasl.plain.password sasl.plain.username sasl.user sasl.username ssl.ca.location ssl.cafile ssl.certfile ssl.certificate.location ssl.check.hostname \
+    ssl.enable ssl.enabled ssl.secrets.dir ssl.keystore.file ssl.truststore.file tls.type.file ssl.key.location ssl.keyfile tls.enabled tls.truststore.file tls.type";
+
+/// `unknown` are the names of the variables that match no option, and `controllers` is `controller.listener.names` in lowercase. `DOHLE_LEGACY` only reports them, as earlier releases do.
+pub(super) fn faults(
+    unknown: &[String],
+    variables: &[(String, String)],
+    config: &BrokerConfig,
+    controllers: &str,
+) -> Vec<ConfigError> {
+    let value_of = |name: &str| {
+        let found = variables.iter().find(|(known, _)| known == name);
+        found.map_or("", |(_, value)| value.trim())
+    };
+    if legacy::is_enabled_by(value_of(legacy::VARIABLE)) {
+        return Vec::new();
+    }
+    let rejected = unknown
+        .iter()
+        .filter(|name| !value_of(name).is_empty() && may_restrict_access(&option_of(name), config));
+    rejected
+        .map(|name| ConfigError::Option {
+            key: name.clone(),
+            reason: reason(name),
+        })
+        .chain(misspelled_listeners(config, controllers))
+        .collect()
+}
+
+/// Finds variables that require a certificate on a listener which no node has.
+fn misspelled_listeners(config: &BrokerConfig, controllers: &str) -> Vec<ConfigError> {
+    let protocols = &config.listener_security_protocol_map;
+    let mut faults = Vec::new();
+    for (name, origin, value) in config.of_listeners() {
+        let listener = name
+            .strip_prefix("listener.name.")
+            .and_then(|rest| rest.strip_suffix(".ssl.client.auth"));
+        if let Some(listener) = listener.map(str::to_ascii_uppercase)
+            && (origin, value) == (Origin::Environment, Some("required"))
+            && uses(config, SecurityProtocol::has_tls)
+            && protocols.get(&listener).is_none()
+            && !listener.eq_ignore_ascii_case(PAGES)
+            && !items(controllers)
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(&listener))
+        {
+            faults.push(ConfigError::Option {
+                key: name.to_owned(),
+                reason: format!("there is no listener {listener}, and ignoring the variable could leave a port open: correct it, or remove it"),
+            });
+        }
+    }
+    faults
+}
+
+fn uses(config: &BrokerConfig, feature: fn(SecurityProtocol) -> bool) -> bool {
+    let protocols = &config.listener_security_protocol_map;
+    config
+        .listeners
+        .iter()
+        .any(|listener| protocols.get(&listener.name).is_some_and(feature))
+}
+
+fn reason(variable: &str) -> String {
+    let hint = match resembled_option(&option_of(variable)) {
+        Some(option) => format!(" (did you mean {option}?)"),
+        None if variable.contains("_LISTENER_NAME_") => {
+            " (in a listener name, write __ for an underscore and ___ for a dash)".to_owned()
+        }
+        None => String::new(),
+    };
+    format!(
+        "no option has this name{hint}, and ignoring the variable could leave a port open: correct it, or remove it"
+    )
+}
+
+fn resembled_option(name: &str) -> Option<&'static str> {
+    let (distance, option) = nearest(name)?;
+    let restricts = broker::spec(option).is_some()
+        && kafka_only::without_effect(option).is_none()
+        && (is_guarded(option)
+            || ["console.", "declared."]
+                .iter()
+                .any(|prefix| option.starts_with(prefix)));
+    (restricts && distance <= MAX_TYPO_DISTANCE.min(option.len() / 5)).then_some(option)
+}
+
+fn may_restrict_access(name: &str, config: &BrokerConfig) -> bool {
+    // Kubernetes defines variables such as KAFKA_TLS_PORT_9093_TCP_ADDR for each service.
+    let is_port = name.split('.').any(|word| word == "port");
+    if is_port || HARMLESS.split_whitespace().any(|known| known == name) {
+        return false;
+    }
+    let has_tls = uses(config, SecurityProtocol::has_tls) || config.http_tls;
+    let has_sasl = uses(config, SecurityProtocol::has_sasl);
+    let is_in_use = match name.split('.').next().unwrap_or_default() {
+        "ssl" | "tls" => has_tls,
+        "sasl" => has_sasl,
+        "security" => has_tls || has_sasl,
+        "listener" => name.starts_with("listener.name.") && (has_tls || has_sasl),
+        "allow" | "super" => config.authorizer_class_name != AuthorizerClass::None,
+        _ => is_guarded(name) || has_tls && name.ends_with("client.auth"),
+    };
+    is_in_use || resembled_option(name).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{ClientAuth, examine};
+    use super::*;
+
+    const TLS: &str = "KAFKA_LISTENERS=EXTERNAL://:1 KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=EXTERNAL:SSL KAFKA_INTER_BROKER_LISTENER_NAME=EXTERNAL";
+
+    fn load(variables: &str) -> (BrokerConfig, Vec<ConfigError>) {
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+        let pairs: Vec<_> = pairs
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect();
+        examine(None, &[], &pairs)
+    }
+
+    #[test]
+    fn an_unknown_variable_is_rejected_if_it_may_restrict_access() {
+        for (context, variable, is_rejected) in [
+            ("", "KAFKA_AUTHORIZER_CLASS", true),
+            ("", "KAFKA_AUTHORISER_CLASS_NAME", true),
+            ("", "KAFKA_CFG_SSL_CLIENT_AUT", true),
+            ("", "KAFKA_SSL_REQUIRE_CERTIFICATES", false),
+            (TLS, "KAFKA_SSL_REQUIRE_CERTIFICATES", true),
+            (TLS, "KAFKA_TLS_EXTERNAL_AUTH", true),
+            (TLS, "KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", true),
+            (TLS, "KAFKA_CLIENT_AUTH", true),
+            ("", "KAFKA_CONSOLE_READONLY", true),
+            ("", "KAFKA_HTTP_BRIDGE_PORT_8080_TCP_PROTO", false),
+            (TLS, "KAFKA_TLS_PORT_9093_TCP_ADDR", false),
+            (TLS, "KAFKA_TLS_TYPE", false),
+            (TLS, "KAFKA_SSL_CA_LOCATION", false),
+            (TLS, "KAFKA_LISTENER_INTERNAL", false),
+            (TLS, "KAFKA_ALLOW_PLAINTEXT_LISTENER", false),
+            (TLS, "KAFKA_BROKERS", false),
+            ("DOHLE_LEGACY=1", "KAFKA_AUTHORIZER_CLASS", false),
+        ] {
+            let (_, faults) = load(&format!("{context} {variable}=x"));
+            let names = |fault: &ConfigError| fault.key() == variable;
+            assert_eq!(
+                faults.iter().any(names),
+                is_rejected,
+                "{variable}: {faults:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_variable_for_a_misspelled_listener_is_rejected() {
+        for (name, is_rejected) in [
+            ("EXTERNL", true),
+            ("SERVICE", true),
+            ("HTTP", false),
+            ("EXTERNAL", false),
+        ] {
+            let (_, faults) = load(&format!("{TLS} KAFKA_TLS_{name}_CLIENT_AUTH=required"));
+            assert_eq!(!faults.is_empty(), is_rejected, "{name}: {faults:?}");
+        }
+    }
+
+    #[test]
+    fn bitnami_can_require_certificates_on_one_listener() {
+        for (variables, expected) in [
+            ("KAFKA_TLS_CLIENT_AUTH=required", ClientAuth::Required),
+            (
+                "KAFKA_TLS_CLIENT_AUTH=none KAFKA_TLS_EXTERNAL_CLIENT_AUTH=required",
+                ClientAuth::Required,
+            ),
+            (
+                "KAFKA_TLS_CLIENT_AUTH=required KAFKA_TLS_EXTERNAL_CLIENT_AUTH=",
+                ClientAuth::Required,
+            ),
+            (
+                "KAFKA_TLS_EXTERNAL_CLIENT_AUTH=required KAFKA_CFG_LISTENER_NAME_EXTERNAL_SSL_CLIENT_AUTH=requested",
+                ClientAuth::Requested,
+            ),
+        ] {
+            let (config, faults) = load(&format!("{TLS} {variables}"));
+            assert!(faults.is_empty(), "{faults:?}");
+            assert_eq!(
+                config.for_listener("EXTERNAL", None).ssl_client_auth,
+                expected,
+                "{variables}"
+            );
+        }
+    }
+}

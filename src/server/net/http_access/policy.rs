@@ -1,0 +1,112 @@
+//! Derives the gate's `Policy` from a node's options.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+
+use crate::http_gate::rules::Policy;
+use dohle_base::config::Valid::Any;
+use dohle_base::config::{BrokerConfig, ClientAuth, Listener, PAGES, Password};
+use dohle_security::authorizer::configured as authorizer;
+
+dohle_base::service_options! {
+    /// The options of the login on a node that has no users.
+    pub struct OPTIONS as LoginOptions {
+        after "console.read.only" {
+            console_password: Option<Password> = "console.password" "" Any, None, ReadOnly, "The password of the user admin, which the console, its JSON API and all administrative routes of http.listen then require. For clusters whose clients do not authenticate; other clusters use their own users. Kafka clients, probes, metrics, reading and registering schemas, and reading the Iceberg catalog are not affected.";
+        }
+    }
+}
+
+/// The node has not joined its cluster in the result.
+pub(super) fn of(config: &BrokerConfig) -> Policy {
+    let is_guarded = is_guarded(config);
+    Policy {
+        has_users: is_guarded || has_login_listener(config),
+        has_token: config.http_token.is_some(),
+        has_password: LoginOptions::of(config).console_password.is_some(),
+        administration_needs_token: config.http_token.is_some() && !is_guarded,
+        is_reachable: !config.listeners.iter().all(is_local_only),
+        metrics_need_login: config.http_metrics_login_required,
+        has_joined: false,
+    }
+}
+
+impl Policy {
+    pub(super) fn tightened_by(self, current: Self) -> Self {
+        Self {
+            has_users: self.has_users || current.has_users,
+            administration_needs_token: self.administration_needs_token
+                || current.administration_needs_token,
+            is_reachable: self.is_reachable && current.is_reachable,
+            ..self
+        }
+    }
+}
+
+pub(super) fn users_marker(first_log_dir: &Path) -> PathBuf {
+    first_log_dir.join(dohle_log::ZAB_DIR).join("http.secured")
+}
+
+/// Records whether only dynamic configs give the node users. The next start serves HTTP before it can read them. Blocks on the disk.
+pub fn remember_users(config: &BrokerConfig) -> io::Result<()> {
+    let Some(marker) = config.log_dirs.first().map(|dir| users_marker(dir)) else {
+        return Ok(());
+    };
+    match (
+        of(config).has_users && !of(&config.before_changes()).has_users,
+        marker.exists(),
+    ) {
+        (true, false) => dohle_base::disk::private::write(&marker, b""),
+        (false, true) => std::fs::remove_file(marker),
+        _ => Ok(()),
+    }
+}
+
+/// Describes the requests that release 0.4 accepted with these options, and that now need credentials.
+pub fn upgrade_note(config: &BrokerConfig) -> Option<&'static str> {
+    let policy = of(config);
+    if config.http_listen.is_empty() || is_guarded(config) {
+        None
+    } else if policy.has_users {
+        (!policy.has_token).then_some(
+            "http.listen: since release 0.5, drains, rebalancing and log levels require a login, because a Kafka listener does. \
+             Run those commands as the owner of the data directory, or with the login of a user, or set http.token",
+        )
+    } else if policy.has_token {
+        policy.has_password.then_some("console.password: since release 0.5, reading /tables, /bucket and /logs needs this password or http.token")
+    } else {
+        policy.has_password.then_some(
+            "console.password: since release 0.5, it also protects drains, rebalancing, log levels, cluster links, /tables, /bucket, /logs, \
+             and deleting or configuring schemas. Scripts must send it as the password of the user admin",
+        )
+    }
+}
+
+/// Whether a login decides what a Kafka client may do, and the HTTP listener has no barrier of its own.
+fn is_guarded(config: &BrokerConfig) -> bool {
+    let requires_certificate = config.http_tls && needs_certificate(config, PAGES);
+    // In earlier releases, `ssl.client.auth` made the HTTP listener require a certificate, regardless of the Kafka listeners.
+    let required_by_default = config.http_tls && config.ssl_client_auth == ClientAuth::Required;
+    authorizer(config).is_on()
+        || !requires_certificate && (required_by_default || config.knows_its_clients())
+}
+
+fn needs_certificate(config: &BrokerConfig, listener: &str) -> bool {
+    config.for_listener(listener, None).ssl_client_auth == ClientAuth::Required
+}
+
+fn has_login_listener(config: &BrokerConfig) -> bool {
+    config.listeners.iter().any(|Listener { name, .. }| {
+        let protocol = config.listener_security_protocol_map.get(name);
+        protocol.is_some_and(|protocol| {
+            protocol.has_sasl() || protocol.has_tls() && needs_certificate(config, name)
+        })
+    })
+}
+
+fn is_local_only(listener: &Listener) -> bool {
+    let host = listener.host.as_str();
+    let address = host.parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost") || address.is_ok_and(|address| address.is_loopback())
+}
