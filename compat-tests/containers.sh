@@ -209,6 +209,8 @@ part_volumes() {
     keeps_data 4321 "a folder of the host, with its owner" --volume "$dir:/var/lib/kafka/data"
     mkdir -m 700 "$dir/lost+found"
     keeps_data 10001 "a new file system" --volume "$dir:/data" -- run
+    keeps_data 10001 "Kafka's default directory" --volume "$dir:/tmp/kafka-logs"
+    keeps_data 10001 "the directory of Apache's image" --volume "$dir:/tmp/kraft-combined-logs"
     keeps_data 10001 "KAFKA_CFG_LOG_DIRS" --volume "$dir:/disk" --env KAFKA_CFG_LOG_DIRS=/disk
     keeps_data 10001 "KAFKA_LOG_DIR" --volume "$dir:/disk" --env KAFKA_LOG_DIR=/disk
     keeps_data 10001 "the second of two directories" --volume "$dir:/disk" -- --set log.dirs=/first,/disk
