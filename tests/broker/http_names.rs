@@ -1,6 +1,7 @@
 //! No HTTP route names a topic or group to a caller who may not describe it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::process::Command as Process;
 
 use anyhow::ensure;
