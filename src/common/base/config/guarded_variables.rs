@@ -33,13 +33,31 @@ pub(super) fn faults(
     let rejected = unknown
         .iter()
         .filter(|name| !value_of(name).is_empty() && may_restrict_access(&option_of(name), config));
+    let unescaped = variables.iter().map(|(name, _)| name).filter(|name| {
+        value_of(name).eq_ignore_ascii_case("required")
+            && uses(config, SecurityProtocol::has_tls)
+            && has_unescaped_listener(name, config)
+            && !unknown.contains(name)
+    });
     rejected
+        .chain(unescaped)
         .map(|name| ConfigError::Option {
             key: name.clone(),
             reason: reason(name),
         })
         .chain(misspelled_listeners(config, controllers))
         .collect()
+}
+
+/// Whether `variable` sets `ssl.client.auth` for a listener whose name has a single underscore, which stands for a dot.
+fn has_unescaped_listener(variable: &str, config: &BrokerConfig) -> bool {
+    let option = option_of(variable);
+    let listener = option
+        .strip_prefix("listener.name.")
+        .and_then(|rest| rest.strip_suffix(".ssl.client.auth"));
+    // Bitnami's spelling of SASL_SSL is translated, and takes effect.
+    let mut ignored = config.without_effect().iter();
+    listener.is_some_and(|name| name.contains('.')) && ignored.any(|known| known.name == option)
 }
 
 /// Finds variables that require a certificate on a listener which no node has.
@@ -144,6 +162,13 @@ mod tests {
             (TLS, "KAFKA_SSL_REQUIRE_CERTIFICATES", true),
             (TLS, "KAFKA_TLS_EXTERNAL_AUTH", true),
             (TLS, "KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", true),
+            ("", "KAFKA_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH", false),
+            (TLS, "KAFKA_LISTENER_NAME_EXTERNAL_SSL_CLIENT_AUTH", false),
+            (
+                TLS,
+                "KAFKA_CFG_LISTENER_NAME_SASL_SSL_SSL_CLIENT_AUTH",
+                false,
+            ),
             (TLS, "KAFKA_CLIENT_AUTH", true),
             ("", "KAFKA_CONSOLE_READONLY", true),
             ("", "KAFKA_HTTP_BRIDGE_PORT_8080_TCP_PROTO", false),
@@ -155,7 +180,7 @@ mod tests {
             (TLS, "KAFKA_BROKERS", false),
             ("DOHLE_LEGACY=1", "KAFKA_AUTHORIZER_CLASS", false),
         ] {
-            let (_, faults) = load(&format!("{context} {variable}=x"));
+            let (_, faults) = load(&format!("{context} {variable}=required"));
             let names = |fault: &ConfigError| fault.key() == variable;
             assert_eq!(
                 faults.iter().any(names),

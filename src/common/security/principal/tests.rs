@@ -269,14 +269,14 @@ fn the_process_key_authenticates_a_server() {
 
 /// The files that create a principal, and the number of places in each. Add a test for any new place before listing it here.
 const MADE_IN: [(&str, usize); 14] = [
-    // The principal is created only for the audit log.
-    ("services/console/admission/password.rs", 1),
+    // Used only to look up permissions, never as a client's identity: `a_foreign_schema_needs_all_writers_or_all_readers`.
+    ("services/iceberg/service/schema_access.rs", 3),
     // Used only to look up permissions, never as a client's identity: `the_right_of_a_server_is_that_of_its_certificates_user`.
     ("metadata/driver/zab_link/gate.rs", 1),
     // The principal is created only for a comparison.
     ("server/connections/connection.rs", 1),
-    // Tested by `every_http_login_has_a_user_principal`.
-    ("server/net/http_access.rs", 1),
+    // Tested by `every_http_login_has_a_user_principal`. The console's password has a principal only for the audit log.
+    ("server/net/http_access.rs", 2),
     // The principal is created only for the audit log.
     ("server/net/http_audit.rs", 1),
     // Anonymous until it authenticates, like a connection to a listener.
