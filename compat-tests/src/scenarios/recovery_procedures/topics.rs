@@ -149,9 +149,11 @@ pub fn other_cluster() -> Result<()> {
     start(&mut other)?;
     fill(&other)?;
     let directory = new_directory(&store, &BTreeSet::new())?;
+    let row = section.row("it is in another cluster")?;
+    let (option, flag) = (row.find("remote.log")?, row.find("--")?);
+    own[0].set(&format!("{option}={directory}"));
     start(&mut own)?;
     let restore = section.row("the topic was deleted")?.find("dohle")?;
-    let flag = section.row("it is in another cluster")?.find("--")?;
     run(&own[0], &format!("{restore} {flag} {directory}"))?;
     check(&other[0], ORDERS, 0..6)?;
     delete(&other, "dohle topics delete orders")?;
