@@ -17,7 +17,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::{JoinError, block_in_place, spawn_blocking};
 
-use crate::sharing::{Application, Permits};
+use crate::sharing::{Application, Permit, Permits};
 use crate::task::{AnyOutput, downcast};
 use crate::wakeups;
 
@@ -28,7 +28,7 @@ const SHORT_WAIT: Duration = Duration::from_millis(2);
 static TURNS: LazyLock<Permits> = LazyLock::new(|| Permits::new(processors().max(2)));
 
 /// The most threads that `run_immediately` may occupy.
-static SPARE_THREADS: Semaphore = Semaphore::const_new(64);
+static SPARE_THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(64 + processors()));
 
 static BUSY_US: AtomicU64 = AtomicU64::new(0);
 
@@ -137,6 +137,15 @@ async fn step(application: Option<Application>, work: &mut AnyFuture) -> Poll<An
     let _turn = TURNS.acquire(Application::ALL).await;
     drop(queued);
     poll_fn(|cx| Poll::Ready(block_in_place(|| timed(|| work.as_mut().poll(cx))))).await
+}
+
+/// Waits until fewer requests than there are processors are compressing or decompressing. Applications take turns. Hold the permit during
+/// `run_immediately`.
+pub async fn codec_turn(application: Application) -> Permit {
+    static QUEUED: Permits = Permits::new(1);
+    static RUNNING: LazyLock<Permits> = LazyLock::new(|| Permits::new(processors().max(2)));
+    let _queued = QUEUED.acquire(application).await;
+    RUNNING.acquire(Application::ALL).await
 }
 
 /// Runs long work immediately. Use it for work that cannot wait for a permit because it must stay in order with other work.

@@ -31,4 +31,5 @@ pub mod record_summary;
 pub mod record_walk;
 mod released;
 pub mod schema;
+pub mod validation_cost;
 pub mod varint;

@@ -53,6 +53,23 @@ pub fn walk_records<S: RecordSink>(
     max_record_bytes: usize,
     sink: &mut S,
 ) -> Result<(), BatchError> {
+    walk_records_within(
+        batch,
+        header,
+        max_record_bytes,
+        MAX_DECOMPRESSED_BYTES,
+        sink,
+    )
+}
+
+/// Like `walk_records`, but decompresses at most `max_batch_bytes`.
+pub fn walk_records_within<S: RecordSink>(
+    batch: &[u8],
+    header: &BatchHeader,
+    max_record_bytes: usize,
+    max_batch_bytes: usize,
+    sink: &mut S,
+) -> Result<(), BatchError> {
     let payload = batch
         .get(HEADER_BYTES..header.size_in_bytes())
         .ok_or(BatchError::Truncated {
@@ -63,7 +80,7 @@ pub fn walk_records<S: RecordSink>(
     match header.compression()? {
         Compression::None => walk(Plain(payload), count, usize::MAX, sink),
         codec => {
-            let source = Decompressor::new(codec, payload, MAX_DECOMPRESSED_BYTES)?;
+            let source = Decompressor::new(codec, payload, max_batch_bytes)?;
             walk(source, count, max_record_bytes, sink)
         }
     }
@@ -204,7 +221,7 @@ impl<R: Source> Walker<R> {
         Ok(())
     }
 
-    #[inline]
+    #[inline(always)]
     fn size(&mut self, max_record_bytes: usize) -> Result<usize, BatchError> {
         let bytes = self.source.peek(VARINT_BYTES)?;
         let Some((size, read)) = varint::read_i32(bytes) else {

@@ -6,7 +6,7 @@
 //! Every produced record has several varints, nearly all of one or two bytes, so that case is inlined even in a `release` build.
 
 /// Reads an unsigned 32-bit varint, and returns its value and size. `None` if it is truncated or too long.
-#[inline]
+#[inline(always)]
 pub fn read_u32(bytes: &[u8]) -> Option<(u32, usize)> {
     match *bytes {
         [first, ..] if first < 0x80 => Some((u32::from(first), 1)),

@@ -7,7 +7,8 @@
 //! Otherwise the fetch joins its partitions' wait lists until enough bytes are readable or it times out, and then reads once more. A `read_committed`
 //! fetch repeats this for as long as it finds too little.
 //!
-//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. A partition whose log is
+//! A lookup that would block on the disk waits on a separate thread, without the partition's lock, and is then retried. The other partitions' data, and the
+//! records that follow the response, are read and verified ahead. A partition whose log is
 //! detached is skipped, so that it does not delay the others. While the replication quota is exceeded, an out-of-sync follower gets no
 //! records from a throttled partition and is not woken by appends to it.
 
@@ -22,10 +23,12 @@ use super::fetch_waiter::FetchWaiter;
 use super::partition::{Isolation, NotRead, Partition, ReadOutcome, ReadRequest, Visit};
 use super::replication_quotas::ReplicationQuotas;
 use crate::storage::cold_reads::ColdReads;
+use dohle_base::disk::background::Work;
 use dohle_base::disk::open_files::max_held_files;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::NodeId;
 use dohle_log::Reads;
+use dohle_partition_logic::catch_up::PROBE_MAX_BYTES;
 use dohle_partition_logic::fetch_session::{FetchKey, FetchPartition};
 use dohle_partition_logic::fetcher::FollowedPartition;
 use dohle_partition_logic::quota::{Exceeded, Side};
@@ -84,6 +87,9 @@ pub(super) type Unflushed = HashMap<FollowedPartition, Durable>;
 /// The maximum number of page cache misses per lookup. A few are normal: for file names, the index and the log. More than this many mean that pages
 /// are evicted as fast as they are read.
 const MISSES: usize = 64;
+
+/// After a cache miss, the data of this many later partitions of the fetch is requested too.
+const PARTITIONS_AHEAD: usize = 8;
 
 /// How long a consumer waits for the records of a detached log if it has found no others, even if it has asked not to wait.
 const DETACHED_LOG_WAIT: Duration = Duration::from_millis(500);
@@ -218,7 +224,9 @@ pub(super) async fn read_all(
     // Each range keeps its file open until the client has received it.
     let mut files_left = max_held_files();
     let (mut results, mut skipped) = (Vec::with_capacity(targets.len()), Vec::new());
-    for target in targets {
+    // Reading ahead starts again at a miss in this partition or a later one.
+    let mut requested_until = 0;
+    for (at, target) in targets.iter().enumerate() {
         let partition = match &target.partition {
             Ok(partition) => partition,
             Err(code) => {
@@ -226,17 +234,16 @@ pub(super) async fn read_all(
                 continue;
             }
         };
-        let wanted = usize::try_from(target.request.max_bytes).unwrap_or(0);
-        let request = ReadRequest {
-            offset: target.request.fetch_offset,
-            max_bytes: wanted.min(left),
-            min_one_batch: !found_any,
-            isolation: params.isolation,
-            current_leader_epoch: target.request.current_leader_epoch,
-            last_fetched_epoch: target.request.last_fetched_epoch,
-            any_replica: params.any_replica,
+        let request = read_request(target, params, left, !found_any);
+        let on_miss = || {
+            if at >= requested_until {
+                requested_until = at + 1 + PARTITIONS_AHEAD;
+                let later = targets.iter().take(requested_until).skip(at + 1);
+                read_others_ahead(cold, later, params, left.saturating_sub(request.max_bytes));
+            }
+            work_for(partition, params)
         };
-        let mut result = match read_one(cold, partition, request, may_skip).await {
+        let mut result = match read_one(cold, partition, request, may_skip, on_miss).await {
             Ok(Visit::Read(outcome)) => Ok(outcome),
             Ok(Visit::Skipped(outcome)) => {
                 // A follower's progress is not recorded, because the log may be losing the records that it reports.
@@ -265,9 +272,17 @@ pub(super) async fn read_all(
             );
         }
         if let Ok(ReadOutcome {
-            slice: Some(slice), ..
+            slice: Some(slice),
+            more_readable,
+            ..
         }) = &result
         {
+            if *more_readable
+                && !slice.is_recent
+                && let Some(next) = partition.unverified_after(slice)
+            {
+                cold.read_ahead_as(next, work_for(partition, params));
+            }
             found_any = true;
             files_left = files_left.saturating_sub(1);
             left = match files_left {
@@ -278,6 +293,52 @@ pub(super) async fn read_all(
         results.push(result);
     }
     Pass { results, skipped }
+}
+
+/// `left` is the room in the response. The first partition with records may exceed it, unless a follower only probes.
+fn read_request(
+    target: &FetchTarget,
+    params: FetchParams<'_>,
+    left: usize,
+    is_first: bool,
+) -> ReadRequest {
+    let requested = &target.request;
+    let is_probe = params.follower.is_some() && requested.max_bytes == PROBE_MAX_BYTES;
+    ReadRequest {
+        offset: requested.fetch_offset,
+        max_bytes: usize::try_from(requested.max_bytes).unwrap_or(0).min(left),
+        min_one_batch: is_first && !is_probe,
+        isolation: params.isolation,
+        current_leader_epoch: requested.current_leader_epoch,
+        last_fetched_epoch: requested.last_fetched_epoch,
+        any_replica: params.any_replica,
+    }
+}
+
+/// No acknowledgment waits for a follower outside the ISR, so its reads yield to those of consumers.
+fn work_for(partition: &Partition, params: FetchParams<'_>) -> Work {
+    match params.follower {
+        Some(replica) if !partition.has_in_sync_follower(replica.node) => Work::Copy,
+        _ => Work::Read,
+    }
+}
+
+/// Starts loading the data of as many partitions as fit into `left` bytes.
+fn read_others_ahead<'a>(
+    cold: &ColdReads,
+    targets: impl Iterator<Item = &'a FetchTarget>,
+    params: FetchParams<'_>,
+    mut left: usize,
+) {
+    for target in targets {
+        let request = read_request(target, params, left, false);
+        if let Ok(partition) = &target.partition
+            && let Some(missing) = partition.missing_for(request)
+        {
+            cold.read_ahead_as(missing, work_for(partition, params));
+            left -= request.max_bytes;
+        }
+    }
 }
 
 /// Records a follower's progress, and removes the records that it must not get yet.
@@ -333,11 +394,13 @@ fn check_truncation(
     Ok(outcome)
 }
 
+/// `on_miss` runs before each wait for the disk, and returns the kind of that read.
 async fn read_one(
     cold: &ColdReads,
     partition: &Partition,
     request: ReadRequest,
     may_skip: bool,
+    mut on_miss: impl FnMut() -> Work,
 ) -> Result<Visit, ErrorCode> {
     let mut reads = Reads::Cached;
     for _ in 0..MISSES {
@@ -350,7 +413,7 @@ async fn read_one(
             Err(NotRead::Refused(code)) => return Err(code),
             Err(NotRead::NotCached(missing)) => {
                 reads = missing.next_reads(reads);
-                cold.read_in(missing).await;
+                cold.read_in_as(missing, on_miss()).await;
             }
         }
     }

@@ -72,6 +72,7 @@ use dohle_log::{
 };
 use dohle_partition_logic::assignment::Assignment;
 use dohle_partition_logic::byte_counts::ByteCounts;
+use dohle_partition_logic::catch_up::Lag;
 use dohle_partition_logic::flush_state::FlushState;
 use dohle_partition_logic::role::Role;
 use dohle_partition_logic::serving::Access;
@@ -101,6 +102,7 @@ struct State {
     assignment: Assignment,
     role: Role<Leading>,
     trust: Trust,
+    lag: Lag,
     /// Keeps a loss of records across a restart.
     losses: Option<Arc<LossCheckpoint>>,
     health: Health,
@@ -170,6 +172,7 @@ impl Partition {
                 assignment: Assignment::UNKNOWN,
                 role: Role::Follower,
                 trust: Trust::default(),
+                lag: Lag::default(),
                 losses: None,
                 health: Health::default(),
                 quorum: quorum::QuorumState::default(),

@@ -1,7 +1,7 @@
 //! Keeps this node's follower replicas up to date by assigning each to a fetcher task for its leader.
 //!
 //! Owned by the thread that applies commits, which notifies the tasks of changes. Tasks are started on demand, up to `num.replica.fetchers`
-//! per leader. This module only distributes partitions among the tasks.
+//! of each kind per leader (`dohle_partition_logic::catch_up`). This module only distributes partitions among the tasks.
 //!
 //! Invariant: within a leadership term, one task at a time changes a partition's log. When a partition moves to another task, the new task
 //! starts only after the old one has released it. Across terms, the leader epoch rejects the old task's changes.
@@ -30,6 +30,7 @@ use dohle_controller::image::MetadataImage;
 use dohle_controller::topic_image::{PartitionState, TopicImage};
 use dohle_metadata_driver::peers::broker_connection::OwnKeys;
 use dohle_metadata_driver::zab_peer::MetadataHandle;
+use dohle_partition_logic::catch_up::FetcherKind;
 use dohle_partition_logic::fetcher::FollowedPartition;
 
 /// An instruction to a fetcher task.
@@ -74,8 +75,22 @@ impl Handover {
     }
 }
 
-/// A leader, and the index of a task that fetches from it.
-type TaskId = (NodeId, usize);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct TaskId {
+    leader: NodeId,
+    index: usize,
+    kind: FetcherKind,
+}
+
+impl TaskId {
+    /// The number in the task's client id and metrics.
+    fn number(self) -> usize {
+        match self.kind {
+            FetcherKind::InSync => self.index,
+            FetcherKind::CatchUp => 1_000 + self.index,
+        }
+    }
+}
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -181,33 +196,41 @@ impl ReplicaFetchers {
                 &self.parts.config.load(),
                 self.runtime.metrics().num_workers(),
             );
-            let task = (
-                state.leader,
-                self.first_task(&partition, state, each) + spread(topic.id, index, each.max(1)),
-            );
+            let task = TaskId {
+                leader: state.leader,
+                index: self.first_task(&partition, state, each)
+                    + spread(topic.id, index, each.max(1)),
+                kind: partition.fetcher_kind(),
+            };
             let assigned = AssignedState {
                 task,
                 reign: state.reign(),
                 epoch: state.leader_epoch,
             };
-            table.tasks.entry(task).or_insert_with(|| {
-                let (sender, changes) = mpsc::unbounded_channel();
-                let task = Task::new(self.parts.clone(), task, changes);
-                let (run, supervisor) = (
-                    task.run(sender.downgrade()),
-                    self.parts.partitions.supervisor(),
-                );
-                table
-                    .running
-                    .spawn_on(supervisor.until_done("replica-fetcher", run), &self.runtime);
-                sender
-            });
+            // A task without partitions has no connection.
+            for kind in [FetcherKind::InSync, FetcherKind::CatchUp] {
+                self.start_task(table, TaskId { kind, ..task });
+            }
             let has_stale_alert = partition.take_stale_alert();
             table.assign(partition, assigned, &self.table);
             if has_stale_alert {
                 table.send(key, Change::ReportAgain(key));
             }
         }
+    }
+
+    /// Does nothing if the task is running.
+    fn start_task(&self, table: &mut Table, id: TaskId) {
+        table.tasks.entry(id).or_insert_with(|| {
+            let (sender, changes) = mpsc::unbounded_channel();
+            let task = Task::new(self.parts.clone(), id, changes, Arc::downgrade(&self.table));
+            let supervisor = self.parts.partitions.supervisor();
+            let run = task.run(sender.downgrade());
+            table
+                .running
+                .spawn_on(supervisor.until_done("replica-fetcher", run), &self.runtime);
+            sender
+        });
     }
 
     /// Each log directory has its own tasks, so that a slow disk does not pause the fetches for other disks.
@@ -294,6 +317,15 @@ impl Table {
         };
         self.followed.insert(key, assigned);
         self.send(key, change);
+    }
+
+    /// Hands the partition to the kind of task that its lag now requires.
+    fn follow_lag(&mut self, partition: &Arc<Partition>, this: &Arc<Mutex<Self>>) {
+        let key = (partition.topic_id, partition.index);
+        if let Some(mut assigned) = self.followed.get(&key).copied() {
+            assigned.task.kind = partition.fetcher_kind();
+            self.assign(Arc::clone(partition), assigned, this);
+        }
     }
 
     /// Does nothing if the partition is not followed. Also does nothing during a handover, because the new task reads the partition's state when the

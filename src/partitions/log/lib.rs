@@ -41,7 +41,7 @@ pub use partition::flush::{MANY_LOGS, SYNC_THREADS, flushed_together};
 pub use partition::future_log::{CopyBounds, can_be_moved};
 pub use partition::leader_epoch_cache::LeaderEpochCache;
 pub use partition::log_config::{CompactionConfig, LogConfig};
-pub use partition::log_validator::{Validated, validate};
+pub use partition::log_validator::{Validated, validate, validate_within};
 pub use partition::partition_log::{FetchedSlice, PartitionLog, ReadError, TimestampOffset};
 pub use partition::read::TimeSearch;
 pub use partition::read::search_batches;

@@ -27,8 +27,20 @@ pub struct Position {
 
 const BACKOFF: Backoff = Backoff::new(10, 1_000);
 
+/// The progress of a fetch without records; see `catch_up`. The next request after it asks for records, even if the response has omitted the partition.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Probe {
+    #[default]
+    None,
+    Due,
+    Sent,
+    /// The leader's session still has the probe's size limit.
+    Answered,
+}
+
 #[derive(Debug, Default)]
 struct PartitionFetchState {
+    probe: Probe,
     position: Option<Position>,
     /// The position that the leader's session has.
     session_position: Option<Position>,
@@ -37,6 +49,15 @@ struct PartitionFetchState {
     refusals: u32,
     /// The value of `Fetcher::last_turn` when the position last changed.
     turn: u64,
+}
+
+impl PartitionFetchState {
+    /// Call this if a probe has not shown the high watermark for a reason that can pass.
+    fn repeat_probe(&mut self) {
+        if self.probe == Probe::Sent {
+            self.probe = Probe::Due;
+        }
+    }
 }
 
 /// The contents of the next fetch request.
@@ -91,6 +112,19 @@ impl Fetcher {
         self.update_behind(partition);
     }
 
+    /// Makes the next fetch of a followed partition a probe.
+    pub fn probe(&mut self, partition: FollowedPartition) {
+        if let Some(followed) = self.followed.get_mut(&partition) {
+            followed.probe = Probe::Due;
+        }
+    }
+
+    /// Whether the last request has only probed the partition.
+    pub fn is_probing(&self, partition: FollowedPartition) -> bool {
+        let followed = self.followed.get(&partition);
+        followed.is_some_and(|followed| followed.probe == Probe::Sent)
+    }
+
     fn update_behind(&mut self, partition: FollowedPartition) {
         let is_behind = self.followed.get(&partition).is_some_and(|followed| {
             let reached = followed.position.map(|position| position.offset);
@@ -104,7 +138,8 @@ impl Fetcher {
 
     /// Updates the position after an append or a truncation. Does nothing if the partition is no longer followed.
     pub fn moved(&mut self, partition: FollowedPartition, position: Position) {
-        if self.followed.contains_key(&partition) {
+        if let Some(followed) = self.followed.get_mut(&partition) {
+            followed.repeat_probe();
             self.follow(partition, position);
         }
     }
@@ -143,6 +178,7 @@ impl Fetcher {
         let Some(followed) = self.followed.get_mut(&partition) else {
             return;
         };
+        followed.repeat_probe();
         let epoch = |position: Option<Position>| position.map(|position| position.leader_epoch);
         if followed.session_position.is_some()
             && epoch(followed.session_position) < epoch(followed.position)
@@ -159,6 +195,9 @@ impl Fetcher {
     pub fn heard(&mut self, partition: FollowedPartition, high_watermark: Offset) {
         if let Some(followed) = self.followed.get_mut(&partition) {
             followed.high_watermark = Some(high_watermark);
+            if followed.probe != Probe::None {
+                followed.probe = Probe::Answered;
+            }
         }
         self.update_behind(partition);
     }
@@ -210,8 +249,15 @@ impl Fetcher {
                 continue;
             };
             if let Some(position) = followed.position
-                && followed.session_position != Some(position)
+                && (followed.session_position != Some(position) || followed.probe != Probe::None)
             {
+                followed.probe = match followed.probe {
+                    Probe::Due => Probe::Sent,
+                    _ => Probe::None,
+                };
+                if followed.probe == Probe::Sent {
+                    self.changed.insert(partition);
+                }
                 followed.session_position = Some(position);
                 self.forgotten.remove(&partition);
                 partitions.push((partition, position));
@@ -256,6 +302,7 @@ impl Fetcher {
         self.forgotten.clear();
         for (partition, followed) in &mut self.followed {
             followed.session_position = None;
+            followed.repeat_probe();
             if self.delayed.deadline(partition).is_none() {
                 self.changed.insert(*partition);
             }
@@ -352,6 +399,37 @@ mod tests {
                 fetcher.next_fetch(Tick(100));
                 assert_eq!(fetcher.requested_position(partition(1)), Some(log));
             }
+        }
+    }
+
+    #[test]
+    fn a_probe_is_repeated_after_a_failure_and_always_followed_by_a_request_for_records() {
+        type Outcome = fn(&mut Fetcher);
+        let outcomes: [(Outcome, bool); 5] = [
+            (|fetcher| fetcher.heard(partition(1), Offset(5)), false),
+            (|_| {}, false),
+            (|fetcher| fetcher.refused(partition(1), Tick(0)), true),
+            (|fetcher| fetcher.moved(partition(1), at(3)), true),
+            (Fetcher::begin_again, true),
+        ];
+        for (outcome, is_repeated) in outcomes {
+            let mut fetcher = Fetcher::default();
+            fetcher.follow(partition(1), at(5));
+            fetcher.probe(partition(1));
+            let mut requests = Vec::new();
+            for round in 0..4 {
+                let next = fetcher.next_fetch(Tick(100 * round)).unwrap();
+                requests.extend(
+                    next.partitions
+                        .iter()
+                        .map(|(key, _)| fetcher.is_probing(*key)),
+                );
+                fetcher.answered(7);
+                if round == 0 {
+                    outcome(&mut fetcher);
+                }
+            }
+            assert_eq!(requests, [true, true, false][usize::from(!is_repeated)..]);
         }
     }
 

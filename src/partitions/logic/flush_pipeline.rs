@@ -117,6 +117,11 @@ impl FlushPipeline {
         refreshed
     }
 
+    /// Whether all tracked records were durable at the last refresh.
+    pub fn is_flushed(&self) -> bool {
+        self.unflushed.is_empty()
+    }
+
     /// When the next fetch may be sent, unless a flush completes earlier. `None` if the fetch must wait for a flush.
     pub fn fetch_due(&self) -> Option<Tick> {
         let Some(since) = self.unflushed.values().map(|entry| entry.since).min() else {

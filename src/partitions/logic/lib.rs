@@ -4,6 +4,7 @@ pub mod active_partitions;
 pub mod admission;
 pub mod assignment;
 pub mod byte_counts;
+pub mod catch_up;
 pub mod clock_check;
 pub mod copied_producers;
 pub mod diverging;

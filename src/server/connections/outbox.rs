@@ -25,7 +25,7 @@ const COPIED_RANGE_BYTES: usize = 16 * 1024;
 /// read into the page cache in pieces of this size.
 pub(crate) const PIECE_BYTES: usize = 1024 * 1024;
 
-/// The number of pieces to read ahead for a reader of old records. It is enough to keep the disk busy while the reader processes the previous data.
+/// The number of pieces of a long range to read ahead. It is enough to keep the disk busy while the reader processes the previous data.
 const AHEAD_PIECES: u64 = 4;
 
 /// The maximum number of buffers in one `sendmsg`.
@@ -138,12 +138,17 @@ impl Sending {
         self.range.len.min(PIECE_BYTES) as u64
     }
 
-    /// Requests the pieces after the next one, except for the first `skip`. A consumer of old records usually continues with those.
+    /// Requests the range's pieces after the next one, except for the first `skip`. The fetch has already requested what follows the range.
     fn read_ahead(&self, cold: &ColdReads, skip: u64) {
-        let FileRange { file, position, .. } = &self.range;
+        let FileRange {
+            file,
+            position,
+            len,
+            ..
+        } = &self.range;
         for ahead in skip..AHEAD_PIECES {
             let from = position + self.piece_len() + ahead * PIECE_BYTES as u64;
-            if !is_cached(&**file, from, 1) {
+            if from < position + *len as u64 && !is_cached(&**file, from, 1) {
                 cold.read_ahead(NotCached::range(Arc::clone(file), from, PIECE_BYTES as u64));
             }
         }

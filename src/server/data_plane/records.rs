@@ -8,6 +8,7 @@ pub(crate) mod flush_report;
 mod forwarded_produce;
 mod leader_hints;
 pub mod list_offsets;
+mod long_appends;
 mod long_polls;
 pub mod produce;
 pub(crate) mod refused_batches;

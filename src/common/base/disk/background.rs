@@ -91,6 +91,17 @@ impl DiskScheduler {
         }
     }
 
+    /// Whether the steps of `work` currently wait for flushes.
+    pub fn must_yield(&self, work: Work) -> bool {
+        let (schedule, now) = self.lock();
+        schedule.must_yield(work, now)
+    }
+
+    /// Reports that `work` has this many more bytes to do, so that it stops yielding before it falls behind for good.
+    pub fn on_backlog_grown(&self, work: Work, bytes: u64) {
+        self.lock().0.on_backlog_grown(work, bytes);
+    }
+
     pub(super) fn on_written(&self, bytes: u64) {
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }

@@ -163,6 +163,7 @@ pub trait File: Debug + Send + Sync {
 
 /// The kernel reads ahead and evicts in chunks of about this size, so one probe per chunk is enough.
 const PROBE_STEP_BYTES: u64 = 128 << 10;
+const PREFETCH_BYTES: u64 = 256 << 10;
 /// The buffer size for prefetching.
 const READ_IN_STEP_BYTES: usize = 64 << 10;
 
@@ -411,11 +412,25 @@ impl File for RealFile {
     }
 
     fn read_in(&self, position: u64, len: u64) -> io::Result<()> {
-        // If the file system honors the hint, it fetches the whole range at once. The reads below wait for that, and fetch whatever the hint
-        // did not cover.
-        dohle_platform::prefetch(self.0.as_fd(), position, len);
-        let mut scratch = vec![0; READ_IN_STEP_BYTES];
         let (mut at, end) = (position, position + len);
+        // The kernel limits the size of one hint.
+        for from in (position..end).step_by(PREFETCH_BYTES as usize) {
+            dohle_platform::prefetch(self.0.as_fd(), from, PREFETCH_BYTES.min(end - from));
+        }
+        // One byte of each piece waits for that piece, without a copy of it.
+        let last = (len > 0).then(|| end - 1);
+        for probe in (position..end)
+            .step_by(PROBE_STEP_BYTES as usize)
+            .chain(last)
+        {
+            self.read_at(&mut [0], probe)?;
+        }
+        let between_probes = len.min(PROBE_STEP_BYTES) / 2;
+        if is_cached(self, position + between_probes, len - between_probes) {
+            return Ok(());
+        }
+        // The file system has ignored the hint.
+        let mut scratch = vec![0; READ_IN_STEP_BYTES];
         while at < end {
             let wanted = usize::try_from(end - at).unwrap_or(READ_IN_STEP_BYTES);
             let buf = scratch

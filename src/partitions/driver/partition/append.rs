@@ -10,8 +10,15 @@ use tokio::sync::oneshot;
 use super::{CommitOutcome, FlushGuard, Partition, ProduceError, State, TopicCounters, WriteGuard};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, Offset, TimestampMs};
-use dohle_log::{AppendError, AppendInfo, AppendSource, Appender, Validated, validate};
+use dohle_host::long_work;
+use dohle_log::{
+    AppendError, AppendInfo, AppendSource, Appender, LogConfig, Validated, validate_within,
+};
 use dohle_partition_logic::serving::Access;
+use dohle_protocol::compression::{CodecLevel, DecompressError};
+use dohle_protocol::record_batch::BatchError;
+use dohle_protocol::record_walk::MAX_DECOMPRESSED_BYTES;
+use dohle_protocol::validation_cost;
 
 /// The result of a successful append.
 #[derive(Debug)]
@@ -117,7 +124,7 @@ impl Partition {
         let (mut config, mut log_config) = admit(&mut self.state.lock_during_write())?;
         // Repeats only if the topic's config changes meanwhile.
         let (mut state, batch) = loop {
-            let batch = validate(append.records, self, &log_config, append.source, append.now);
+            let batch = self.validate(append, &log_config);
             let mut state = self.state.lock();
             if Arc::ptr_eq(&state.config, &config) {
                 break (state, batch);
@@ -134,22 +141,54 @@ impl Partition {
             }
             state.log_append_time = batch.log_append_time.unwrap_or(stamp);
         }
-        let appended = self.append_admitted(&mut state, &batch, epoch, append)?;
-        Appender::new(&mut state).write_full_indexes();
+        // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
+        let is_buffered = append.wait && state.may_buffer(batch.bytes.len());
+        let appended = self.append_admitted(&mut state, &batch, (epoch, is_buffered), append)?;
+        Appender::new(&mut state)
+            .buffered(is_buffered)
+            .write_full_indexes();
         Ok(appended)
+    }
+
+    /// The caller has judged the work by the compressed size. A batch that expands far more is validated again, off the threads that serve connections.
+    fn validate<'a>(
+        &self,
+        append: Append<'a>,
+        config: &LogConfig,
+    ) -> Result<Validated<'a>, AppendError> {
+        let Append {
+            records,
+            source,
+            now,
+            ..
+        } = append;
+        let within = |max_bytes| validate_within(records, self, (config, max_bytes), source, now);
+        match within(validation_cost::max_expected_bytes(records.len())) {
+            Err(AppendError::Batch(BatchError::Decompress(DecompressError::TooLarge {
+                ..
+            }))) => long_work::run_immediately(|| within(MAX_DECOMPRESSED_BYTES)),
+            validated => validated,
+        }
+    }
+
+    /// The codec in which the topic stores batches, unless it keeps the producer's.
+    pub fn stored_codec(&self) -> Option<CodecLevel> {
+        let mut state = self.state.lock_while_detached();
+        match state.upgrade() {
+            Some(state) => state.log().config().compression,
+            None => LogConfig::from(&*state.config).compression,
+        }
     }
 
     fn append_admitted(
         self: &Arc<Self>,
         state: &mut WriteGuard<'_>,
         batch: &Validated<'_>,
-        epoch: LeaderEpoch,
+        (epoch, is_buffered): (LeaderEpoch, bool),
         Append {
             source, wait, now, ..
         }: Append<'_>,
     ) -> Result<Appended, ProduceError> {
-        // Without `wait`, the response precedes the flush, and the records must already survive a crash of the process.
-        let is_buffered = wait && state.may_buffer(batch.bytes.len());
         let mut appender = Appender::new(state).buffered(is_buffered);
         let appended = appender.append_validated(batch, epoch, source.origin, now);
         let mut info = match appended {

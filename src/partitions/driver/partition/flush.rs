@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use super::{FlushGuard, Partition, State};
 use crate::storage::descriptor_budget::warn_if_limit;
-use crate::storage::flusher::JOURNAL_PART_BYTES;
+use crate::storage::flusher::{JOURNAL_PART_BYTES, JournalLimit};
 use crate::storage::write_window::{WritePermit, WriteWindow};
 use dohle_base::disk::storage::File;
 use dohle_base::disk::{LogDir, is_shortage};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::Offset;
 use dohle_log::{
-    CheckpointDraft, FlushPoint, FlushPreparation, FlushWork, Journal, JournalPart, NeedsRecovery,
-    PartitionLog, Reads, ResumePointUpdate, TailWrite,
+    Appender, CheckpointDraft, FlushPoint, FlushPreparation, FlushWork, Journal, JournalPart,
+    NeedsRecovery, PartitionLog, Reads, ResumePointUpdate, TailWrite,
 };
 
 /// The retry delay for a flush that could not start for lack of resources.
@@ -42,6 +42,8 @@ pub(crate) enum FileFlush {
     UrgentFirst,
     /// See `Partition::may_delay_flush`.
     First,
+    /// Any flush of a replica that is catching up.
+    Copy,
 }
 
 impl State {
@@ -103,6 +105,7 @@ impl FlushGuard<'_> {
         self.flush
             .begin_files()
             .then(|| match self.log().needs_first_flush() {
+                _ if self.is_catching_up() => FileFlush::Copy,
                 false => FileFlush::Regular,
                 true if self.may_delay_flush() => FileFlush::First,
                 true => FileFlush::UrgentFirst,
@@ -162,11 +165,11 @@ impl Partition {
 
     /// Chooses how a round makes the new records durable, or returns `None` if there is nothing to do.
     ///
-    /// `journal` is used if they have at most `journal_bytes`, unless the log has moved to another directory while it was queued.
+    /// `journal` is used if they are within `limit`, unless the log has moved to another directory while it was queued.
     pub(crate) fn begin_round(
         self: &Arc<Self>,
         journal: Option<&Arc<Journal>>,
-        journal_bytes: u32,
+        limit: JournalLimit,
     ) -> Option<FlushStep> {
         let Some(mut state) = self.state.try_lock_during_write(ROUND_LOCK_WAIT) else {
             return Some(FlushStep::Locked);
@@ -178,9 +181,11 @@ impl Partition {
             {
                 return Ok(None);
             }
+            let max_bytes = limit.bytes(state.flush.journaled_bytes());
             if journal.map(Arc::as_ptr) == state.place.flusher.journal().map(Arc::as_ptr)
-                && let Some(part) = state.begin_journal(journal_bytes)?
+                && let Some(part) = state.begin_journal(max_bytes)?
             {
+                state.flush.on_journaled(part.len);
                 return Ok(Some(FlushStep::Journal(part)));
             }
             Ok(state.begin_files().map(FlushStep::Files))
@@ -228,6 +233,7 @@ impl Partition {
         if !is_due(&state)? {
             return Ok(None);
         }
+        state.flush.on_segment_sync();
         let offset = limit(state.log());
         match state.begin_flush_of_written(offset, Reads::Cached) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => drop(state),
@@ -262,6 +268,33 @@ impl Partition {
                 state.on_flush_not_started(self, error);
             }
         })
+    }
+
+    /// Writes the index entries that buffered appends have left in memory. Skips a busy log, whose next flush or tail write calls this again.
+    pub(crate) fn write_full_indexes(&self) {
+        let mut state = self.state.lock_while_detached();
+        let is_due = state
+            .upgrade()
+            .is_some_and(|state| state.log().has_full_indexes());
+        drop(state);
+        if is_due
+            && let Some(mut state) = self.state.try_lock_for(ROUND_LOCK_WAIT)
+            && state.usable().is_ok()
+        {
+            Appender::new(&mut state).write_full_indexes();
+        }
+    }
+
+    /// Drops the flushed part of the active segment from the page cache, where a copy would displace the records that consumers read.
+    pub(crate) fn drop_cached_copy(&self) {
+        let mut state = self.state.lock_while_detached();
+        let durable = state.upgrade().and_then(|state| state.log().durable_part());
+        drop(state);
+        if let Some((file, len)) = durable
+            && let Some(fd) = file.fd()
+        {
+            dohle_platform::drop_cached(fd, 0, len.into());
+        }
     }
 
     /// See `FlushPreparation::run`.

@@ -11,10 +11,12 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{CommitOutcome, FlushGuard, Partition, State, WriteGuard};
 use dohle_base::disk::LogDir;
+use dohle_base::disk::background::Work;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
-use dohle_host::monotonic_clock;
+use dohle_host::{monotonic_clock, step_clock};
 use dohle_log::{AppendError, Appender, CutLog, ExpiryMarker, LeaderBatches, Loss};
+use dohle_partition_logic::catch_up::FetcherKind;
 use dohle_partition_logic::diverging::{self, LeadersEpoch};
 use dohle_partition_logic::fetcher::Position;
 use dohle_partition_logic::flush_pipeline::FlushProgress;
@@ -81,6 +83,25 @@ impl State {
             log_start,
             last_fetched_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::UNKNOWN),
             leader_epoch: self.assignment.leader_epoch,
+        }
+    }
+
+    /// Whether no acknowledgment waits for this replica, because it is far behind its leader.
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.role.follows() && self.lag.fetcher(&self.assignment) == FetcherKind::CatchUp
+    }
+
+    /// Records the lag after a response that has extended the log from `previous_end`.
+    fn note_lag(&mut self, sent: FromLeader<'_>, previous_end: Offset) {
+        let (end, now) = (self.log.log_end_offset(), step_clock::recent_tick());
+        let committed = (self.lag).on_response(&self.assignment, end, sent.high_watermark, now);
+        if self.is_catching_up() && end > previous_end {
+            let bytes_per_offset = sent.records.len() as u64 / end.0.abs_diff(previous_end.0);
+            let bytes = committed.unsigned_abs().saturating_mul(bytes_per_offset);
+            self.place
+                .dir
+                .scheduler()
+                .on_backlog_grown(Work::Copy, bytes);
         }
     }
 
@@ -168,6 +189,20 @@ impl Partition {
     pub fn position(&self) -> Option<Position> {
         let state = self.state.lock_while_detached();
         state.role.follows().then(|| state.position())
+    }
+
+    /// The kind of fetcher that should replicate this partition now.
+    pub fn fetcher_kind(&self) -> FetcherKind {
+        match self.state.lock_while_detached().is_catching_up() {
+            true => FetcherKind::CatchUp,
+            false => FetcherKind::InSync,
+        }
+    }
+
+    /// Whether the next fetch should be a probe. A replica that has lost records would take the empty response as proof that the leader has no more.
+    pub fn needs_probe(&self) -> bool {
+        let state = self.state.lock_while_detached();
+        state.lag.needs_probe(&state.assignment) && !state.trust.has_loss()
     }
 
     /// Whether an append would have to wait long for another thread's work on the log's files.
@@ -292,6 +327,7 @@ impl Partition {
         if fetch_offset.is_some_and(|offset| offset != state.log.log_end_offset()) {
             return Err(FollowError::Stale);
         }
+        let previous_end = state.log.log_end_offset();
         state.check_settled().map_err(|_| FollowError::Stale)?;
         self.detect_loss(&mut state, sent.high_watermark)?;
         if !sent.records.is_empty() && self.lacks_space_to_replicate(&state) {
@@ -317,7 +353,9 @@ impl Partition {
                     error => error.into(),
                 });
             }
-            Appender::new(&mut state).write_full_indexes();
+            Appender::new(&mut state)
+                .buffered(is_buffered)
+                .write_full_indexes();
             // A flush may have failed during the write.
             state.follows(sent.leader_epoch)?;
         }
@@ -330,6 +368,7 @@ impl Partition {
             false => state.trust.on_followed(end, sent.high_watermark, has_got),
         }
         state.note_flushed_recovery();
+        state.note_lag(sent, previous_end);
         let on_disk = self.request_flush(&mut state);
         Ok((state.position(), on_disk))
     }

@@ -333,6 +333,12 @@ impl Partition {
         (throttled, in_sync)
     }
 
+    pub(crate) fn has_in_sync_follower(&self, node: NodeId) -> bool {
+        let state = self.state.lock_while_detached();
+        let leading = state.role.followers();
+        leading.is_some_and(|leading| leading.replicas.is_in_sync(node, monotonic_clock()))
+    }
+
     fn take_progress(
         self: &Arc<Self>,
         state: &mut FlushGuard<'_>,

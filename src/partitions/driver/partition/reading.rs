@@ -11,7 +11,7 @@ use super::{
 use crate::fetch_waiter::FetchWaiter;
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{LeaderEpoch, NodeId, Offset};
-use dohle_log::{PartitionLog, ReadError, Reads};
+use dohle_log::{FetchedSlice, NotCached, PartitionLog, ReadError, Reads};
 use dohle_partition_logic::quota::Throttled;
 use dohle_partition_logic::serving::Access;
 
@@ -66,6 +66,23 @@ impl Partition {
         }
         drop(state);
         self.read_as(reads, request).map(Visit::Read)
+    }
+
+    /// The first data that a read would have to wait for. `None` also if the read would fail, or the log is detached.
+    pub(crate) fn missing_for(&self, request: ReadRequest) -> Option<NotCached> {
+        let mut state = self.state.lock_while_detached();
+        let (offset, end) = (request.offset, state.log.log_end_offset());
+        let log = state.upgrade()?.log();
+        match log.read_as(Reads::Cached, offset, request.max_bytes, end, false) {
+            Err(ReadError::NotCached(missing)) => Some(missing),
+            _ => None,
+        }
+    }
+
+    /// See `PartitionLog::unverified_after`.
+    pub(crate) fn unverified_after(&self, slice: &FetchedSlice) -> Option<NotCached> {
+        let mut state = self.state.lock_while_detached();
+        state.upgrade()?.log().unverified_after(slice)
     }
 
     fn read_locked(

@@ -83,9 +83,8 @@ impl Partition {
 
     /// Whether the topic stores a producer's batches of this codec in another one.
     pub fn recompresses(&self, codec: Compression) -> bool {
-        let state = self.state.lock_during_write();
-        let wanted = state.log().config().compression;
-        wanted.is_some_and(|wanted| wanted.codec != codec)
+        self.stored_codec()
+            .is_some_and(|wanted| wanted.codec != codec)
     }
 
     /// The number of committed records that an open transaction hides from `read_committed` consumers.

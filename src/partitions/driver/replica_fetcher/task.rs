@@ -4,32 +4,30 @@
 //! (`dohle_partition_logic::flush_pipeline`). `dohle_partition_logic::fetcher` builds the requests, and the partitions append the records. Adding a partition
 //! interrupts a waiting fetch (`dohle_partition_logic::fetch_interrupt`), because that partition's producers are waiting for this replica.
 
+mod response;
 mod truncation;
 
 use std::collections::HashMap;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
 use super::log_starts::UnstoredStarts;
-use super::{Change, FetcherParts, TaskId};
+use super::{Change, FetcherParts, Table, TaskId};
 use crate::change_feed::ChangeFeed;
 use crate::partition::Partition;
-use crate::partition::following::{FollowError, FromLeader};
-use dohle_base::error::ErrorCode;
 use dohle_base::memory::{Purpose, budget};
-use dohle_base::metrics::events::Event;
+use dohle_base::metrics::events::{Event, FetcherId};
 use dohle_base::state_machine::Tick;
-use dohle_base::types::{LeaderEpoch, Offset, PartitionId, TopicId};
 use dohle_host::task::spawn_blocking;
 use dohle_host::timer::Timer;
-use dohle_host::{long_work, monotonic_clock, wall_clock};
-use dohle_log::ExpiryMarker;
+use dohle_host::{long_work, monotonic_clock};
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
-use dohle_partition_logic::diverging::LeadersEpoch;
+use dohle_partition_logic::catch_up::PROBE_MAX_BYTES;
 use dohle_partition_logic::fetch_interrupt::InterruptSupport;
 use dohle_partition_logic::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
 use dohle_partition_logic::flush_pipeline::FlushPipeline;
@@ -39,7 +37,6 @@ use dohle_protocol::durable_offsets::{self, DurableOffset, DurableOffsets, Fetch
 use dohle_protocol::messages::fetch_request::{
     FetchPartition, FetchTopic, ForgottenTopic, ReplicaState,
 };
-use dohle_protocol::messages::fetch_response::PartitionData;
 use dohle_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
@@ -52,6 +49,7 @@ type Connecting = BoxFuture<'static, Result<BrokerConnection, ConnectionError>>;
 pub(super) struct Task {
     parts: FetcherParts,
     id: TaskId,
+    table: Weak<Mutex<Table>>,
     changes: mpsc::UnboundedReceiver<Change>,
     partitions: HashMap<FollowedPartition, Arc<Partition>>,
     fetcher: Fetcher,
@@ -70,31 +68,17 @@ pub(super) struct Task {
     unstored_starts: Arc<UnstoredStarts>,
 }
 
-/// The follow-up work from one response.
-#[derive(Default)]
-struct Work {
-    diverging: Vec<(Arc<Partition>, LeaderEpoch, LeadersEpoch)>,
-    out_of_range: Vec<Arc<Partition>>,
-    begins_within: Vec<BeginsWithin>,
-}
-
-/// A log that restarts at `offset`, and its first data. Either the leader's log starts inside a batch, or an observer's copy is stale.
-struct BeginsWithin {
-    partition: Arc<Partition>,
-    offset: Offset,
-    leader_epoch: LeaderEpoch,
-    data: PartitionData,
-}
-
 impl Task {
     pub(super) fn new(
         parts: FetcherParts,
         id: TaskId,
         changes: mpsc::UnboundedReceiver<Change>,
+        table: Weak<Mutex<Table>>,
     ) -> Self {
         Self {
             parts,
             id,
+            table,
             changes,
             partitions: HashMap::new(),
             fetcher: Fetcher::default(),
@@ -112,13 +96,17 @@ impl Task {
 
     /// Runs until the channel of partition changes is closed.
     pub(super) async fn run(self, own_changes: mpsc::WeakUnboundedSender<Change>) {
-        let (id, partitions) = (self.id, Arc::clone(&self.parts.partitions));
+        let (id, partitions) = (self.metrics_id(), Arc::clone(&self.parts.partitions));
         let storing = Arc::clone(&self.unstored_starts).run(Arc::clone(&partitions), own_changes);
         tokio::select! {
             () = self.replicate() => {}
             () = storing => {}
         }
         partitions.events.emit(|| Event::FetcherLag(id, None));
+    }
+
+    fn metrics_id(&self) -> FetcherId {
+        (self.id.leader, self.id.number())
     }
 
     async fn replicate(mut self) {
@@ -135,7 +123,7 @@ impl Task {
             self.parts
                 .partitions
                 .events
-                .emit(|| Event::FetcherLag(self.id, self.fetcher.max_lag()));
+                .emit(|| Event::FetcherLag(self.metrics_id(), self.fetcher.max_lag()));
             if self.connection.is_none() {
                 self.forget_leader_support();
             }
@@ -158,7 +146,7 @@ impl Task {
                     self.parts
                         .partitions
                         .events
-                        .emit(|| Event::FetcherResponse(self.id));
+                        .emit(|| Event::FetcherResponse(self.metrics_id()));
                     let is_idle = answer.responses.is_empty();
                     self.take_answer(answer).await;
                     self.trim_buffer(is_idle);
@@ -180,6 +168,9 @@ impl Task {
                 match partition.begin_following() {
                     Some((position, _)) => {
                         self.fetcher.follow(key, position);
+                        if partition.needs_probe() {
+                            self.fetcher.probe(key);
+                        }
                         self.pipeline.track(key, position, 0);
                         self.unstored_starts.check(&partition);
                         self.partitions.insert(key, partition);
@@ -347,7 +338,7 @@ impl Task {
 
     fn lose_connection(&mut self, error: &ConnectionError) {
         if !std::mem::replace(&mut self.unreachable, true) {
-            dohle_base::warn!(leader = self.id.0.0, %error, "cannot fetch from the leader; retrying until it responds or leadership changes");
+            dohle_base::warn!(leader = self.id.leader.0, %error, "cannot fetch from the leader; retrying until it responds or leadership changes");
         }
         self.connection = None;
         self.fetcher.begin_again();
@@ -360,7 +351,7 @@ impl Task {
     }
 
     fn connect(&self, delay_ms: u64) -> Connecting {
-        let (parts, (leader, number)) = (self.parts.clone(), self.id);
+        let (parts, (leader, number)) = (self.parts.clone(), self.metrics_id());
         Box::pin(async move {
             if delay_ms > 0 {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
@@ -440,7 +431,10 @@ impl Task {
         self.pipeline.on_response(field.is_some());
         self.interrupts = InterruptSupport::of(field.map(|field| &**field));
         if std::mem::take(&mut self.unreachable) {
-            dohle_base::info!(leader = self.id.0.0, "resumed fetching from the leader");
+            dohle_base::info!(
+                leader = self.id.leader.0,
+                "resumed fetching from the leader"
+            );
         }
         Ok(Some(answer))
     }
@@ -462,15 +456,20 @@ impl Task {
         let rest = rest
             .and_then(|ms| i32::try_from(ms).ok())
             .unwrap_or(i32::MAX);
+        let mut max_wait_ms = config.replica_fetch_wait_max_ms.min(rest);
         let mut topics: Vec<FetchTopic> = Vec::new();
         for ((topic, index), position) in next.partitions {
+            let mut max_bytes = config.replica_fetch_max_bytes;
+            if self.fetcher.is_probing((topic, index)) {
+                (max_bytes, max_wait_ms) = (PROBE_MAX_BYTES, 0);
+            }
             let partition = FetchPartition::default()
                 .with_partition(index.0)
                 .with_current_leader_epoch(position.leader_epoch.0)
                 .with_fetch_offset(position.offset.0)
                 .with_last_fetched_epoch(position.last_fetched_epoch.0)
                 .with_log_start_offset(position.log_start.0)
-                .with_partition_max_bytes(config.replica_fetch_max_bytes);
+                .with_partition_max_bytes(max_bytes);
             match topics.last_mut() {
                 Some(last) if last.topic_id == topic.0 => last.partitions.push(partition),
                 _ => topics.push(
@@ -494,150 +493,13 @@ impl Task {
             );
         FetchRequest::default()
             .with_replica_state(replica)
-            .with_max_wait_ms(
-                self.interrupts
-                    .max_wait_ms(config.replica_fetch_wait_max_ms.min(rest)),
-            )
+            .with_max_wait_ms(self.interrupts.max_wait_ms(max_wait_ms))
             .with_min_bytes(config.replica_fetch_min_bytes)
             .with_max_bytes(config.replica_fetch_response_max_bytes)
             .with_session_id(next.session_id)
             .with_session_epoch(next.session_epoch)
             .with_topics(topics)
             .with_forgotten_topics_data(forgotten.collect())
-    }
-
-    async fn take_answer(&mut self, answer: FetchResponse) {
-        if answer.error_code != 0 {
-            // The leader no longer has the fetch session.
-            self.fetcher.begin_again();
-            return;
-        }
-        self.fetcher.answered(answer.session_id);
-        // A task serves one log directory.
-        if let Some(partition) = self.partitions.values().next() {
-            self.pipeline.set_flush_time(partition.flush_time());
-        }
-        self.adopt_expiry_markers(&answer);
-        let mut work = Work::default();
-        let topics = answer.responses;
-        let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
-        long_work::for_partitions(partitions, || {
-            for topic in topics {
-                let id = TopicId(topic.topic_id);
-                for data in topic.partitions {
-                    let key = (id, PartitionId(data.partition_index));
-                    if let Some(partition) = self.partitions.get(&key).cloned() {
-                        self.take_partition(key, partition, data, &mut work);
-                    }
-                }
-            }
-        });
-        if !work.begins_within.is_empty() {
-            self.begin_within(work.begins_within).await;
-        }
-        if !work.diverging.is_empty() {
-            self.truncate(work.diverging).await;
-        }
-        if !work.out_of_range.is_empty() {
-            self.start_again(work.out_of_range).await;
-        }
-    }
-
-    fn adopt_expiry_markers(&self, answer: &FetchResponse) {
-        let field = answer.unknown_tagged_fields.get(&PIPELINE_TAG);
-        for (key, offset, epoch) in
-            durable_offsets::expiry_entries(field.map_or(&[], |field| field))
-        {
-            if let Some(partition) = self.partitions.get(&key)
-                && let Some(requested) = self.fetcher.requested_position(key)
-            {
-                partition.adopt_expiry(requested.leader_epoch, ExpiryMarker { offset, epoch });
-            }
-        }
-    }
-
-    fn take_partition(
-        &mut self,
-        key: FollowedPartition,
-        partition: Arc<Partition>,
-        mut data: PartitionData,
-        work: &mut Work,
-    ) {
-        let Some(requested) = self.fetcher.requested_position(key) else {
-            return;
-        };
-        if self.realign(key, &partition) {
-            return;
-        }
-        match ErrorCode::from_code(data.error_code) {
-            Some(ErrorCode::None) => {}
-            Some(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetMovedToTieredStorage) => {
-                work.out_of_range.push(partition);
-                return;
-            }
-            code => {
-                dohle_base::debug!(%partition, leader = self.id.0.0, ?code, "leader returned a fetch error");
-                self.fetcher.refused(key, monotonic_clock());
-                return;
-            }
-        }
-        if data.diverging_epoch.end_offset >= 0 {
-            let leaders = LeadersEpoch {
-                epoch: LeaderEpoch(data.diverging_epoch.epoch),
-                end: Offset(data.diverging_epoch.end_offset),
-            };
-            work.diverging
-                .push((partition, requested.leader_epoch, leaders));
-            return;
-        }
-        // Retention or a swap of one log must not delay the acknowledgments of the others.
-        if self.partitions.len() > 1 && partition.is_busy() {
-            self.fetcher.refused(key, monotonic_clock());
-            return;
-        }
-        if let Some(resolver) = self.parts.partitions.stub_resolver().get() {
-            data.records = data
-                .records
-                .map(|records| resolver.restore_batches(records));
-        }
-        let sent = from_leader(&data, requested.leader_epoch);
-        if !sent.records.is_empty() {
-            let (throttled, bytes) = (partition.throttled(), sent.records.len());
-            self.parts.quotas.record(Side::Follower, throttled, bytes);
-        }
-        if self.parts.partitions.is_observer() && partition.is_stale_copy(sent) {
-            dohle_base::info!(%partition, "the leader compacted records while this observer broker was not fetching; copying the partition again");
-            work.begins_within.push(BeginsWithin {
-                partition,
-                offset: sent.log_start,
-                leader_epoch: requested.leader_epoch,
-                data: data.with_records(None),
-            });
-            return;
-        }
-        let clock = self.parts.partitions.deletion_clock();
-        let now = clock.corrected(wall_clock());
-        match partition.append_fetched(sent, Some(requested.offset), now) {
-            Ok((position, _)) => {
-                self.fetcher.heard(key, sent.high_watermark);
-                self.advance(key, position, sent.records.len());
-            }
-            Err(FollowError::BeginsWithin(offset)) => work.begins_within.push(BeginsWithin {
-                partition,
-                offset,
-                leader_epoch: requested.leader_epoch,
-                data,
-            }),
-            // The disk is too full for the records, or this task will receive the partition's new state shortly.
-            Err(FollowError::Stale) => {
-                self.unstored_starts.check(&partition);
-                self.fetcher.refused(key, monotonic_clock());
-            }
-            Err(error) => {
-                dohle_base::warn!(%partition, leader = self.id.0.0, %error, "failed to append records from the leader; fetching them again");
-                self.fetcher.refused(key, monotonic_clock());
-            }
-        }
     }
 }
 
@@ -646,15 +508,6 @@ async fn connected(attempt: &mut Option<Connecting>) -> Option<BrokerConnection>
     let result = attempt.as_mut()?.await;
     *attempt = None;
     result.ok()
-}
-
-fn from_leader(data: &PartitionData, leader_epoch: LeaderEpoch) -> FromLeader<'_> {
-    FromLeader {
-        leader_epoch,
-        records: data.records.as_deref().unwrap_or_default(),
-        high_watermark: Offset(data.high_watermark),
-        log_start: Offset(data.log_start_offset),
-    }
 }
 
 fn until(due: Tick) -> Duration {

@@ -3,6 +3,14 @@
 use super::*;
 use crate::tests::read_committed::partition;
 
+fn task(index: usize) -> TaskId {
+    TaskId {
+        leader: NodeId(2),
+        index,
+        kind: FetcherKind::InSync,
+    }
+}
+
 #[test]
 fn a_moved_partition_goes_to_its_new_task_only_after_the_old_task_has_released_it() {
     // Each row has the task and leadership term of each assignment made before the release, the tasks that start before the release, and the tasks
@@ -19,11 +27,11 @@ fn a_moved_partition_goes_to_its_new_task_only_after_the_old_task_has_released_i
         let (table, partition) = (Arc::<Mutex<Table>>::default(), partition(&[]));
         let mut tasks = [0, 1, 2].map(|index| {
             let (sender, changes) = mpsc::unbounded_channel();
-            table.lock().tasks.insert((NodeId(2), index), sender);
+            table.lock().tasks.insert(task(index), sender);
             changes
         });
         let assign = |(index, term): (usize, i32)| {
-            let (task, reign) = ((NodeId(2), index), LeaderEpoch(term));
+            let (task, reign) = (task(index), LeaderEpoch(term));
             let assigned = AssignedState {
                 task,
                 reign,

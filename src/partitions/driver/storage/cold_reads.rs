@@ -2,7 +2,7 @@
 //!
 //! Owned by the node. At most `num.io.threads` threads each read one chunk at a time, which bounds concurrent reads. Threads start on
 //! demand and exit when idle. Reads that a connection is waiting for run first, and applications take turns.
-//! Read-ahead has lower priority and is limited to a short queue.
+//! Read-ahead has lower priority, and is limited to a short queue and to half of the threads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::{Condvar, Mutex};
 use tokio::sync::oneshot;
 
 use dohle_base::config::BrokerConfig;
-use dohle_base::disk::background;
+use dohle_base::disk::background::{self, Work};
 use dohle_base::metrics::Metrics;
 use dohle_host::sharing::{Application, RoundRobin};
 use dohle_log::NotCached;
@@ -22,11 +22,14 @@ use dohle_log::NotCached;
 const READ_AHEAD_PIECES: usize = 256;
 /// A thread exits after being idle for this long.
 const IDLE: Duration = Duration::from_secs(10);
+/// When the processors are busy, verification gets a third of a network thread's time.
+const NICENESS: i32 = 5;
 const STACK_BYTES: usize = 128 * 1024;
 
 #[derive(Debug)]
 struct PendingRead {
     piece: NotCached,
+    work: Work,
     /// Signals, by a send or a drop, that the range has been read into the page cache as far as possible.
     done: oneshot::Sender<()>,
 }
@@ -34,28 +37,37 @@ struct PendingRead {
 #[derive(Debug, Default)]
 struct Queue {
     wanted: RoundRobin<PendingRead>,
-    ahead: VecDeque<NotCached>,
+    ahead: VecDeque<(NotCached, Work)>,
     threads: usize,
+    /// The threads that are reading ahead.
+    reading_ahead: usize,
     /// The threads that are waiting for work.
     idle: usize,
     stopping: bool,
 }
 
-enum Work {
+enum Job {
     Queued(PendingRead),
-    Ahead(NotCached),
+    Ahead(NotCached, Work),
 }
 
 impl Queue {
-    fn len(&self) -> usize {
-        self.wanted.len() + self.ahead.len()
+    /// The number of jobs that may start, if the pool has at most `limit` threads.
+    fn startable(&self, limit: usize) -> usize {
+        let allowed = limit.div_ceil(2).saturating_sub(self.reading_ahead);
+        self.wanted.len() + self.ahead.len().min(allowed)
     }
 
-    fn take(&mut self) -> Option<Work> {
-        match self.wanted.pop() {
-            Some(wanted) => Some(Work::Queued(wanted)),
-            None => self.ahead.pop_front().map(Work::Ahead),
+    fn take(&mut self, limit: usize) -> Option<Job> {
+        if self.startable(limit) == 0 {
+            return None;
         }
+        if let Some(wanted) = self.wanted.pop() {
+            return Some(Job::Queued(wanted));
+        }
+        let (piece, work) = self.ahead.pop_front()?;
+        self.reading_ahead += 1;
+        Some(Job::Ahead(piece, work))
     }
 }
 
@@ -93,6 +105,15 @@ impl ColdReads {
 
     /// Queues the range immediately. The future resolves once it has been read into the page cache. Any error is left for the following read to report.
     pub fn read_in(&self, piece: NotCached) -> impl Future<Output = ()> + Send + use<> {
+        self.read_in_as(piece, Work::Read)
+    }
+
+    /// Like `read_in`. The disk's scheduler treats the read as `work`.
+    pub(crate) fn read_in_as(
+        &self,
+        piece: NotCached,
+        work: Work,
+    ) -> impl Future<Output = ()> + Send + use<> {
         let started = Instant::now();
         let bytes = piece.len();
         let (done, read) = oneshot::channel();
@@ -100,7 +121,7 @@ impl ColdReads {
             let mut queue = self.shared.queue.lock();
             queue
                 .wanted
-                .push(Application::current(), PendingRead { piece, done });
+                .push(Application::current(), PendingRead { piece, work, done });
             self.wake_worker(&mut queue);
         }
         let metrics = Arc::clone(&self.metrics);
@@ -113,15 +134,20 @@ impl ColdReads {
 
     /// Prefetches a range that will be needed soon.
     pub fn read_ahead(&self, piece: NotCached) {
+        self.read_ahead_as(piece, Work::Read);
+    }
+
+    pub(crate) fn read_ahead_as(&self, piece: NotCached, work: Work) {
         let mut queue = self.shared.queue.lock();
         if queue.ahead.len() < READ_AHEAD_PIECES {
-            queue.ahead.push_back(piece);
+            queue.ahead.push_back((piece, work));
             self.wake_worker(&mut queue);
         }
     }
 
     fn wake_worker(&self, queue: &mut Queue) {
-        if queue.len() <= queue.idle || queue.threads >= self.shared.limit() {
+        let limit = self.shared.limit();
+        if queue.startable(limit) <= queue.idle || queue.threads >= limit {
             self.shared.filled.notify_one();
             return;
         }
@@ -130,7 +156,11 @@ impl ColdReads {
         let thread = std::thread::Builder::new()
             .name("cold-read".into())
             .stack_size(STACK_BYTES)
-            .spawn(move || background::run_as(background::Work::CatchUp, || shared.run()));
+            .spawn(move || {
+                // Without the lower priority, reads only compete more with network threads.
+                let _ = dohle_platform::set_thread_niceness(NICENESS);
+                shared.run();
+            });
         if let Err(error) = thread {
             queue.threads -= 1;
             if queue.threads == 0 {
@@ -176,33 +206,37 @@ impl Shared {
     /// The main loop of a read thread.
     fn run(&self) {
         let _counted = Counted(self);
-        while let Some(work) = self.next() {
-            match work {
-                Work::Queued(PendingRead { piece, done }) => {
+        while let Some(job) = self.next() {
+            match job {
+                Job::Queued(PendingRead { piece, work, done }) => {
                     // The reader may have stopped waiting.
                     if !done.is_closed() {
-                        piece.read_in();
+                        background::run_as(work, || piece.read_in());
                     }
                     let _ = done.send(());
                 }
-                Work::Ahead(piece) => piece.read_in(),
+                Job::Ahead(piece, work) => {
+                    let _counted = ReadingAhead(self);
+                    background::run_as(work, || piece.read_ahead());
+                }
             }
         }
     }
 
     /// Returns `None` if the thread should exit. It has then been removed from the count.
-    fn next(&self) -> Option<Work> {
+    fn next(&self) -> Option<Job> {
         let mut queue = self.queue.lock();
         let mut is_idle = false;
         loop {
-            if queue.stopping || queue.threads > self.limit() || (is_idle && queue.len() == 0) {
+            let limit = self.limit();
+            if queue.stopping || queue.threads > limit || (is_idle && queue.startable(limit) == 0) {
                 queue.threads -= 1;
                 // This thread may have consumed a wakeup, so pass it on.
                 self.filled.notify_one();
                 return None;
             }
-            if let Some(work) = queue.take() {
-                return Some(work);
+            if let Some(job) = queue.take(limit) {
+                return Some(job);
             }
             queue.idle += 1;
             is_idle = self.filled.wait_for(&mut queue, IDLE).timed_out();
@@ -219,6 +253,15 @@ impl Drop for Counted<'_> {
         if std::thread::panicking() {
             self.0.queue.lock().threads -= 1;
         }
+    }
+}
+
+/// Ends a thread's read-ahead on drop.
+struct ReadingAhead<'a>(&'a Shared);
+
+impl Drop for ReadingAhead<'_> {
+    fn drop(&mut self) {
+        self.0.queue.lock().reading_ahead -= 1;
     }
 }
 

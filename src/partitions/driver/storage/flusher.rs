@@ -27,6 +27,7 @@ use parking_lot::{Condvar, Mutex};
 use self::file_flushes::{Disk, FileFlushes};
 use self::rounds::Rounds;
 use self::segment_writer::SegmentWriter;
+pub(crate) use self::write_once::JournalLimit;
 use super::directory_assignments::DirectoryAssignments;
 use super::disk_status::DiskMonitor;
 use super::write_window::WriteWindow;

@@ -4,15 +4,18 @@
 //! modified the file. Verification runs without the partition's lock, so a file may appear to be missing only because the log was truncated or
 //! renamed meanwhile. A result therefore takes effect later, under the lock (`SegmentState::apply_findings`).
 
+mod verifier;
+
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 
+pub use self::verifier::SegmentVerifier;
 use super::blocks::{BLOCK_BYTES, Block, BlockState, Blocks, FileChecksum, Point};
-use super::damage::{DamagedRange, count_finding};
+use super::damage::count_finding;
 use super::scan::{Depth, Scanned, Unchecked, check_block, scan_unchecked};
 use super::window::{CHUNK_BYTES, PAGE_BYTES, Window};
 use crate::partition::leader_epoch_cache::LeaderEpochCache;
@@ -20,8 +23,7 @@ use crate::segment::log_segment::file_name;
 use crate::segment::offset_index;
 use crate::segment::tail::Tail;
 use dohle_base::disk::log_dir_storage::is_unreadable;
-use dohle_base::disk::storage::{File, OpenMode, Storage, is_cached};
-use dohle_base::memory::{Purpose, budget};
+use dohle_base::disk::storage::{File, OpenMode, Storage};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::BatchHeader;
 
@@ -97,6 +99,8 @@ pub struct SegmentState {
     /// Start positions of recently verified blocks.
     verified: Vec<(u32, TimestampMs)>,
     indexes_verified: Option<TimestampMs>,
+    /// The start positions of the blocks that readers are verifying. Each lock is held until its verification ends.
+    verifying: Vec<(u32, Weak<Mutex<()>>)>,
     /// Two points in the segment, the older first. Each has a time, and all data after the point was appended after that time.
     written: [Option<(Point, TimestampMs)>; 2],
     /// The newest file modification time that is accounted for. A later one means that another program has modified a file.
@@ -118,6 +122,7 @@ impl SegmentState {
             findings: Vec::new(),
             verified: Vec::new(),
             indexes_verified: None,
+            verifying: Vec::new(),
             written: [None; 2],
             modified: TimestampMs::NONE,
         }
@@ -275,6 +280,19 @@ impl SegmentState {
         }
     }
 
+    /// The lock that makes concurrent readers of a block verify it only once.
+    fn verification_lock(&mut self, start: u32) -> Arc<Mutex<()>> {
+        self.verifying.retain(|(_, lock)| lock.strong_count() > 0);
+        let mut running = self.verifying.iter().filter(|(at, _)| *at == start);
+        running
+            .find_map(|(_, lock)| lock.upgrade())
+            .unwrap_or_else(|| {
+                let lock = Arc::default();
+                self.verifying.push((start, Arc::downgrade(&lock)));
+                lock
+            })
+    }
+
     fn trust(&mut self, start: u32) {
         let now = now();
         self.verified
@@ -409,254 +427,6 @@ impl SegmentFiles<'_> {
             offset: header.base_offset,
         };
         Ok(if agrees { found } else { start })
-    }
-}
-
-/// Verifies one segment without the partition's lock.
-#[derive(Debug, Clone)]
-pub struct SegmentVerifier {
-    pub storage: Arc<dyn Storage>,
-    pub dir: Arc<Path>,
-    pub base_offset: Offset,
-    state: Arc<Mutex<SegmentState>>,
-    generation: u64,
-    epochs: LeaderEpochCache,
-    /// The checksum of the transaction index; `None` if its content is already known to be wrong.
-    pub(super) aborted: Option<FileChecksum>,
-    is_active: bool,
-    is_dense: bool,
-}
-
-impl SegmentVerifier {
-    pub fn new(
-        storage: Arc<dyn Storage>,
-        dir: Arc<Path>,
-        state: &Arc<Mutex<SegmentState>>,
-        epochs: LeaderEpochCache,
-        aborted: Option<FileChecksum>,
-        is_active: bool,
-    ) -> Self {
-        let locked = state.lock();
-        Self {
-            storage,
-            dir,
-            base_offset: locked.blocks.start_of(0).offset,
-            state: Arc::clone(state),
-            generation: locked.generation,
-            epochs,
-            aborted,
-            is_active,
-            is_dense: locked.is_dense,
-        }
-    }
-
-    pub fn path(&self, suffix: &str) -> PathBuf {
-        self.dir.join(file_name(self.base_offset, suffix))
-    }
-
-    pub fn files(&self) -> SegmentFiles<'_> {
-        SegmentFiles {
-            storage: &*self.storage,
-            dir: &self.dir,
-            base_offset: self.base_offset,
-            epochs: &self.epochs,
-            is_dense: self.is_dense,
-        }
-    }
-
-    /// The log file with its tail, opened by name. Call this after choosing the blocks to read.
-    pub(super) fn open_log(&self) -> io::Result<Option<Arc<dyn File>>> {
-        let tail = self.state.lock().tail.clone();
-        Ok(self.files().open(".log")?.map(|file| match tail {
-            Some(tail) => tail.over(file),
-            None => file,
-        }))
-    }
-
-    /// Runs `update`, unless the files have changed since this verifier was created.
-    fn update<T>(&self, update: impl FnOnce(&mut SegmentState) -> T) -> io::Result<T> {
-        let mut state = self.state.lock();
-        if state.generation != self.generation {
-            let message = format!(
-                "{} changed during its verification",
-                self.path(".log").display()
-            );
-            return Err(io::Error::new(io::ErrorKind::Interrupted, message));
-        }
-        Ok(update(&mut state))
-    }
-
-    /// Verifies one block. Returns the end of the verified bytes, and whether all of them are sound.
-    fn verify_block(
-        &self,
-        start: Point,
-        block: Block,
-        wanted: Offset,
-    ) -> io::Result<(Point, bool)> {
-        let _buffer = budget().charge(Purpose::Storage, CHUNK_BYTES as usize);
-        let file = self.open_log()?;
-        let modified = file.as_ref().map_or(Ok(None), |file| file.modified())?;
-        let (verdict, scanned) =
-            self.files()
-                .check(file.as_deref(), start, block, wanted, Depth::Full)?;
-        let end = scanned.blocks.last().map_or(block.end, |last| last.end);
-        let is_sound = !scanned.has_damage();
-        self.update(|state| {
-            modified.into_iter().for_each(|at| state.on_modified(at));
-            let mut start = verdict.start;
-            let sound = verdict.parts.iter().filter_map(|part| {
-                let position = std::mem::replace(&mut start, part.end).position;
-                matches!(part.state, BlockState::Sound(_)).then_some(position)
-            });
-            if is_sound {
-                sound.for_each(|position| state.trust(position));
-                state.apply(verdict);
-            } else {
-                state.findings.push(Finding::Block(verdict));
-                count_finding();
-            }
-        })?;
-        Ok((end, is_sound))
-    }
-
-    /// Verifies the untrusted blocks of a read: see `SegmentState::readable`. Stops at the first damage. Returns whether there was none.
-    pub(crate) fn verify_read(&self, offset: Offset, limit: u32) -> io::Result<bool> {
-        loop {
-            let next =
-                self.update(|state| match state.readable(offset, limit, now()) {
-                    Readable::Unverified(start, holds_offset) => {
-                        let index = state.blocks.index_at(start.position);
-                        let block = state.blocks.iter_from(index).next();
-                        Ok(block
-                            .map(|block| (block, if holds_offset { offset } else { start.offset })))
-                    }
-                    Readable::Damaged(..) => Err(()),
-                    Readable::Until(_) | Readable::Nothing => Ok(None),
-                })?;
-            match next {
-                Ok(Some(((start, block), wanted)))
-                    if self.verify_block(start, block, wanted)?.1 => {}
-                Ok(None) => return Ok(true),
-                _ => return Ok(false),
-            }
-        }
-    }
-
-    /// Verifies the block at `position`, unless it is trusted and `force` is not set. Returns where the next block begins and whether
-    /// this one is sound; `None` at the end of the segment.
-    fn verify_at(&self, position: u32, force: bool) -> io::Result<Option<(u32, bool)>> {
-        let found = self.update(|state| {
-            let block = state
-                .blocks
-                .iter_from(state.blocks.index_at(position))
-                .next();
-            block.map(|block| (block, !force && state.is_verified(block.0, now())))
-        })?;
-        match found {
-            None => Ok(None),
-            Some(((_, block), _)) if block.is_damaged() => Ok(Some((block.end.position, false))),
-            Some(((_, block), true)) => Ok(Some((block.end.position, true))),
-            Some(((start, block), false)) => {
-                let (end, is_sound) = self.verify_block(start, block, start.offset)?;
-                Ok(Some((end.position, is_sound)))
-            }
-        }
-    }
-
-    /// One step of a scrub: verifies the block at `position`, and returns where the next one begins. `None` at the end of the segment.
-    /// Pages that only this step has brought into the cache are dropped again.
-    pub fn scrub(&self, position: u32) -> io::Result<Option<u32>> {
-        let file = self.open_log()?;
-        let cold = file.filter(|file| !is_cached(&**file, u64::from(position), 1));
-        let next = self.verify_at(position, true)?.map(|(next, _)| next);
-        if let Some((fd, next)) = cold.as_ref().and_then(|file| file.fd()).zip(next) {
-            dohle_platform::drop_cached(fd, u64::from(position), u64::from(next - position));
-        }
-        // Forget that the block was verified. No read is expected, and the entry would otherwise stay in memory.
-        self.update(|state| state.verified.retain(|(start, _)| *start != position))?;
-        Ok(next)
-    }
-
-    /// The size of the segment.
-    pub fn bytes(&self) -> u64 {
-        u64::from(self.state.lock().blocks.end().position)
-    }
-
-    /// Verifies the block at `position` for a reader that scans the file itself. Returns where that block ends.
-    pub(crate) fn require_sound_at(&self, position: u32) -> io::Result<u32> {
-        match self.verify_at(position, false)? {
-            Some((end, true)) => Ok(end),
-            None => Ok(u32::MAX),
-            Some((_, false)) => Err(self.damage_at(position).into()),
-        }
-    }
-
-    /// Verifies all batches for a reader that scans the file itself.
-    pub(crate) fn require_sound(&self) -> io::Result<()> {
-        let mut position = 0;
-        while position < u32::MAX {
-            position = self.require_sound_at(position)?;
-        }
-        Ok(())
-    }
-
-    fn damage_at(&self, position: u32) -> DamagedRange {
-        let state = self.state.lock();
-        let index = state.blocks.index_at(position);
-        let (start, end) = (
-            state.blocks.start_of(index),
-            state.blocks.start_of(index + 1),
-        );
-        DamagedRange::new(self.path(".log"), start, end)
-    }
-
-    /// Compares the index files with their checksums. Files from an earlier release have no checksum yet, and get one now. Returns whether all are
-    /// intact.
-    pub fn verify_indexes(&self) -> io::Result<bool> {
-        let expected = self.update(|state| state.index_checksums)?;
-        let mut modified = TimestampMs::NONE;
-        let mut checksum = |suffix, limit: u64| {
-            let Some(file) = self.files().open(suffix)? else {
-                return Ok(Some(FileChecksum::default()));
-            };
-            modified = modified.max(file.modified()?.unwrap_or(TimestampMs::NONE));
-            file_checksum(&*file, limit)
-        };
-        // Bytes after the known entries belong to an append that is in progress or has failed.
-        let is_aborted_sound = match self.aborted {
-            Some(aborted) => {
-                aborted.len == 0 || checksum(".txnindex", aborted.len)? == Some(aborted)
-            }
-            None => false,
-        };
-        let mut damaged = (!is_aborted_sound).then_some(".txnindex");
-        let mut found = [FileChecksum::default(); 2];
-        for (at, (suffix, found)) in INDEXES
-            .into_iter()
-            .zip(&mut found)
-            .enumerate()
-            .filter(|_| !self.is_active)
-        {
-            let expected = expected.and_then(|expected| expected.get(at).copied());
-            match checksum(suffix, u64::MAX)? {
-                Some(checksum) if expected.is_none_or(|expected| expected == checksum) => {
-                    *found = checksum
-                }
-                _ => damaged = damaged.or(Some(suffix)),
-            }
-        }
-        self.update(|state| {
-            state.on_modified(modified);
-            if let Some(suffix) = damaged {
-                count_finding();
-                return state.findings.push(Finding::Index(suffix));
-            }
-            state.trust_indexes();
-            if expected.is_none() && !self.is_active {
-                (state.index_checksums, state.is_changed) = (Some(found), true);
-            }
-        })?;
-        Ok(damaged.is_none())
     }
 }
 

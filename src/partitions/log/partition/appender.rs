@@ -177,8 +177,14 @@ impl<'a> Appender<'a> {
 
     /// Moves the active segment's index entries to their files, once enough have accumulated. After an error, the entries stay in memory, and the next
     /// call retries.
+    ///
+    /// A buffered appender leaves this to the thread that writes the tail, unless that thread has fallen far behind.
     pub fn write_full_indexes(&mut self) {
-        let write = self.segments.last_mut().and_then(LogSegment::begin_spill);
+        let pages = if self.is_buffered { 8 } else { 1 };
+        let write = self
+            .segments
+            .last_mut()
+            .and_then(|active| active.begin_spill(pages));
         if let Some(Err(error)) = write.map(|write| self.write_indexes(&write)) {
             dohle_base::debug!(partition = %self.topic_partition, %error, "cannot write index entries; retrying");
         }
@@ -259,6 +265,12 @@ impl<'a> Appender<'a> {
 }
 
 impl PartitionLog {
+    /// Whether `Appender::write_full_indexes` has work for an unbuffered appender.
+    pub fn has_full_indexes(&self) -> bool {
+        let active = self.segments.last();
+        active.is_some_and(|active| active.has_full_index_pages(1))
+    }
+
     /// Closes the active segment, and starts a new one at the log end.
     pub fn roll(&mut self) -> io::Result<()> {
         Appender::new(self).roll()

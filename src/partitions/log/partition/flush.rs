@@ -254,6 +254,17 @@ impl PartitionLog {
         }
     }
 
+    /// The active segment's file if it is open, and the number of its bytes that are durable. Never 0 bytes.
+    pub fn durable_part(&self) -> Option<(Arc<dyn File>, u32)> {
+        let (mark, active) = self.durable_mark.zip(self.segments.last())?;
+        let is_known =
+            mark.segment == active.base_offset() && mark.position > 0 && active.is_open();
+        Some((
+            is_known.then(|| active.file(&*self.storage))?.ok()?,
+            mark.position,
+        ))
+    }
+
     pub fn is_flushing(&self) -> bool {
         self.flushes.count > 0
     }

@@ -19,7 +19,9 @@ use dohle_protocol::record_batch::{
     validate_base_offset, validate_batch_header,
 };
 use dohle_protocol::record_summary::RecordSummary;
-use dohle_protocol::record_walk::{RecordHead, RecordShape, RecordSink, walk_records};
+use dohle_protocol::record_walk::{
+    MAX_DECOMPRESSED_BYTES, RecordHead, RecordShape, RecordSink, walk_records_within,
+};
 
 /// The API layer performs the checks that depend on the Produce version.
 const ANY_PRODUCE_VERSION: i16 = i16::MAX;
@@ -50,6 +52,23 @@ pub fn validate<'a>(
     records: &'a [u8],
     partition: &dyn Display,
     config: &LogConfig,
+    source: AppendSource<'_>,
+    now: TimestampMs,
+) -> Result<Validated<'a>, AppendError> {
+    validate_within(
+        records,
+        partition,
+        (config, MAX_DECOMPRESSED_BYTES),
+        source,
+        now,
+    )
+}
+
+/// Like `validate`, but fails with `DecompressError::TooLarge` after decompressing `max_batch_bytes`.
+pub fn validate_within<'a>(
+    records: &'a [u8],
+    partition: &dyn Display,
+    (config, max_batch_bytes): (&LogConfig, usize),
     AppendSource {
         origin, summary, ..
     }: AppendSource<'_>,
@@ -75,6 +94,7 @@ pub fn validate<'a>(
         config,
         header: &header,
         batch,
+        max_batch_bytes,
         partial: recompress.is_none() && compression != Compression::None,
         keys: config.cleanup_policy.compact && origin == AppendOrigin::Client,
         now,
@@ -158,6 +178,7 @@ struct Checks<'a> {
     config: &'a LogConfig,
     header: &'a BatchHeader,
     batch: &'a [u8],
+    max_batch_bytes: usize,
     /// Kafka's error messages differ depending on whether it decoded the record fully or partially.
     partial: bool,
     keys: bool,
@@ -202,7 +223,7 @@ impl Checks<'_> {
 
     fn run(&self, sink: &mut impl RecordSink) -> Result<(), BatchError> {
         let max = self.config.max_decompressed_bytes;
-        walk_records(self.batch, self.header, max, sink)
+        walk_records_within(self.batch, self.header, max, self.max_batch_bytes, sink)
     }
 
     /// Inspects the individual records only if the summary shows that one may be invalid.

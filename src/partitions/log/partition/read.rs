@@ -82,6 +82,21 @@ impl PartitionLog {
             .map_err(|error| self.read_error(error))
     }
 
+    /// The verification that the next reads after `slice` will need, if they are about as large. Uses no disk.
+    pub fn unverified_after(&self, slice: &FetchedSlice) -> Option<NotCached> {
+        /// Enough to verify the next block while the reader receives the end of the current one.
+        const READS_AHEAD: u64 = 3;
+        let after = self
+            .segments
+            .partition_point(|segment| segment.base_offset() <= slice.first_offset);
+        let segment = self.segments.get(after.checked_sub(1)?)?;
+        let limit = slice.position + (1 + READS_AHEAD) * u64::from(slice.len);
+        self.guard(segment, Reads::Cached).unverified(
+            slice.next_offset.unwrap_or(slice.first_offset),
+            u32::try_from(limit).unwrap_or(u32::MAX),
+        )
+    }
+
     /// Retries a lookup that has failed on bytes that were trusted without verification. The second attempt verifies them and reports the damage.
     fn verifying<T>(&self, look_up: impl Fn() -> io::Result<T>) -> io::Result<T> {
         match look_up() {

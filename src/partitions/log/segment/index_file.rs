@@ -142,8 +142,9 @@ impl<E: IndexEntry> IndexFile<E> {
         self.last
     }
 
-    pub(crate) fn is_tail_full(&self) -> bool {
-        self.tail.len() >= TAIL_ENTRIES
+    /// Whether the entries in memory fill this many pages.
+    pub(crate) fn has_full_pages(&self, pages: usize) -> bool {
+        self.tail.len() >= pages * TAIL_ENTRIES
     }
 
     pub(crate) fn has_damaged_page(&self) -> bool {

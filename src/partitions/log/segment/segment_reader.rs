@@ -66,9 +66,9 @@ struct Verification {
 }
 
 impl Verification {
-    fn run(&self) -> io::Result<bool> {
+    fn run(&self, may_wait: bool) -> io::Result<bool> {
         match self.read {
-            Some((offset, limit)) => self.verifier.verify_read(offset, limit),
+            Some((offset, limit)) => self.verifier.verify_read(offset, limit, may_wait),
             None => self.verifier.verify_indexes(),
         }
     }
@@ -118,6 +118,15 @@ impl NotCached {
 
     /// Loads the missing data into the cache. Blocks on disk I/O. Errors are ignored, because the retried lookup reports them.
     pub fn read_in(&self) {
+        self.load(true);
+    }
+
+    /// Like `read_in`, but does not wait for data that another thread is loading.
+    pub fn read_ahead(&self) {
+        self.load(false);
+    }
+
+    fn load(&self, may_wait: bool) {
         match &self.0 {
             Missing::Range {
                 file,
@@ -127,7 +136,7 @@ impl NotCached {
                 let _ = file.read_in(*position, *len);
             }
             Missing::Unverified(verification) => {
-                let _ = verification.run();
+                let _ = verification.run(may_wait);
             }
             Missing::Names { storage, paths, .. } => {
                 for (storage, path) in storage
@@ -345,7 +354,7 @@ impl ReadGuard<'_> {
         let verifier = self.reader.segment.verifier(self.storage, self.epochs);
         let verification = Verification { verifier, read };
         match self.reader.reads {
-            Reads::Blocking => verification.run().map(|_| self.now.set(now())),
+            Reads::Blocking => verification.run(true).map(|_| self.now.set(now())),
             _ => Err(NotCached(Missing::Unverified(Box::new(verification))).into()),
         }
     }
@@ -376,6 +385,20 @@ impl ReadGuard<'_> {
                 Readable::Unverified(..) => self.verify(Some((offset, limit)))?,
             }
         }
+    }
+
+    /// The verification that a read from `offset` up to position `limit` would need, if any.
+    pub(crate) fn unverified(&self, offset: Offset, limit: u32) -> Option<NotCached> {
+        let segment = self.reader.segment;
+        let readable = segment.state().readable(offset, limit, self.now.get());
+        matches!(readable, Readable::Unverified(..)).then(|| {
+            let verifier = segment.verifier(self.storage, self.epochs);
+            let read = Some((offset, limit));
+            NotCached(Missing::Unverified(Box::new(Verification {
+                verifier,
+                read,
+            })))
+        })
     }
 
     /// Verifies the index files.

@@ -95,7 +95,7 @@ async fn a_long_range_is_made_ready_piece_by_piece_and_the_next_ones_ahead() {
     let file = file_of(&disk, Path::new("/f"), 8 * PIECE_BYTES);
     disk.forget();
     let cold = cold_reads();
-    let ResponsePart::File(whole) = range(&file, 0, 2 * PIECE_BYTES, true) else {
+    let ResponsePart::File(whole) = range(&file, 0, 7 * PIECE_BYTES, true) else {
         unreachable!()
     };
     let mut sending = Sending::new(whole);
@@ -104,12 +104,12 @@ async fn a_long_range_is_made_ready_piece_by_piece_and_the_next_ones_ahead() {
         assert_eq!(sending.ready_len(), 0);
         sending.prepare(&cold).await;
         assert_eq!(sending.ready_len(), PIECE_BYTES);
-        // Read-ahead extends past the range, where the reader will continue.
         let ahead = sent + PIECE;
-        while !is_cached(&*file, ahead, AHEAD_PIECES * PIECE) {
+        let len = (AHEAD_PIECES * PIECE).min(7 * PIECE - ahead);
+        while !is_cached(&*file, ahead, len) {
             std::thread::yield_now();
         }
-        assert!(!is_cached(&*file, ahead + AHEAD_PIECES * PIECE, 1));
+        assert!(!is_cached(&*file, ahead + len, 1));
         // A socket may accept only part of the data.
         for _ in 0..4 {
             sent += PIECE / 4;

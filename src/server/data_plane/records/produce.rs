@@ -3,7 +3,7 @@
 //! v7 adds zstd; v8 record errors (KIP-467); v9 flexible encoding; v10 the new leader (KIP-951); v12 implicit addition of partitions to a
 //! transaction (KIP-890); v13 topic ids (KIP-516). `legacy` translates versions 0–2.
 //!
-//! Unless a service checks or forwards a batch, or the request waits for memory or for the disk, the appends happen before the handler first waits.
+//! Unless a service checks or forwards a batch, or the request waits for memory, a processor or the disk, the appends happen before the handler first waits.
 //! The client's timeout for `acks=all` covers only the wait for other replicas, not
 //! this node's own disk: as in Kafka, a timeout means that the other replicas do not have the records yet. `acks=0` gets no response, so
 //! a failed append closes the connection instead, which makes the client look up the leader again.
@@ -25,10 +25,11 @@ use super::append_hooks::{self, Verdicts};
 use super::forwarded_produce::{Forwarding, RequestIndex};
 use super::leader_hints::redirect;
 use super::transactional_produce::DeferredBatch;
-use super::{decompression, write_admission};
+use super::{decompression, long_appends, write_admission};
 use crate::{RequestContext, RequestError, Response, ServedRequest};
 use dohle_base::error::ErrorCode;
 use dohle_base::memory::Lease;
+use dohle_host::sharing::Permit;
 use dohle_host::{long_work, step_clock};
 use dohle_node::hooks::records::ForwardedBatch;
 use dohle_partition_driver::partition::Partition;
@@ -51,6 +52,8 @@ struct Pending {
     /// The results of the append hooks.
     verdicts: Verdicts,
     decompression_bytes: usize,
+    /// See `long_appends`.
+    is_long: bool,
 }
 
 /// The fields of a request that apply to all of its partitions.
@@ -138,10 +141,11 @@ async fn run_hooks(ctx: &RequestContext, request: &mut ProduceRequest, pending: 
     }
 }
 
-/// Room in a disk's write window, and memory for decompression. Small requests need neither.
+/// Room in a disk's write window, memory for decompression, and a processor. Small requests need none of them.
 struct Reserved {
     window: Option<(Arc<Partition>, WritePermit)>,
     memory: Option<Lease>,
+    turn: Option<Permit>,
 }
 
 /// Extends `deadline` by the wait for the disk.
@@ -160,7 +164,28 @@ async fn reserve(
     }
     pending.decompression_bytes = decompression::needed_bytes(ctx, request, &mut pending.verdicts);
     let memory = decompression::lease(ctx, pending.decompression_bytes).await;
-    Reserved { window, memory }
+    pending.is_long = long_appends::is_long(ctx, request, bytes);
+    let turn = take_turn(ctx, pending).await;
+    Reserved {
+        window,
+        memory,
+        turn,
+    }
+}
+
+async fn take_turn(ctx: &RequestContext, pending: &Pending) -> Option<Permit> {
+    match pending.is_long {
+        true => Some(Box::pin(long_appends::take_turn(ctx)).await),
+        false => None,
+    }
+}
+
+/// Leaves the network thread for long work, and for many partitions, because each may have to create or open its files.
+fn run_appends<T>(turn: Option<Permit>, partitions: usize, appends: impl FnOnce() -> T) -> T {
+    match turn {
+        Some(_turn) => long_work::run_immediately(appends),
+        None => long_work::for_partitions(partitions, appends),
+    }
 }
 
 fn append_reserved(
@@ -169,10 +194,11 @@ fn append_reserved(
     reserved: Reserved,
     pending: &mut Pending,
 ) -> ProduceResponse {
-    // Each partition may have to create or open its files.
     let topics = request.topics.iter();
     let partitions = topics.map(|topic| topic.partitions.len()).sum();
-    let response = long_work::for_partitions(partitions, || append_all(ctx, request, pending));
+    let response = run_appends(reserved.turn, partitions, || {
+        append_all(ctx, request, pending)
+    });
     drop(reserved.memory);
     if let Some((partition, permit)) = reserved.window {
         partition.hold_until_flushed(permit);

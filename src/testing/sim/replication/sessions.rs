@@ -1,6 +1,6 @@
 //! Simulates the fetch sessions between many brokers, and counts their connections, messages and work.
 //!
-//! It runs the real controller, partitions, ISR timers, session cache, session watch and `Fetcher`. Nothing polls a partition, so a missed
+//! It runs the real controller, partitions, ISR timers, session cache, session watch, `Fetcher`, and the choice between the two kinds of fetcher. Nothing polls a partition, so a missed
 //! notification or timer leaves the cluster stuck. Metadata arrives at once, and no broker crashes; `world` covers those faults.
 
 mod connection;
@@ -27,6 +27,7 @@ use dohle_partition_driver::isr_sender::in_command;
 use dohle_partition_driver::partition::Partition;
 use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_driver::storage::cold_reads::ColdReads;
+use dohle_partition_logic::catch_up::FetcherKind;
 use dohle_partition_logic::fetcher::FollowedPartition;
 use dohle_protocol::compression::Compression;
 use dohle_protocol::record_batch::BatchBuilder;
@@ -48,6 +49,10 @@ struct Counts {
     named: usize,
     reads: usize,
     reviews: usize,
+    /// Partitions that have changed between the in-sync and the catch-up fetcher.
+    handovers: usize,
+    /// The bytes of records that in-sync fetchers have received.
+    in_sync_bytes: usize,
 }
 
 struct World {
@@ -55,8 +60,9 @@ struct World {
     config: BrokerConfig,
     image: MetadataImage,
     brokers: BTreeMap<NodeId, Rc<Leader>>,
-    /// By follower and leader.
+    /// Those of the in-sync fetchers, by follower and leader.
     connections: BTreeMap<(NodeId, NodeId), Connection>,
+    catch_up: BTreeMap<(NodeId, NodeId), Connection>,
     /// The followers whose fetchers are suspended. Their connections stay open.
     paused: BTreeSet<NodeId>,
     counts: Counts,
@@ -90,6 +96,7 @@ impl World {
             config,
             image,
             connections: BTreeMap::new(),
+            catch_up: BTreeMap::new(),
             paused: BTreeSet::new(),
             counts: Counts::default(),
             runtime: Rc::new(
@@ -126,26 +133,47 @@ impl World {
 
     fn assign(&mut self, key: FollowedPartition, old: Option<&PartitionState>) {
         let state = self.state(key);
-        if old.is_some_and(|old| old.leader_epoch == state.leader_epoch) {
-            return;
-        }
+        let is_same_epoch = old.is_some_and(|old| old.leader_epoch == state.leader_epoch);
         for &node in state.replicas.iter() {
-            if let Some(connection) =
-                old.and_then(|old| self.connections.get_mut(&(node, old.leader)))
-            {
-                connection.fetcher.unfollow(key);
+            if is_same_epoch {
+                self.follow_lag(node, key);
+                continue;
             }
-            if let Some(leader) = self
-                .brokers
-                .get(&state.leader)
-                .filter(|_| state.leader != node)
-            {
-                let position = self.replica(node, key).position().unwrap();
-                let connection = self.connections.entry((node, state.leader));
-                connection
-                    .or_insert_with(|| Connection::new(node, leader))
-                    .follow(key, position, self.now);
+            for connections in [&mut self.connections, &mut self.catch_up] {
+                let known = old.and_then(|old| connections.get_mut(&(node, old.leader)));
+                if let Some(connection) = known {
+                    connection.unfollow(key);
+                }
             }
+            if self.brokers.contains_key(&state.leader) && state.leader != node {
+                self.follow(node, key);
+            }
+        }
+    }
+
+    fn follow(&mut self, node: NodeId, key: FollowedPartition) {
+        let (replica, leader) = (self.replica(node, key), self.state(key).leader);
+        let kind = replica.fetcher_kind();
+        let connections = match kind {
+            FetcherKind::InSync => &mut self.connections,
+            FetcherKind::CatchUp => &mut self.catch_up,
+        };
+        connections
+            .entry((node, leader))
+            .or_insert_with(|| Connection::new(node, &self.brokers[&leader], kind))
+            .follow(&replica, self.now);
+    }
+
+    /// Hands the partition to the other kind of fetcher if its lag requires that.
+    fn follow_lag(&mut self, node: NodeId, key: FollowedPartition) {
+        let pair = (node, self.state(key).leader);
+        let wrong = match self.replica(node, key).fetcher_kind() {
+            FetcherKind::InSync => self.catch_up.get_mut(&pair),
+            FetcherKind::CatchUp => self.connections.get_mut(&pair),
+        };
+        if wrong.is_some_and(|connection| connection.unfollow(key)) {
+            self.counts.handovers += 1;
+            self.follow(node, key);
         }
     }
 
@@ -156,14 +184,23 @@ impl World {
         for _ in 0..ms / STEP_MS {
             self.now.0 += STEP_MS;
             SIMULATED.set(Some(self.now));
-            for ((follower, _), connection) in &mut self.connections {
+            let mut changed = Vec::new();
+            for ((follower, _), connection) in self.connections.iter_mut().chain(&mut self.catch_up)
+            {
                 connection.step_leader(self.now, &mut self.counts);
                 if !self.paused.contains(follower) {
-                    connection.step_follower(
-                        &self.brokers[follower].partitions,
-                        self.now,
-                        &mut self.counts,
-                    );
+                    let partitions = &self.brokers[follower].partitions;
+                    let keys = connection.take_response(partitions, self.now, &mut self.counts);
+                    changed.extend(keys.into_iter().map(|key| (*follower, key)));
+                }
+            }
+            for (follower, key) in changed {
+                self.follow_lag(follower, key);
+            }
+            for ((follower, _), connection) in self.connections.iter_mut().chain(&mut self.catch_up)
+            {
+                if !self.paused.contains(follower) {
+                    connection.send_fetch(self.now, &mut self.counts);
                 }
             }
             for (id, broker) in self.brokers.clone() {

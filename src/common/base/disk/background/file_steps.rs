@@ -4,12 +4,14 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{CURRENT, DiskScheduler, Work};
-use crate::disk::storage::File;
+use crate::disk::storage::{File, is_cached};
 
 /// A smaller read or write, such as that of a batch header or an index entry, does not wait.
 const SMALL_BYTES: u64 = 32 << 10;
 /// Steps of this size leave room for the kernel's read-ahead.
 const READ_AHEAD_BYTES: u64 = 512 << 10;
+/// The page cache is probed in pieces of this size.
+const PROBED_BYTES: u64 = 256 << 10;
 
 fn current_work(file: &dyn File) -> Option<Work> {
     CURRENT.get().filter(|_| file.fd().is_some())
@@ -39,6 +41,7 @@ impl DiskScheduler {
         Ok(read)
     }
 
+    /// Like `File::read_in`. The start of the range takes no step if it is cached.
     pub(in crate::disk) fn read_in(
         &self,
         file: &dyn File,
@@ -49,6 +52,9 @@ impl DiskScheduler {
             return file.read_in(position, len);
         };
         let end = file.len()?.min(position + len);
+        while position < end && is_cached(file, position, PROBED_BYTES.min(end - position)) {
+            position += PROBED_BYTES;
+        }
         while position < end {
             let step = self.step(work);
             let len = step.max_bytes().unwrap_or(u64::MAX).min(end - position);
@@ -70,6 +76,10 @@ impl DiskScheduler {
             self.on_written(bytes);
             return Ok(());
         };
+        if work == Work::Copy {
+            // The flusher syncs these bytes, in a step of its own.
+            return Ok(());
+        }
         let unsynced = unsynced_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         if bytes < SMALL_BYTES {
             return Ok(());

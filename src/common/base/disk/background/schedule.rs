@@ -1,7 +1,8 @@
 //! Decides when background work may use a disk. Pure: the time is an input, with any origin.
 //!
 //! A disk cannot interrupt a request, so a flush waits for whatever was submitted before it. While producers wait for flushes, background work
-//! therefore runs in small steps, one at a time and for half of the time, and starts them between the flushes.
+//! therefore runs in small steps, one at a time, and starts them between the flushes. Most work then rests for as long as its step took. Work that
+//! somebody waits for (`Work::is_awaited`) rests only after it has stalled a flush.
 //!
 //! Invariants:
 //! * Without a recent flush, no step waits.
@@ -14,8 +15,8 @@ use std::time::Duration;
 const RECENT_FLUSH: Duration = Duration::from_millis(100);
 /// Each job must process this many bytes per byte that other threads write while it waits for the disk.
 const SPEEDUP: u64 = 3;
-/// Catch-up reads must also reach this rate, because they restore lost replicas. Small steps are slow on a disk that seeks but caches writes.
-const MIN_CATCH_UP_BYTES_PER_MICROSECOND: u64 = 50;
+/// Awaited work must also reach this rate. Small steps are slow on a disk that seeks but caches writes.
+const MIN_AWAITED_BYTES_PER_MICROSECOND: u64 = 50;
 /// Work stops yielding while it is this far behind.
 const BEHIND_BYTES: u64 = 32 << 20;
 const MAX_DEFICIT_BYTES: u64 = 4 * BEHIND_BYTES;
@@ -32,12 +33,22 @@ const BURST_GAP: Duration = Duration::from_millis(200);
 const STEP_BYTES_PER_MICROSECOND: u64 = 256;
 const MIN_STEP_BYTES: u64 = 256 << 10;
 const MAX_STEP_BYTES: u64 = 8 << 20;
+/// The steps of awaited work grow until one takes this much longer than a flush.
+const AWAITED_STEP: Duration = Duration::from_millis(2);
+const MAX_AWAITED_STEP_BYTES: u64 = 2 << 20;
+/// A flush has stalled if it takes this much longer than two usual ones.
+const STALL: Duration = Duration::from_millis(20);
+/// Awaited work rests for this multiple of a stall, so that it stalls flushes for at most 2% of the time.
+const STALL_PENALTY: u32 = 50;
+const MAX_PENALTY: Duration = Duration::from_secs(5);
 
 /// A kind of background work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
-    /// Reads that miss the page cache, for consumers and followers.
-    CatchUp,
+    /// Reads that miss the page cache, for consumers and in-sync followers. They precede all other kinds.
+    Read,
+    /// The copying of a replica that is far behind: its leader's reads, and its own flushes.
+    Copy,
     Upload,
     Compaction,
     Move,
@@ -45,6 +56,13 @@ pub enum Work {
     Scrub,
     /// The first flush of a new log.
     FirstFlush,
+}
+
+impl Work {
+    /// Whether a client or an operator waits for this work.
+    fn is_awaited(self) -> bool {
+        matches!(self, Self::Read | Self::Copy)
+    }
 }
 
 /// One value for each kind of work.
@@ -72,6 +90,8 @@ struct Lane {
     burst_started: Duration,
     /// The end of the last step, or when the lane last became busy.
     counted_until: Duration,
+    /// The size to which the steps of awaited work have grown.
+    step_bytes: u64,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -100,6 +120,8 @@ pub(super) struct Schedule {
     turn_ends: Duration,
     /// The disk rests for as long as the last step took. Virtual disks often have an allowance per period, and stall every request once it is used up.
     rest_ends: Duration,
+    /// Until then, awaited work rests too.
+    penalty_ends: Duration,
     step_started: Duration,
 }
 
@@ -115,6 +137,11 @@ impl Schedule {
     pub fn on_flush_ended(&mut self, flush: Flush, now: Duration) {
         self.running_flushes -= 1;
         let duration = now - flush.started;
+        let is_disturbed = !flush.is_undisturbed || self.step_started > flush.started;
+        if is_disturbed && duration > 2 * self.usual_flush + STALL {
+            let penalty = (STALL_PENALTY * duration).min(MAX_PENALTY);
+            self.penalty_ends = self.penalty_ends.max(now + penalty);
+        }
         if self.flush_ended.replace(now).is_none() {
             self.usual_flush = duration.min(FAST_DISK_WAIT);
         } else if flush.is_undisturbed || duration < self.usual_flush {
@@ -130,6 +157,13 @@ impl Schedule {
             let added = bytes.min(MAX_DEFICIT_BYTES) * SPEEDUP * lane.steps;
             lane.deficit_bytes = (lane.deficit_bytes + added).min(MAX_DEFICIT_BYTES);
         }
+    }
+
+    /// Counts bytes by which a job's backlog has grown elsewhere, such as the leader's appends during a copy.
+    pub fn on_backlog_grown(&mut self, work: Work, bytes: u64) {
+        let lane = self.lanes.get_mut(work);
+        let added = bytes.min(MAX_DEFICIT_BYTES) * SPEEDUP;
+        lane.deficit_bytes = (lane.deficit_bytes + added).min(MAX_DEFICIT_BYTES);
     }
 
     pub fn on_step_queued(&mut self, work: Work, now: Duration) {
@@ -148,54 +182,78 @@ impl Schedule {
         let since = *self.lanes.get_mut(work).waiting_since.get_or_insert(now);
         let must_yield = self.must_yield(work, now);
         if must_yield {
-            let mut waiting = self.lanes.0.iter().filter_map(|lane| lane.waiting_since);
-            let is_next = self.running_steps == 0 && waiting.all(|other| other >= since);
+            let rest_ends = match work.is_awaited() && now >= self.penalty_ends {
+                true => Duration::ZERO,
+                false => self.rest_ends,
+            };
+            let is_next = self.running_steps == 0 && self.is_first_in_line(work, since);
             let has_yielded = self
                 .flush_ended
-                .is_some_and(|ended| ended > since.max(self.rest_ends));
+                .is_some_and(|ended| ended > since.max(rest_ends));
             let has_turn = self.running_flushes == 0 || has_yielded || now < self.turn_ends;
             let deadline = since + self.max_wait(work);
-            if now < deadline.min(self.rest_ends) {
-                return Decision::WaitUntil(deadline.min(self.rest_ends));
+            if now < deadline.min(rest_ends) {
+                return Decision::WaitUntil(deadline.min(rest_ends));
             }
             if now < deadline && !(is_next && has_turn) {
                 return Decision::WaitUntil(deadline);
             }
             if now >= self.turn_ends {
-                self.turn_ends = now
-                    + now
-                        .saturating_sub(since.max(self.rest_ends))
-                        .min(self.max_wait(work));
+                let waited = now.saturating_sub(since.max(rest_ends));
+                self.turn_ends = now + waited.min(self.max_wait(work));
             }
         }
         self.lanes.get_mut(work).waiting_since = None;
         self.running_steps += 1;
         self.step_started = now;
-        Decision::Start(must_yield.then(|| self.step_bytes()))
+        Decision::Start(must_yield.then(|| self.step_bytes(work)))
+    }
+
+    /// Reads go first, and then copies. Other kinds take turns. `max_wait` keeps any of them from starving.
+    fn is_first_in_line(&self, work: Work, since: Duration) -> bool {
+        let is_waiting = |work| self.lanes.get(work).waiting_since.is_some();
+        let mut waiting = self.lanes.0.iter().filter_map(|lane| lane.waiting_since);
+        match work {
+            Work::Read => true,
+            Work::Copy => !is_waiting(Work::Read),
+            _ => !is_waiting(Work::Read) && waiting.all(|other| other >= since),
+        }
     }
 
     pub fn on_step_ended(&mut self, work: Work, bytes: u64, now: Duration) {
         self.running_steps -= 1;
-        self.rest_ends = now + (now - self.step_started).min(self.max_wait(work));
+        let duration = now - self.step_started;
+        self.rest_ends = now + duration.min(self.max_wait(work));
+        let (target, step_bytes) = (self.usual_flush + AWAITED_STEP, self.step_bytes(work));
         let lane = self.lanes.get_mut(work);
         lane.steps -= 1;
         let elapsed = now - std::mem::replace(&mut lane.counted_until, now);
-        if work == Work::CatchUp {
-            let due = elapsed.as_micros() as u64 * MIN_CATCH_UP_BYTES_PER_MICROSECOND;
+        if work.is_awaited() {
+            let due = elapsed.as_micros() as u64 * MIN_AWAITED_BYTES_PER_MICROSECOND;
             lane.deficit_bytes = (lane.deficit_bytes + due).min(MAX_DEFICIT_BYTES);
+            // A step of another size says little about this one.
+            if bytes == step_bytes && duration > target {
+                lane.step_bytes = step_bytes / 2;
+            } else if bytes == step_bytes && 2 * duration < target {
+                lane.step_bytes = (2 * step_bytes).min(MAX_AWAITED_STEP_BYTES);
+            }
         }
         lane.deficit_bytes = lane.deficit_bytes.saturating_sub(bytes);
     }
 
-    fn must_yield(&self, work: Work, now: Duration) -> bool {
+    pub fn must_yield(&self, work: Work, now: Duration) -> bool {
         let lane = self.lanes.get(work);
         let is_behind = match work {
             Work::Scrub => false,
             Work::FirstFlush => now >= lane.burst_started + MAX_BURST,
             _ => lane.deficit_bytes >= BEHIND_BYTES,
         };
+        !is_behind && self.has_recent_flush(now)
+    }
+
+    fn has_recent_flush(&self, now: Duration) -> bool {
         let is_recent = |ended| now < ended + RECENT_FLUSH;
-        !is_behind && (self.running_flushes > 0 || self.flush_ended.is_some_and(is_recent))
+        self.running_flushes > 0 || self.flush_ended.is_some_and(is_recent)
     }
 
     fn max_wait(&self, work: Work) -> Duration {
@@ -205,8 +263,9 @@ impl Schedule {
         }
     }
 
-    fn step_bytes(&self) -> u64 {
+    fn step_bytes(&self, work: Work) -> u64 {
         let bytes = self.usual_flush.as_micros() as u64 * STEP_BYTES_PER_MICROSECOND;
+        let bytes = bytes.max(self.lanes.get(work).step_bytes);
         (bytes - bytes % MIN_STEP_BYTES).clamp(MIN_STEP_BYTES, MAX_STEP_BYTES)
     }
 }

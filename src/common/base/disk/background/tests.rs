@@ -19,7 +19,7 @@ fn only_background_reads_beside_a_flush_are_divided() {
     let bytes: Vec<u8> = (0..=250).cycle().take(300_000).collect();
     file.write_at(&mut [IoSlice::new(&bytes)], 0).unwrap();
     let read = || file.read_at(&mut vec![0; bytes.len()], 0).unwrap();
-    assert_eq!(run_as(Work::CatchUp, read), bytes.len());
+    assert_eq!(run_as(Work::Read, read), bytes.len());
     dir.scheduler().foreground(|| {
         run_as(Work::Compaction, || {
             assert_eq!(run_as(None, read), bytes.len());

@@ -7,7 +7,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{BeginsWithin, RESPONSE_TIMEOUT, Task, from_leader};
+use super::response::{BeginsWithin, from_leader};
+use super::{RESPONSE_TIMEOUT, Task};
 use crate::partition::Partition;
 use crate::partition::following::FollowError;
 use crate::remote_log::{EARLIER_BATCHES_TAG, PRODUCERS_TAG};
@@ -45,11 +46,13 @@ impl Task {
                 let taken = taken.inspect_err(|error| {
                     dohle_base::warn!(%partition, %error, "failed to start the log at the leader's log start offset, which is in the middle of a batch");
                 });
-                ((partition.topic_id, partition.index), taken.ok())
+                (partition, taken.ok())
             };
             begins.into_iter().map(take).collect::<Vec<_>>()
         });
-        for (key, taken) in taken.await.unwrap_or_default() {
+        for (partition, taken) in taken.await.unwrap_or_default() {
+            let key = (partition.topic_id, partition.index);
+            self.follow_lag(&partition);
             match taken {
                 Some((position, _)) => self.advance(key, position, 0),
                 None => self.fetcher.refused(key, monotonic_clock()),

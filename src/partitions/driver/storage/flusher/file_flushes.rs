@@ -1,7 +1,8 @@
 //! Flushes logs through their own files, on a small pool of threads, so that the journal's rounds never wait for a segment.
 //!
 //! Two kinds of logs come here. A log with a large write skips the journal, so that bulk data is written once. A log's first flush after startup or a roll
-//! writes and renames small files, which the journal cannot do. Thousands of first flushes take seconds, so they have a queue of their own.
+//! writes and renames small files, which the journal cannot do. Thousands of first flushes take seconds, so they have a queue of their own. So
+//! have the flushes of replicas that are catching up, which are background work and may occupy only a few of the threads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use dohle_log::{FlushWork, flushed_together};
 
 /// The size of the pool.
 const THREADS: usize = 32;
+const COPY_THREADS: usize = 8;
 /// This many pending flushes keep a disk busy.
 const BACKLOG: usize = 8;
 /// A thread exits after being idle for this long.
@@ -67,6 +69,7 @@ impl Disk {
             self.sync(log, work);
         }
         log.end_file_flush();
+        log.write_full_indexes();
     }
 }
 
@@ -74,6 +77,8 @@ impl Disk {
 pub(super) struct Queue {
     regular: VecDeque<Arc<Partition>>,
     first: VecDeque<Arc<Partition>>,
+    copies: VecDeque<Arc<Partition>>,
+    running_copies: usize,
     /// The regular flushes that are waiting or running.
     pending_regular: usize,
     /// A thread is running many first flushes. Further ones accumulate meanwhile.
@@ -83,6 +88,12 @@ pub(super) struct Queue {
     threads: usize,
     busy_threads: usize,
     is_stopping: bool,
+}
+
+impl Queue {
+    fn startable_copies(&self) -> usize {
+        self.copies.len().min(COPY_THREADS - self.running_copies)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -96,7 +107,9 @@ impl FileFlushes {
         let (count, mut queue) = (partitions.len(), self.queue.lock());
         let mut queued = queue.regular.len();
         for (partition, kind) in partitions {
-            if priority::is_regular(kind, queued) {
+            if kind == FileFlush::Copy {
+                queue.copies.push_back(partition);
+            } else if priority::is_regular(kind, queued) {
                 queued += usize::from(kind != FileFlush::Regular);
                 queue.pending_regular += 1;
                 queue.regular.push_back(partition);
@@ -112,7 +125,8 @@ impl FileFlushes {
     /// Calls `spawn` for each missing thread, which must call `run`. If no thread can be started, the caller does the work.
     pub fn start_threads(&self, spawn: impl Fn() -> bool, disk: &Arc<Disk>, progress: &Progress) {
         let mut queue = self.queue.lock();
-        let wanted = queue.busy_threads + queue.regular.len() + queue.first.len();
+        let wanted =
+            queue.busy_threads + queue.regular.len() + queue.first.len() + queue.startable_copies();
         while queue.threads < wanted.min(THREADS) && spawn() {
             queue.threads += 1;
         }
@@ -141,6 +155,16 @@ impl FileFlushes {
 
     /// Flushes one log, or many together. Returns false if none was waiting.
     pub fn step(queue: &mut MutexGuard<'_, Queue>, disk: &Arc<Disk>, progress: &Progress) -> bool {
+        if queue.startable_copies() > 0
+            && let Some(log) = queue.copies.pop_front()
+        {
+            queue.busy_threads += 1;
+            queue.running_copies += 1;
+            MutexGuard::unlocked(queue, || priority::flush_copy(&log, disk, progress));
+            queue.running_copies -= 1;
+            queue.busy_threads -= 1;
+            return true;
+        }
         let is_first = !queue.first.is_empty()
             && !queue.is_flushing_many
             && (queue.regular.is_empty() || !queue.took_first);

@@ -1,9 +1,11 @@
 //! Registers flushes with the scheduler of their disk. A new log's first flush syncs five files and directories, so it yields to the flushes of other logs.
+//! So does the flush of a replica that is catching up.
 
 use std::sync::Arc;
 
 use super::file_flushes::Disk;
 use crate::partition::{FileFlush, Partition};
+use crate::storage::disk_status::Progress;
 use dohle_base::disk::LogDir;
 use dohle_base::disk::background::Work;
 use dohle_log::SYNC_THREADS;
@@ -41,4 +43,13 @@ pub(super) fn flush_files(logs: Vec<Arc<Partition>>, is_first: bool, disk: &Arc<
             .then(|| dir.scheduler().step(Work::FirstFlush));
         shared.flush_files(&log);
     });
+}
+
+pub(super) fn flush_copy(log: &Arc<Partition>, disk: &Disk, progress: &Progress) {
+    let dir = log.dir();
+    let step = dir.scheduler().step(Work::Copy);
+    let bytes = log.pending_bytes();
+    progress.during(|| disk.flush_files(log));
+    step.finish(bytes);
+    log.drop_cached_copy();
 }

@@ -9,7 +9,7 @@ use std::time::Instant;
 use super::file_flushes::Disk;
 use super::journal_files::JournalFiles;
 use super::journal_size::JournalSize;
-use super::{Flusher, Part, priority};
+use super::{Flusher, JournalLimit, Part, priority};
 use crate::partition::{FlushStep, Partition};
 use dohle_host::{monotonic_clock, wakeups};
 use dohle_log::{Journal, JournalError, JournalPart};
@@ -113,14 +113,14 @@ impl Rounds {
 /// Returns the parts for the journal, and passes all other partitions on.
 fn begin(flusher: &Flusher, dirty: Vec<Arc<Partition>>, disk: &Disk) -> Vec<Part> {
     let journal = flusher.journal.clone();
-    let max_bytes = match journal {
-        Some(_) => disk.write_once.lock().journal_bytes(monotonic_clock()),
-        None => 0,
+    let limit = match journal {
+        Some(_) => disk.write_once.lock().journal_limit(monotonic_clock()),
+        None => JournalLimit::default(),
     };
     let steps = in_shares(dirty, disk, move |share| {
         let mut steps = Vec::with_capacity(share.len());
         steps.extend(share.into_iter().filter_map(|partition| {
-            let step = partition.begin_round(journal.as_ref(), max_bytes)?;
+            let step = partition.begin_round(journal.as_ref(), limit)?;
             Some((partition, step))
         }));
         steps

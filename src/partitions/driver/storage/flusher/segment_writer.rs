@@ -116,7 +116,11 @@ impl SegmentWriter {
             // After a failure, the next append, flush or release retries the write.
             Step::WriteTails(logs) => {
                 let threads = disk.busy_threads.min(logs.len().div_ceil(MIN_SHARE_TAILS));
-                let write = |log: Weak<Partition>| _ = log.upgrade().map(|log| log.write_tail());
+                let write = |log: Weak<Partition>| {
+                    if let Some(log) = log.upgrade().filter(|log| log.write_tail().is_ok()) {
+                        log.write_full_indexes();
+                    }
+                };
                 MutexGuard::unlocked(state, || disk.sync_pool.map(logs, threads, write));
             }
             Step::Sync(logs) => {
@@ -147,6 +151,7 @@ fn sync(logs: Vec<Weak<Partition>>, threads: usize, disk: &Arc<Disk>) -> Vec<Key
             Ok(Some(work)) => shared.sync(&log, work),
             other => other.is_ok(),
         };
+        log.write_full_indexes();
         (!is_synced && !log.has_lost_directory()).then_some((log.topic_id, log.index))
     });
     failed.into_iter().flatten().collect()

@@ -395,7 +395,9 @@ fn a_rolled_log_is_flushed_ahead_of_first_flushes_unless_many_are_queued() {
     let world = World::new(1, 1 << 20, &[]);
     world.partitions[0].with_log(|log| log.roll()).unwrap();
     world.append_to_all(10);
-    let Some(FlushStep::Files(kind)) = world.partitions[0].begin_round(None, 0) else {
+    let Some(FlushStep::Files(kind)) =
+        world.partitions[0].begin_round(None, JournalLimit::default())
+    else {
         panic!("no flush of the files");
     };
     assert_eq!(
@@ -441,7 +443,7 @@ fn logs_that_have_moved_are_synced_on_their_new_disk() {
     for partition in &new.partitions {
         assert!(
             partition
-                .begin_round(old.manual.flusher.journal.as_ref(), u32::MAX)
+                .begin_round(old.manual.flusher.journal.as_ref(), JournalLimit::UNLIMITED)
                 .is_some()
         );
     }

@@ -107,7 +107,8 @@ impl Utilization {
         }
         let period = std::mem::take(&mut self.period);
         self.period.started = Some(now);
-        if let Some(speed) = period.disk_speed() {
+        // While logs write once, the remaining groups queue behind their flushes.
+        if let Some(speed) = period.disk_speed().filter(|_| self.once.is_none()) {
             self.speeds.rotate_right(1);
             self.speeds[0] = speed;
         }

@@ -14,7 +14,7 @@ use dohle_base::types::{PartitionId, TopicId};
 
 /// A log is synced after this many of its bytes have been journaled.
 const PIECE_BYTES: usize = 1 << 20;
-/// One step syncs 1/PIECES_SHARE of the complete pieces, because equally busy logs complete theirs together.
+/// Equally busy logs complete their pieces together. A step therefore syncs one piece, or 1/PIECES_SHARE of those that have doubled while they waited.
 const PIECES_SHARE: usize = 8;
 /// Limits the tails and the pieces of one step, and its overdue logs unless rounds are throttled.
 const MAX_STEP_LOGS: usize = 64;
@@ -187,10 +187,15 @@ impl<L: Clone> WriteBack<L> {
                 return Step::WriteTails(logs);
             }
         }
+        let oldest = self.pieces.values().take(PIECES_SHARE * MAX_STEP_LOGS);
+        let members = oldest.filter_map(|key| self.members.get(key));
+        let doubled = members
+            .filter(|member| member.bytes >= 2 * PIECE_BYTES)
+            .count();
         let pieces = self
             .pieces
             .values()
-            .take(self.pieces.len().div_ceil(PIECES_SHARE).min(MAX_STEP_LOGS));
+            .take(doubled.div_ceil(PIECES_SHARE).max(1));
         let keys: Vec<Key> = self
             .unreleased
             .values()

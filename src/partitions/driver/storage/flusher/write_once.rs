@@ -46,11 +46,45 @@ pub(super) struct WriteOnce {
     utilization: Utilization,
 }
 
+/// The sizes of the largest writes that should use the journal.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct JournalLimit {
+    usual_bytes: u32,
+    unsynced_log_bytes: u32,
+}
+
+impl JournalLimit {
+    #[cfg(test)]
+    pub(crate) const UNLIMITED: Self = Self {
+        usual_bytes: u32::MAX,
+        unsynced_log_bytes: u32::MAX,
+    };
+
+    /// A log's own flush also writes its `journaled_bytes`, which only the journal has made durable. If all logs changed to writing once together, producers
+    /// would wait for a whole journal file. Each one therefore changes after the segment writer has synced it.
+    pub(crate) fn bytes(self, journaled_bytes: u32) -> u32 {
+        match journaled_bytes > JOURNAL_PART_BYTES {
+            true => self.unsynced_log_bytes,
+            false => self.usual_bytes,
+        }
+    }
+}
+
 impl WriteOnce {
-    /// The size of the largest write that should use the journal.
-    pub fn journal_bytes(&self, now: Tick) -> u32 {
+    pub fn journal_limit(&self, now: Tick) -> JournalLimit {
+        let bytes = self.journal_bytes(now);
+        JournalLimit {
+            usual_bytes: if self.utilization.must_write_once(now) {
+                SMALL_BYTES
+            } else {
+                bytes
+            },
+            unsynced_log_bytes: bytes,
+        }
+    }
+
+    fn journal_bytes(&self, now: Tick) -> u32 {
         match self.busy_until > Some(now) {
-            _ if self.utilization.must_write_once(now) => SMALL_BYTES,
             true => self.break_even_bytes(now),
             false => JOURNAL_PART_BYTES,
         }
@@ -159,6 +193,21 @@ mod tests {
                 "{bytes} for {expected}"
             );
         }
+    }
+
+    #[test]
+    fn a_log_writes_once_only_after_its_journaled_records_are_synced() {
+        let (mut policy, mut now) = (WriteOnce::default(), Tick(0));
+        // 70 MB/s on a disk of 125 MB/s.
+        while !policy.utilization.must_write_once(now) {
+            assert!(now < Tick(1_000), "logs still write twice");
+            let ms = 1 + now.0 % 5;
+            now.0 += ms;
+            policy.on_group(70_000 * ms, Duration::from_micros(1000 + 560 * ms), now);
+        }
+        let limit = policy.journal_limit(now);
+        assert_eq!(limit.bytes(0), SMALL_BYTES);
+        assert_eq!(limit.bytes(1 << 20), JOURNAL_PART_BYTES);
     }
 
     #[test]

@@ -177,7 +177,10 @@ fn a_log_that_cannot_be_settled_does_not_pass_for_settled() {
     partition.flush();
     node.append(AppendOrigin::Client).unwrap();
     let places = node.partitions.log_dirs().places();
-    let journaled = partition.begin_round(places[0].flusher.journal(), 1 << 20);
+    let journaled = partition.begin_round(
+        places[0].flusher.journal(),
+        crate::storage::flusher::JournalLimit::UNLIMITED,
+    );
     let Some(crate::partition::FlushStep::Journal(part)) = journaled else {
         panic!("{journaled:?}");
     };

@@ -40,11 +40,17 @@ impl LogSegment {
         Some(IndexWrite { files, is_final })
     }
 
-    /// Returns `None` until enough entries have accumulated.
-    pub(crate) fn begin_spill(&mut self) -> Option<IndexWrite> {
+    /// Whether the entries in memory fill this many pages.
+    pub(crate) fn has_full_index_pages(&self, pages: usize) -> bool {
+        let indexes = self.indexes.as_ref();
+        indexes.is_some_and(|indexes| indexes.offsets.has_full_pages(pages))
+    }
+
+    /// Returns `None` until the entries fill `pages`.
+    pub(crate) fn begin_spill(&mut self, pages: usize) -> Option<IndexWrite> {
         let indexes = self.indexes.as_mut();
         indexes
-            .filter(|indexes| indexes.offsets.is_tail_full())?
+            .filter(|indexes| indexes.offsets.has_full_pages(pages))?
             .has_old_entries = true;
         self.index_write("", false)
     }
@@ -75,7 +81,7 @@ impl LogSegment {
 
     /// Moves index entries to their files, once enough have accumulated. After an error, they stay in memory, and the next call retries.
     pub(crate) fn spill_indexes(&mut self, storage: &dyn Storage) {
-        if let Some(write) = self.begin_spill()
+        if let Some(write) = self.begin_spill(1)
             && write.run(storage).is_ok()
         {
             self.finish_index_write(&write);

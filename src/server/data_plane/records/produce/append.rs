@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::checks::{Refusal, authorize_topic, check_batch, reject_request};
 use super::commit::{Committing, Uncommitted, Waiting};
-use super::{ACKS_ALL, Pending, RequestOptions};
+use super::{ACKS_ALL, Pending, RequestOptions, run_appends, take_turn};
 use crate::RequestContext;
 use crate::records::forwarded_produce::RequestIndex;
 use crate::records::refused_batches::{Sequenced, Target};
@@ -16,7 +16,6 @@ use dohle_base::error::ErrorCode;
 use dohle_base::metrics::events::Event;
 use dohle_base::types::{AppendOrigin, Offset, PartitionId, TimestampMs, TopicId};
 use dohle_coordinator_driver::txn_partitions::Unverified;
-use dohle_host::long_work;
 use dohle_log::{AppendInfo, AppendSource};
 use dohle_node::hooks::records::{ForwardedBatch, ProducedBatch};
 use dohle_partition_driver::partition::{Partition, ProduceError};
@@ -210,7 +209,7 @@ pub(super) async fn append_postponed(
     let _unsettled = ctx.unsettled.hold();
     let verified = transactional_produce::verify(ctx, transactional_id, &postponed).await;
     let _memory = decompression::lease(ctx, pending.decompression_bytes).await;
-    long_work::for_partitions(postponed.len(), || {
+    run_appends(take_turn(ctx, pending).await, postponed.len(), || {
         append_verified(
             ctx,
             acks,

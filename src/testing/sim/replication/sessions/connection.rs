@@ -1,6 +1,7 @@
 //! One follower's connection to one leader. It replaces the fetcher task and the Fetch handler.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,12 +16,13 @@ use dohle_base::types::{NodeId, Offset, PartitionId};
 use dohle_partition_driver::fetch::{
     FetchParams, FetchResult, FetchTarget, FetchingReplica, fetch,
 };
-use dohle_partition_driver::partition::Isolation;
 use dohle_partition_driver::partition::following::FromLeader;
+use dohle_partition_driver::partition::{Isolation, Partition};
 use dohle_partition_driver::partitions::Partitions;
 use dohle_partition_driver::replication_quotas::ReplicationQuotas;
 use dohle_partition_driver::session_watch::{SessionFetch, SessionWatch};
 use dohle_partition_driver::storage::cold_reads::ColdReads;
+use dohle_partition_logic::catch_up::{FetcherKind, PROBE_MAX_BYTES};
 use dohle_partition_logic::diverging::LeadersEpoch;
 use dohle_partition_logic::fetch_interrupt::InterruptSupport;
 use dohle_partition_logic::fetch_session::{
@@ -62,12 +64,12 @@ fn state_of(result: &FetchResult) -> FetchedState {
     }
 }
 
-fn request_of(next: NextFetch) -> SessionRequest {
+fn request_of(next: NextFetch, max_bytes: impl Fn(FollowedPartition) -> i32) -> SessionRequest {
     let key = |(topic, index): FollowedPartition| (FetchTopic::Id(topic), index.0);
     let partitions = next.partitions.into_iter().map(|(partition, position)| {
         let request = FetchPartition {
             fetch_offset: position.offset,
-            max_bytes: 200,
+            max_bytes: max_bytes(partition),
             current_leader_epoch: position.leader_epoch,
             last_fetched_epoch: position.last_fetched_epoch,
             log_start_offset: position.log_start,
@@ -207,17 +209,21 @@ struct Waiting {
 pub(super) struct Connection {
     follower: NodeId,
     leader: Rc<Leader>,
-    pub(super) fetcher: Fetcher,
+    kind: FetcherKind,
+    followed: BTreeSet<FollowedPartition>,
+    fetcher: Fetcher,
     support: InterruptSupport,
     waiting: Option<Waiting>,
     response: Option<Response>,
 }
 
 impl Connection {
-    pub(super) fn new(follower: NodeId, leader: &Rc<Leader>) -> Self {
+    pub(super) fn new(follower: NodeId, leader: &Rc<Leader>, kind: FetcherKind) -> Self {
         Self {
             follower,
             leader: Rc::clone(leader),
+            kind,
+            followed: BTreeSet::new(),
             fetcher: Fetcher::default(),
             support: InterruptSupport::Unknown,
             waiting: None,
@@ -225,11 +231,22 @@ impl Connection {
         }
     }
 
-    pub(super) fn follow(&mut self, key: FollowedPartition, position: Position, now: Tick) {
-        self.fetcher.follow(key, position);
+    pub(super) fn follow(&mut self, replica: &Partition, now: Tick) {
+        let key = (replica.topic_id, replica.index);
+        self.followed.insert(key);
+        self.fetcher.follow(key, replica.position().unwrap());
+        if replica.needs_probe() {
+            self.fetcher.probe(key);
+        }
         if let Some(waiting) = &mut self.waiting {
             waiting.interrupted_at.get_or_insert(now);
         }
+    }
+
+    /// Returns whether the partition was followed.
+    pub(super) fn unfollow(&mut self, key: FollowedPartition) -> bool {
+        self.fetcher.unfollow(key);
+        self.followed.remove(&key)
     }
 
     pub(super) fn reconnect(&mut self, counts: &mut Counts) {
@@ -253,25 +270,53 @@ impl Connection {
         self.waiting.take_if(|_| self.response.is_some());
     }
 
-    pub(super) fn step_follower(
+    /// Returns the partitions that the response has changed.
+    pub(super) fn take_response(
         &mut self,
         partitions: &Partitions,
         now: Tick,
         counts: &mut Counts,
-    ) {
-        if let Some((session_id, results)) = self.response.take() {
-            let level = (!self.leader.is_old_release.get()).then_some(LEVEL);
-            self.support = InterruptSupport::of(Some(level.as_slice()));
-            self.fetcher.answered(session_id);
-            for (key, result, records) in results {
-                if let Some(requested) = self.fetcher.requested_position(key) {
-                    match apply(partitions, key, requested, result, &records) {
-                        Some(position) => self.fetcher.moved(key, position),
-                        None => self.fetcher.refused(key, now),
-                    }
+    ) -> Vec<FollowedPartition> {
+        let Some((session_id, results)) = self.response.take() else {
+            return Vec::new();
+        };
+        let level = (!self.leader.is_old_release.get()).then_some(LEVEL);
+        self.support = InterruptSupport::of(Some(level.as_slice()));
+        self.fetcher.answered(session_id);
+        let mut changed = Vec::new();
+        for (key, result, records) in results {
+            let Some(requested) = self.fetcher.requested_position(key) else {
+                continue;
+            };
+            if self.kind == FetcherKind::InSync {
+                counts.in_sync_bytes += records.len();
+            }
+            let heard = result.as_ref().ok().filter(|read| read.diverging.is_none());
+            let heard = heard.map(|read| read.high_watermark);
+            match apply(partitions, key, requested, result, &records) {
+                Some(position) => {
+                    heard
+                        .into_iter()
+                        .for_each(|mark| self.fetcher.heard(key, mark));
+                    self.fetcher.moved(key, position);
+                    changed.push(key);
                 }
+                None => self.fetcher.refused(key, now),
             }
         }
+        changed
+    }
+
+    /// A leader of release 0.4 does not know probes.
+    fn max_bytes(&self, key: FollowedPartition) -> i32 {
+        match self.fetcher.is_probing(key) {
+            true if self.leader.is_old_release.get() => 0,
+            true => PROBE_MAX_BYTES,
+            false => 200,
+        }
+    }
+
+    pub(super) fn send_fetch(&mut self, now: Tick, counts: &mut Counts) {
         let interrupted_at = self
             .waiting
             .as_ref()
@@ -284,15 +329,27 @@ impl Connection {
         {
             counts.fetches += 1;
             counts.named += next.partitions.len() + next.forgotten.len();
+            for ((topic, index), position) in &next.partitions {
+                let leader = self.leader.partitions.by_id(*topic, *index).unwrap();
+                assert!(
+                    self.kind == FetcherKind::InSync
+                        || position.offset < leader.offsets().high_watermark,
+                    "a catch-up fetch could add {leader} to the ISR"
+                );
+            }
+            let has_probe = next
+                .partitions
+                .iter()
+                .any(|(key, _)| self.fetcher.is_probing(*key));
             let ended = Rc::new(Notify::new());
             self.waiting = Some(Waiting {
                 response: Box::pin(Rc::clone(&self.leader).serve(
                     self.follower,
-                    request_of(next),
+                    request_of(next, |key| self.max_bytes(key)),
                     Rc::clone(&ended),
                 )),
                 ended,
-                deadline: Tick(now.0 + FETCH_WAIT_MS),
+                deadline: Tick(now.0 + if has_probe { 0 } else { FETCH_WAIT_MS }),
                 interrupted_at: None,
             });
         }

@@ -1,6 +1,8 @@
 //! The growth of replication work with the size of the cluster, and the ISR changes that only timers and heartbeats can cause.
 
-use super::{Counts, FETCH_WAIT_MS, LAG_MS, STEP_MS, World};
+use std::rc::Rc;
+
+use super::{Counts, FETCH_WAIT_MS, LAG_MS, Leader, STEP_MS, World};
 use crate::chance::Chance;
 use crate::runner::{Simulation, soak_and_replay};
 use dohle_base::types::NodeId;
@@ -89,12 +91,13 @@ fn a_follower_of_an_idle_partition_leaves_the_isr_one_lag_time_after_its_last_he
         let (leader, follower) = (world.state(key).leader, world.state(key).replicas[1]);
         world.run(3 * LAG_MS);
         match keeps_session {
-            true => world
-                .connections
-                .get_mut(&(follower, leader))
-                .unwrap()
-                .fetcher
-                .unfollow(key),
+            true => drop(
+                world
+                    .connections
+                    .get_mut(&(follower, leader))
+                    .unwrap()
+                    .unfollow(key),
+            ),
             false => drop(world.paused.insert(follower)),
         }
         world.run(3 * FETCH_WAIT_MS);
@@ -132,6 +135,46 @@ fn a_fenced_follower_costs_nothing_and_rejoins_without_a_write() {
     }
 }
 
+#[test]
+fn a_returning_follower_copies_its_backlog_without_the_in_sync_fetcher() {
+    for is_old_release in [false, true] {
+        let (mut world, node) = (World::new(3), NodeId(3));
+        let keys = world.create("topic", 6);
+        let set_release = |broker: &Rc<Leader>| broker.is_old_release.set(is_old_release);
+        world.brokers.values().for_each(set_release);
+        world.paused.insert(node);
+        world.set_fenced(node, true);
+        world.run(SETTLE_MS);
+        (0..100).for_each(|_| world.produce(keys[0]));
+        let replicated = world.run(SETTLE_MS).in_sync_bytes;
+        assert_eq!(world.committed(keys[0]), 100);
+
+        world.paused.clear();
+        world.set_fenced(node, false);
+        let mut copy = world.run(FETCH_WAIT_MS);
+        // The other partitions are in sync again, and commit while the copy runs.
+        assert_eq!(
+            (
+                world.state(keys[0]).isr.len(),
+                world.state(keys[1]).isr.len()
+            ),
+            (2, 3)
+        );
+        // One response was requested before the pause, and an old leader answers a probe with a batch.
+        assert!(copy.in_sync_bytes <= replicated / 15, "{copy:?}");
+        world.produce(keys[1]);
+        copy.handovers += world.run(WRITE_MS).handovers;
+        assert_eq!(world.committed(keys[1]), 1);
+
+        let rest = world.run(SETTLE_MS);
+        assert_eq!(
+            (copy.handovers + rest.handovers, rest.in_sync_bytes),
+            (2, 0)
+        );
+        assert_eq!(world.state(keys[0]).isr.len(), 3);
+    }
+}
+
 fn play(seed: u64) -> Result<(), String> {
     let (mut chance, mut world) = (Chance::new(seed), World::new(4));
     let keys = world.create("topic", 8);
@@ -148,10 +191,10 @@ fn play(seed: u64) -> Result<(), String> {
             1 => world.paused.clear(),
             2 => world.set_fenced(node, world.image.is_active(node)),
             3 => {
-                let at = chance.below(world.connections.len() as u64) as usize;
-                world
-                    .connections
-                    .values_mut()
+                let at =
+                    chance.below((world.connections.len() + world.catch_up.len()) as u64) as usize;
+                (world.connections.values_mut())
+                    .chain(world.catch_up.values_mut())
                     .nth(at)
                     .unwrap()
                     .reconnect(&mut world.counts);
@@ -168,6 +211,7 @@ fn play(seed: u64) -> Result<(), String> {
                         .unwrap();
                 }
             }
+            5 => (0..12).for_each(|_| world.produce(key)),
             _ => world.produce(key),
         }
         world.run([0, STEP_MS, WRITE_MS, WRITE_MS, SETTLE_MS][chance.below(5) as usize]);

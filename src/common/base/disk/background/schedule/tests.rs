@@ -102,14 +102,71 @@ fn every_job_outruns_a_producer_that_saturates_the_disk() {
 }
 
 #[test]
-fn catch_up_reads_keep_their_minimum_rate_on_a_slow_disk() {
-    let outcome = simulate((8000, 80), Some((1024, Duration::ZERO)), &[Work::CatchUp]);
+fn reads_keep_their_minimum_rate_on_a_slow_disk() {
+    let outcome = simulate((8000, 80), Some((1024, Duration::ZERO)), &[Work::Read]);
     // The simulation of this disk lasts 12 s.
-    let due = 12_000_000 * MIN_CATCH_UP_BYTES_PER_MICROSECOND;
+    let due = 12_000_000 * MIN_AWAITED_BYTES_PER_MICROSECOND;
     assert!(
         outcome.job_bytes[0] + 2 * BEHIND_BYTES >= due,
         "{outcome:?}"
     );
+}
+
+#[test]
+fn awaited_work_gets_most_of_a_disk_beside_a_light_producer() {
+    for disk in DISKS {
+        for work in [Work::Read, Work::Copy] {
+            let producer = Some((1024, 10 * Duration::from_micros(disk.0)));
+            let usual = simulate(disk, producer, &[]).longest_flush;
+            let beside = simulate(disk, producer, &[work]);
+            let resting = simulate(disk, producer, &[Work::Compaction]);
+            assert!(
+                beside.longest_flush <= 4 * usual + AWAITED_STEP,
+                "{disk:?} {beside:?}"
+            );
+            assert!(
+                2 * beside.job_bytes[0] >= 3 * resting.job_bytes[0],
+                "{disk:?} {beside:?} {resting:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn reads_precede_other_work_without_starving_it() {
+    let jobs = [Work::Read, Work::Copy, Work::Compaction];
+    let bytes = simulate(DISKS[0], Some((1024, MS)), &jobs).job_bytes;
+    assert!(bytes[0] > bytes[1] + bytes[2], "{bytes:?}");
+    assert!(bytes[1] > 0 && bytes[2] > 0, "{bytes:?}");
+}
+
+#[test]
+fn awaited_work_rests_after_it_has_stalled_a_flush() {
+    for (flush_time, rests) in [(MS, false), (50 * MS, true)] {
+        let mut schedule = Schedule::default();
+        let flush = schedule.on_flush_started(Duration::ZERO);
+        schedule.on_flush_ended(flush, MS);
+        schedule.on_step_queued(Work::Copy, MS);
+        assert!(matches!(
+            schedule.decide(Work::Copy, MS),
+            Decision::Start(_)
+        ));
+        let (flush, now) = (schedule.on_flush_started(MS), MS + flush_time);
+        schedule.on_flush_ended(flush, now);
+        schedule.on_step_ended(Work::Copy, MIN_STEP_BYTES, now);
+        schedule.on_step_queued(Work::Copy, now);
+        let decision = schedule.decide(Work::Copy, now);
+        assert_eq!(matches!(decision, Decision::WaitUntil(_)), rests);
+    }
+}
+
+#[test]
+fn a_copy_stops_yielding_when_its_leader_outruns_it() {
+    let mut schedule = Schedule::default();
+    schedule.on_flush_started(Duration::ZERO);
+    assert!(schedule.must_yield(Work::Copy, MS));
+    schedule.on_backlog_grown(Work::Copy, BEHIND_BYTES);
+    assert!(!schedule.must_yield(Work::Copy, MS));
 }
 
 #[test]
@@ -127,7 +184,7 @@ fn steps_are_unlimited_without_a_recent_flush() {
 fn a_step_starts_even_if_a_flush_and_other_steps_hang() {
     let (mut schedule, mut now) = (Schedule::default(), Duration::ZERO);
     schedule.on_flush_started(now);
-    for work in [Work::Scrub, Work::CatchUp, Work::FirstFlush] {
+    for work in [Work::Scrub, Work::Read, Work::FirstFlush] {
         schedule.on_step_queued(work, now);
         let deadline = now + schedule.max_wait(work);
         assert_eq!(schedule.decide(work, now), Decision::WaitUntil(deadline));
