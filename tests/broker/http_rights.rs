@@ -8,9 +8,8 @@ use dohle_controller::client_quotas::{AlterClientQuotas, AlterQuotaEntity};
 use dohle_controller::command::{Command, CreatableTopic};
 use dohle_controller::security_changes::SecurityCommand;
 use dohle_host::monotonic_clock;
-use dohle_node::clients::client_quotas::Used;
 use dohle_security::http_login::basic;
-use dohle_security::quota::{Limit, QuotaKey};
+use dohle_security::quota::Limit;
 use dohle_security::{Operation, Principal, ResourceType};
 use dohle_testkit::http;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -220,14 +219,9 @@ async fn a_copy_counts_once_against_the_consume_quota() {
     let (status, _) = ask(&broker, "POST /topics/t/messages", &bob(), &record).await;
     assert_eq!(status, 200);
     let user = Principal::user("bob");
-    let probe = Used {
-        by: &user,
-        client_id: "console",
-        key: QuotaKey::ConsumerByteRate,
-        amount: 0.0,
-    };
     let mut reads = Vec::new();
-    limit(&broker, QUOTA, 1e9).await;
+    // The allowance is nearly 1 MB, and hardly grows during the test.
+    limit(&broker, QUOTA, 1000.0).await;
     // The search comes first, because its fetch could also return the copies.
     for (search, confirmations) in [("&value=x", 1), ("", 2)] {
         let action = format!("copy-records?name=t&target=t&to=1&preview=true{search}");
@@ -235,15 +229,9 @@ async fn a_copy_counts_once_against_the_consume_quota() {
         for nonce in 0..confirmations {
             let body = format!("{body}nonce={nonce}");
             assert_eq!(ask(&broker, &post, &bob(), &body).await.0, 303);
-            // At one byte per second, the throttle time shows the usage.
-            limit(&broker, QUOTA, 1.0).await;
-            let node = &broker.node;
-            let bytes = node
-                .quotas
-                .record(&node.metadata(), monotonic_clock(), probe)
-                / 1000;
-            reads.push((bytes + 50_000) / 100_000);
-            limit(&broker, QUOTA, 1e9).await;
+            let (quotas, image) = (&broker.node.quotas, broker.node.metadata());
+            let limits = quotas.fetch_limits(&image, monotonic_clock(), (&user, "console"));
+            reads.push(((999_000.0 - limits.unwrap().0) / 100_000.0).round() as u64);
         }
     }
     assert_eq!(reads, [1, 2, 3]);

@@ -59,6 +59,11 @@ const RUNS: &[(&str, u64, &str)] = &[
         "memory-limit,leaked-ids,redeployment,backfill,checkpoints,transactions,kill,crash",
     ),
     (
+        "extremes_within_small_limits",
+        107,
+        "single-node,extremes,memory-limit,small-limits,transactions,real-disks,squeeze-disk",
+    ),
+    (
         "restores_of_topics",
         17,
         "compacted,transactions,quorum-acks,restore-topic-copy,restore-deleted-topics,restore-emptied-topic",

@@ -425,6 +425,13 @@ impl Cluster {
         self.with(slot, |node| node.stop(signal))
     }
 
+    /// The slots and process ids of the running nodes.
+    pub fn processes(&self) -> Vec<(u16, u32)> {
+        let nodes = lock(&self.nodes);
+        let ids = nodes.iter().map(|(slot, node)| (*slot, node.process_id()));
+        ids.filter_map(|(slot, id)| Some((slot, id?))).collect()
+    }
+
     pub fn is_running(&self, slot: u16) -> bool {
         self.with(slot, |node| node.process_id().is_some())
     }

@@ -119,6 +119,10 @@ named! {
         Checkpoints = "checkpoints",
         /// The nodes' wall clocks can be shifted, and a topic has a retention of one hour.
         ShiftedClocks = "shifted-clocks",
+        /// Records with extreme shapes, in a topic whose configs change between extremes. The console shows them.
+        Extremes = "extremes",
+        /// Enables `squeeze-disk`.
+        TightDisk = "tight-disk",
     }
 }
 
@@ -185,6 +189,8 @@ named! {
         SpaceShortage = "space-shortage",
         /// One node's wall clock jumps, or is wrong from its start.
         WrongClock = "wrong-clock",
+        /// A compaction needs more space than a disk has above its minimum.
+        SqueezeDisk = "squeeze-disk",
     }
 }
 
@@ -213,6 +219,7 @@ impl Feature {
             Self::RealDisks => &[Action::PowerCut, Action::WriteError],
             Self::Switch => &[Action::NetworkFault],
             Self::ShiftedClocks => &[Action::WrongClock],
+            Self::TightDisk => &[Action::SqueezeDisk],
             _ => &[],
         }
     }
@@ -237,6 +244,7 @@ impl Feature {
             Self::Tombstones | Self::LateCleaners => &[Self::Compacted],
             Self::DeclaredAccess => &[Self::Acls],
             Self::Zones => &[Self::Racks],
+            Self::TightDisk => &[Self::RealDisks],
             Self::ChangeEvents => &[Self::Tables],
             Self::S3 | Self::GracePeriod => &[Self::Tiered],
             Self::GrowingJournal => &[Self::SingleNode, Self::RealDisks],
@@ -273,6 +281,8 @@ impl Feature {
             Self::OldClient | Self::KafkaMetrics | Self::OddTimestamps | Self::GracePeriod => {
                 &[Self::PreviousRelease]
             }
+            // The previous release runs out of memory.
+            Self::Extremes => &[Self::PreviousRelease],
             // The previous release keeps its own state in topic configs, and creates `_schemas` as an ordinary topic.
             Self::Reconciler | Self::InternalTopics => &[Self::PreviousRelease],
             // Many partitions leave too little memory, and a restore is rejected while the memory is full.
@@ -294,6 +304,7 @@ impl Action {
             Self::ChangePolicy => &[Feature::Compacted],
             Self::PowerCut | Self::WriteError | Self::SpaceShortage => &[Feature::RealDisks],
             Self::WrongClock => &[Feature::ShiftedClocks],
+            Self::SqueezeDisk => &[Feature::TightDisk],
             Self::NetworkFault => &[Feature::Switch],
             // The ensemble must keep its quorum.
             Self::LoseFollowers => &[Feature::FiveNodes],
@@ -346,6 +357,8 @@ impl Action {
             Self::DescriptorShortage | Self::SpaceShortage => true,
             // Each of its replicas deletes by its own clock.
             Self::WrongClock => true,
+            // Its cleaner ignores the minimum free space.
+            Self::SqueezeDisk => true,
             _ => false,
         }
     }

@@ -35,7 +35,7 @@ use super::plan::{Action, Feature, Step};
 use super::topics::{EXPIRING, MIRRORED, Topic, VALIDATED, YOUNG};
 use super::traffic;
 use super::workloads::registers::register_schema;
-use super::workloads::{Shared, fill_bulk_topic, innocent, neighbors};
+use super::workloads::{Shared, fill_bulk_topic, innocent, neighbors, resources};
 use crate::ensemble::Nodes as _;
 use dohle_testkit::wait;
 
@@ -257,6 +257,7 @@ impl<'a> Operator<'a> {
             Action::DescriptorShortage => self.exhaust_descriptors(),
             Action::SpaceShortage => self.exhaust_space(),
             Action::WrongClock => self.shift_clock(),
+            Action::SqueezeDisk => self.squeeze_disk(),
         }
     }
 
@@ -272,6 +273,7 @@ impl<'a> Operator<'a> {
         checks::liveness(self.shared, &mut self.client)?;
         checks::safety(self.shared, &mut self.client)?;
         checks::cost(self.shared, started.elapsed())?;
+        resources::check_files_are_closed(self.shared)?;
         if self.shared.has(Feature::Tiered) {
             self.check_final_backup()?;
         }

@@ -3,6 +3,7 @@
 mod change_events;
 pub mod churn;
 mod consumer;
+pub mod extremes;
 pub mod innocent;
 pub mod neighbors;
 mod old_client;
@@ -10,6 +11,7 @@ mod producer;
 mod quorum_switch;
 pub mod real_producers;
 pub mod registers;
+pub mod resources;
 mod slow_senders;
 pub mod tables;
 pub mod timestamps;
@@ -241,6 +243,10 @@ pub fn spawn<'scope>(scope: &'scope Scope<'scope, '_>, shared: &'scope Shared) {
     if shared.has(Feature::Checkpoints) {
         all.push(("checkpoints", Box::<innocent::Checkpoints>::default()));
     }
+    if shared.has(Feature::Extremes) {
+        all.push(("extremes", Box::new(extremes::Extremes)));
+    }
+    all.push(("resources", Box::<resources::Monitor>::default()));
     for (number, (name, workload)) in (1..).zip(all) {
         let random = StdRng::seed_from_u64(shared.cluster.plan.seed ^ (number << 48));
         lock(&shared.last_successes).insert(name, None);

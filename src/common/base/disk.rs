@@ -20,6 +20,7 @@ pub mod memory;
 pub mod open_files;
 pub mod private;
 pub mod short_lock;
+pub mod space_claim;
 pub mod storage;
 
 pub use free_space::{FreeSpace, MinFree, Refused};

@@ -23,7 +23,7 @@ use dohle_protocol::messages::produce_response::PartitionProduceResponse;
 use dohle_protocol::messages::{
     InitProducerIdRequest, ProduceRequest, ProduceResponse, StrBytes, TopicName,
 };
-use dohle_protocol::record::{Header, Records};
+use dohle_protocol::record::{Header, Record, Records};
 use dohle_protocol::record_batch::increment_sequence;
 
 /// A batch of this size is ready to send.
@@ -274,15 +274,31 @@ impl<'a> Producer<'a> {
             now.map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
         };
         let timestamp = TimestampMs(record.timestamp.unwrap_or_else(now));
+        Ok(self.append(partition, &|batch| {
+            batch.append(timestamp, record.key, record.value, record.headers);
+        }))
+    }
+
+    /// Like `add`, for a record that was read elsewhere. It keeps its timestamp.
+    pub fn add_copy(&mut self, partition: i32, record: &Record<'_>) -> Result<bool, ClientError> {
+        let partition = self.partition_of(&NewRecord {
+            partition: Some(partition),
+            ..NewRecord::default()
+        })?;
+        Ok(self.append(partition, &|batch| {
+            batch.append_copy(record);
+        }))
+    }
+
+    fn append(&mut self, partition: i32, write: &dyn Fn(&mut BatchBuilder)) -> bool {
         let batches = self.waiting.entry(partition).or_default();
         if batches.is_empty() {
             batches.push_back(BatchBuilder::new(Offset::ZERO, self.options.compression));
         }
-        let Some(batch) = batches.back_mut() else {
-            return Ok(true);
-        };
-        batch.append(timestamp, record.key, record.value, record.headers);
-        Ok(batch.uncompressed_bytes() >= ENOUGH_BYTES)
+        batches.back_mut().is_none_or(|batch| {
+            write(batch);
+            batch.uncompressed_bytes() >= ENOUGH_BYTES
+        })
     }
 
     /// Sends the buffered records, and reports in `placed` where they were written, including those written before an error. After an error,
@@ -485,8 +501,7 @@ impl<'a> Producer<'a> {
         for (at, record) in records.iter().flatten().enumerate() {
             let [first, second] = &mut halves;
             let half = if at < half as usize { first } else { second };
-            let headers: Vec<Header<'_>> = record.headers.collect();
-            half.append(record.timestamp, record.key, record.value, &headers);
+            half.append_copy(&record);
         }
         batches.pop_front();
         for half in halves.into_iter().rev() {

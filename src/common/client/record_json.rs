@@ -57,20 +57,23 @@ pub fn write_parts<'a>(
     value: Option<&[u8]>,
     headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
 ) -> String {
-    let headers = headers.map(|(name, value)| {
-        let name = String::from_utf8_lossy(name);
-        let (field, value) = bytes("value", "value_base64", value);
-        json!({"name": name, field: value})
-    });
-    object([
+    let mut line = object([
         ("topic", json!(position.topic)),
         ("partition", json!(position.partition)),
         ("offset", json!(position.offset)),
         ("timestamp", json!(position.timestamp)),
         bytes("key", "key_base64", key),
         bytes("value", "value_base64", value),
-        ("headers", headers.collect()),
-    ])
+    ]);
+    // One header at a time, because a JSON value for each would take several hundred bytes.
+    line.pop();
+    line += ",\"headers\":[";
+    for (at, (name, value)) in headers.enumerate() {
+        let name = ("name", json!(String::from_utf8_lossy(name)));
+        line += if at == 0 { "" } else { "," };
+        line += &object([name, bytes("value", "value_base64", value)]);
+    }
+    line + "]}"
 }
 
 /// A record to be written.

@@ -3,11 +3,14 @@
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
+use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 
-use dohle_base::memory::budget;
+use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::TopicPartition;
+use dohle_protocol::compression::DecompressError;
 use dohle_protocol::end_txn_marker::EndTxnMarker;
 use dohle_protocol::messages::fetch_response::AbortedTransaction;
 use dohle_protocol::record::{Record, Records};
@@ -15,6 +18,10 @@ use dohle_protocol::record_batch::{BatchError, BatchHeader, ensure_crc, next_bat
 
 /// A batch that decompresses to more than this is treated as corrupt or malicious.
 const LARGEST_BATCH: usize = 1 << 30;
+/// Only one batch that decompresses to more than this is in memory at a time.
+const LARGE_BATCH: usize = 8 << 20;
+/// The holder of a large batch may itself be waiting, for example for a schema.
+const MAX_WAIT_FOR_LARGE_BATCH: Duration = Duration::from_secs(10);
 
 /// One partition's part of a fetch response.
 #[derive(Debug)]
@@ -65,8 +72,6 @@ fn visit(
 ) -> Result<i64, BatchError> {
     let mut rest: &[u8] = &fetched.records;
     let mut next = fetched.from;
-    // The console and cluster links run this inside a broker, which one batch must not exhaust.
-    let max_bytes = LARGEST_BATCH.min(budget().limit_bytes() / 4);
     let mut aborted = Aborted::of(fetched);
     // The last batch may be truncated. The next response contains all of it.
     while let Some(batch) = next_batch(rest)? {
@@ -88,7 +93,7 @@ fn visit(
                 false if header.is_transactional() && !fetched.committed => Outcome::Pending,
                 false => Outcome::Committed,
             };
-            let records = Records::new(batch, max_bytes)?;
+            let (_claim, records) = decompress(batch)?;
             for record in &records {
                 let record = record?;
                 if record.offset.0 < next {
@@ -105,6 +110,24 @@ fn visit(
         next = header.next_offset().0;
     }
     Ok(next)
+}
+
+/// The right to hold a large batch, and its memory.
+type LargeBatchClaim = (Option<MutexGuard<'static, ()>>, Lease);
+
+/// The console, dead letters and cluster links run this inside a broker, which their batches must not exhaust.
+fn decompress(batch: &[u8]) -> Result<(Option<LargeBatchClaim>, Records<'_>), BatchError> {
+    static LARGE: Mutex<()> = Mutex::new(());
+    let max_bytes = LARGEST_BATCH.min(budget().limit_bytes() / 4);
+    match Records::new(batch, LARGE_BATCH.min(max_bytes)) {
+        Err(BatchError::Decompress(DecompressError::TooLarge { .. })) => {}
+        records => return Ok((None, records?)),
+    }
+    let turn = LARGE.try_lock_for(MAX_WAIT_FOR_LARGE_BATCH);
+    let mut lease = budget().charge(Purpose::Decompression, max_bytes);
+    let records = Records::new(batch, max_bytes)?;
+    lease.resize(records.decompressed_bytes());
+    Ok((Some((turn, lease)), records))
 }
 
 /// Tracks which producers are in an aborted transaction as batches are read.

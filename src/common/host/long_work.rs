@@ -8,7 +8,7 @@ use std::future::{Future, poll_fn};
 use std::num::NonZero;
 use std::pin::Pin;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -146,6 +146,19 @@ pub async fn codec_turn(application: Application) -> Permit {
     static RUNNING: LazyLock<Permits> = LazyLock::new(|| Permits::new(processors().max(2)));
     let _queued = QUEUED.acquire(application).await;
     RUNNING.acquire(Application::ALL).await
+}
+
+/// Like `run_immediately`, for codec work that has turned out to be long when it could no longer await `codec_turn`. It blocks until a processor is
+/// free, because each codec has megabytes of tables.
+pub fn run_unforeseen_codec<T>(work: impl FnOnce() -> T) -> T {
+    static SLOTS: LazyLock<Vec<Mutex<()>>> =
+        LazyLock::new(|| (0..processors()).map(|_| Mutex::new(())).collect());
+    static NEXT: AtomicUsize = AtomicUsize::new(0);
+    run_immediately(|| {
+        let next = NEXT.fetch_add(1, Ordering::Relaxed);
+        let _slot = SLOTS.get(next % SLOTS.len()).map(|slot| slot.lock());
+        work()
+    })
 }
 
 /// Runs long work immediately. Use it for work that cannot wait for a permit because it must stay in order with other work.

@@ -1,7 +1,7 @@
 //! Builds v2 record batches for the broker's own writes (offsets, transaction state, markers, compacted batches) and for tests.
 
 use crate::compression::{Compression, compress};
-use crate::record::Header;
+use crate::record::{Header, Record};
 use crate::record_batch::{
     BatchFlags, BatchHeader, HEADER_BYTES, LOG_OVERHEAD, MAGIC, NO_SEQUENCE, TimestampType,
     compute_crc,
@@ -116,13 +116,29 @@ impl BatchBuilder {
         self.append_at(offset, timestamp, (key, value), headers)
     }
 
+    /// Like `append`, for a record of another batch.
+    pub fn append_copy(&mut self, record: &Record<'_>) -> &mut Self {
+        let (offset, contents) = (self.header.next_offset(), (record.key, record.value));
+        self.write(offset, record.timestamp, contents, record.headers)
+    }
+
     /// Appends a record at `offset`, which must not be below the previous record's offset.
     pub fn append_at<'h>(
         &mut self,
         offset: Offset,
         timestamp: TimestampMs,
-        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        contents: (Option<&[u8]>, Option<&[u8]>),
         headers: impl IntoIterator<Item = &'h Header<'h>, IntoIter: ExactSizeIterator>,
+    ) -> &mut Self {
+        self.write(offset, timestamp, contents, headers.into_iter().copied())
+    }
+
+    fn write<'h>(
+        &mut self,
+        offset: Offset,
+        timestamp: TimestampMs,
+        (key, value): (Option<&[u8]>, Option<&[u8]>),
+        headers: impl ExactSizeIterator<Item = Header<'h>>,
     ) -> &mut Self {
         if self.is_empty() && !self.flags.delete_horizon {
             self.header.base_timestamp = timestamp;
@@ -137,7 +153,6 @@ impl BatchBuilder {
         varint::write_i32(body, offset_delta);
         write_nullable(body, key);
         write_nullable(body, value);
-        let headers = headers.into_iter();
         varint::write_i32(body, headers.len() as i32);
         for header in headers {
             write_nullable(body, Some(header.key));

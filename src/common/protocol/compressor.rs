@@ -16,6 +16,7 @@ const LZ4_BLOCK: usize = 64 * 1024;
 const LZ4_BLOCK_CODE: u8 = 4 << 4;
 /// The level that means lz4's fast mode.
 pub(crate) const LZ4_FAST: i32 = 9;
+const ZSTD_LIMITED_FROM: i32 = 7;
 
 /// Compresses a payload. The output is incomplete until [`Compressor::finish`].
 pub struct Compressor(Codec);
@@ -77,6 +78,33 @@ impl Blocks {
     }
 }
 
+/// The most memory that a compressor allocates, apart from its output.
+pub fn working_bytes(codec: CodecLevel) -> usize {
+    match (codec.codec, codec.level) {
+        (Compression::None, _) => 0,
+        (Compression::Snappy, _) => 128 << 10,
+        (Compression::Gzip | Compression::Lz4, _) => 512 << 10,
+        (Compression::Zstd, Some(ZSTD_LIMITED_FROM..)) => 12 << 20,
+        (Compression::Zstd, _) => 6 << 20,
+    }
+}
+
+/// The high levels are tuned for huge files: level 22 would allocate 700 MiB for each batch. Smaller tables lose next to nothing on a batch.
+fn zstd_encoder(
+    level: Option<i32>,
+    out: Vec<u8>,
+) -> io::Result<zstd::stream::write::Encoder<'static, Vec<u8>>> {
+    use zstd::stream::raw::CParameter::{ChainLog, HashLog, WindowLog};
+    let level = level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL);
+    let mut encoder = zstd::stream::write::Encoder::new(out, level)?;
+    if level >= ZSTD_LIMITED_FROM {
+        for parameter in [WindowLog(21), HashLog(19), ChainLog(20)] {
+            encoder.set_parameter(parameter)?;
+        }
+    }
+    Ok(encoder)
+}
+
 impl Compressor {
     /// Appends to `out`.
     pub fn new(codec: CodecLevel, mut out: Vec<u8>) -> io::Result<Self> {
@@ -103,10 +131,7 @@ impl Compressor {
                 out.push(lz4_head_checksum(&description));
                 Codec::Lz4(Blocks::new(out), level.filter(|level| *level != LZ4_FAST))
             }
-            Compression::Zstd => Codec::Zstd(zstd::stream::write::Encoder::new(
-                out,
-                level.unwrap_or(zstd::DEFAULT_COMPRESSION_LEVEL),
-            )?),
+            Compression::Zstd => Codec::Zstd(zstd_encoder(level, out)?),
         }))
     }
 

@@ -75,6 +75,10 @@ pub struct Record<'a> {
     pub size_in_bytes: usize,
 }
 
+/// The most headers of one record that the broker copies into structures of its own. A header can take two bytes in a batch, but takes fifty or more
+/// as an entry. Producers and consumers are not limited.
+pub const MAX_COPIED_HEADERS: usize = 100_000;
+
 /// A record's headers in order, including repeated keys. They are already validated, so reading cannot fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Headers<'a> {

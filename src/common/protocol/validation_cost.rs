@@ -23,6 +23,12 @@ pub fn estimate(batch_bytes: usize, received: Compression, stored: Option<CodecL
     Duration::from_nanos((batch_bytes * ratio) as u64 * ns_per_byte)
 }
 
+/// The memory of recompressing a batch, if the topic's codec requires that.
+pub fn compressor_bytes(received: Compression, stored: Option<CodecLevel>) -> usize {
+    let recompressed = stored.filter(|stored| stored.codec != received);
+    recompressed.map_or(0, crate::compressor::working_bytes)
+}
+
 fn encoding_ns(CodecLevel { codec, level }: CodecLevel) -> u64 {
     match (codec, level.unwrap_or(0)) {
         (Compression::None, _) => 1,

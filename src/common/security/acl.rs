@@ -1,18 +1,16 @@
-//! Access control lists (KIP-11, KIP-290), indexed so that an authorization check costs a few lookups regardless of their number.
+//! Access control lists (KIP-11, KIP-290): their entries and filters, and when an entry applies to a request.
 //!
-//! A check looks up the literal resource name, plus one prefix of it for each length that a prefixed ACL uses. A host may be a CIDR
-//! range (`10.0.0.0/8`).
+//! A host may be a CIDR range (`10.0.0.0/8`).
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+mod of_name;
+mod set;
 
 use core::net::IpAddr;
-use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
 use crate::authorizer::{Operation, ResourceType};
 use crate::user_groups::UserGroups;
-use dohle_base::cold::CollectMap;
+pub use set::AclSet;
 
 /// Any name, host or user.
 pub const WILDCARD: &str = "*";
@@ -273,195 +271,6 @@ pub enum Verdict {
     Denied,
     /// No ACL applies to the resource.
     Unknown,
-}
-
-/// ACLs by resource name.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Names {
-    acls: OrdMap<Arc<str>, Arc<BTreeSet<Acl>>>,
-    /// The number of names of each length. A prefix lookup needs to try only these lengths.
-    lengths: OrdMap<usize, usize>,
-}
-
-impl Names {
-    fn insert(&mut self, acl: Acl) {
-        let acls = match self.acls.get_mut(acl.name.as_str()) {
-            Some(acls) => acls,
-            None => {
-                *self.lengths.entry(acl.name.len()).or_default() += 1;
-                self.acls.entry(acl.name.as_str().into()).or_default()
-            }
-        };
-        Arc::make_mut(acls).insert(acl);
-    }
-
-    fn remove(&mut self, acl: &Acl) {
-        let name = acl.name.as_str();
-        let Some(acls) = self.acls.get_mut(name) else {
-            return;
-        };
-        let acls = Arc::make_mut(acls);
-        acls.remove(acl);
-        if !acls.is_empty() {
-            return;
-        }
-        self.acls.remove(name);
-        if let Some(count) = self.lengths.get_mut(&name.len()) {
-            *count -= 1;
-            if *count == 0 {
-                self.lengths.remove(&name.len());
-            }
-        }
-    }
-
-    /// The ACLs of every name that is a prefix of `name`.
-    fn prefixes(&self, name: &str) -> impl Iterator<Item = &Arc<BTreeSet<Acl>>> {
-        let lengths = self
-            .lengths
-            .keys()
-            .take_while(|length| **length <= name.len());
-        lengths.filter_map(|length| self.acls.get(name.get(..*length)?))
-    }
-}
-
-/// All ACLs of a cluster. No [`Names`] value is empty. Cheap to clone.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct AclSet(OrdMap<(ResourceType, PatternType), Names>);
-
-impl AclSet {
-    pub fn contains(&self, acl: &Acl) -> bool {
-        let names = self.0.get(&(acl.resource, acl.pattern));
-        let acls = names.and_then(|names| names.acls.get(acl.name.as_str()));
-        acls.is_some_and(|acls| acls.contains(acl))
-    }
-
-    pub fn insert(&mut self, acl: Acl) {
-        let names = self.0.entry((acl.resource, acl.pattern)).or_default();
-        names.insert(acl);
-    }
-
-    pub fn remove(&mut self, acl: &Acl) {
-        let of = (acl.resource, acl.pattern);
-        if let Some(names) = self.0.get_mut(&of) {
-            names.remove(acl);
-            if names.acls.is_empty() {
-                self.0.remove(&of);
-            }
-        }
-    }
-
-    /// The number of resource patterns that have an ACL.
-    pub fn pattern_count(&self) -> usize {
-        self.0.values().map(|names| names.acls.len()).sum()
-    }
-
-    /// In sorted order.
-    pub fn iter(&self) -> impl Iterator<Item = &Acl> {
-        let acls = self.0.values().flat_map(|names| names.acls.values());
-        acls.flat_map(|acls| acls.iter())
-    }
-
-    /// The ACLs that match a filter, in sorted order. A filter with a name avoids a full scan.
-    pub fn matching(&self, filter: &AclFilter) -> Vec<&Acl> {
-        let mut found = Vec::new();
-        for ((resource, pattern), names) in &self.0 {
-            if filter.resource.is_some_and(|wanted| wanted != *resource) {
-                continue;
-            }
-            let named: Vec<&Arc<BTreeSet<Acl>>> =
-                match (filter.name.as_deref(), filter.pattern, pattern) {
-                    (None, ..) => names.acls.values().collect(),
-                    (Some(name), PatternFilter::Match, PatternType::Prefixed) => {
-                        names.prefixes(name).collect()
-                    }
-                    (Some(name), ..) => {
-                        let both = [name, WILDCARD].into_iter().collect_set().into_iter();
-                        both.filter_map(|name| names.acls.get(name)).collect()
-                    }
-                };
-            let acls = named.into_iter().flat_map(|acls| acls.iter());
-            found.extend(acls.filter(|acl| filter.matches(acl)));
-        }
-        found
-    }
-
-    /// A deny ACL overrides all allow ACLs.
-    pub(crate) fn verdict_with_groups(
-        &self,
-        request: &AccessRequest<'_>,
-        groups: &UserGroups,
-        resource: ResourceType,
-        name: &str,
-    ) -> Verdict {
-        let names = |pattern| self.0.get(&(resource, pattern)).into_iter();
-        let literal = names(PatternType::Literal)
-            .flat_map(|names| [name, WILDCARD].map(|name| names.acls.get(name)))
-            .flatten();
-        let prefixed = names(PatternType::Prefixed).flat_map(|names| names.prefixes(name));
-        let mut verdict = Verdict::Unknown;
-        for acls in literal.chain(prefixed) {
-            if verdict == Verdict::Unknown {
-                verdict = Verdict::Denied;
-            }
-            for acl in acls.iter().filter(|acl| applies(acl, request, groups)) {
-                match acl.permission {
-                    Permission::Deny => return Verdict::Denied,
-                    Permission::Allow => verdict = Verdict::Allowed,
-                }
-            }
-        }
-        verdict
-    }
-
-    /// The decision of the ACLs that match `name`, apply to the request, and have a name that starts with `namespace`. `None` if there are none.
-    pub(crate) fn decide_within(
-        &self,
-        request: &AccessRequest<'_>,
-        groups: &UserGroups,
-        resource: ResourceType,
-        namespace: &str,
-        name: &str,
-    ) -> Option<bool> {
-        let names = |pattern| self.0.get(&(resource, pattern)).into_iter();
-        let literal = names(PatternType::Literal).filter_map(|names| names.acls.get(name));
-        let prefixed = names(PatternType::Prefixed).flat_map(|names| names.prefixes(name));
-        let acls = literal.chain(prefixed).flat_map(|acls| acls.iter());
-        let relevant =
-            acls.filter(|acl| acl.name.starts_with(namespace) && applies(acl, request, groups));
-        relevant
-            .map(|acl| acl.permission == Permission::Allow)
-            .min()
-    }
-
-    /// Whether the operation is allowed on at least one resource of this type, whatever its name.
-    pub(crate) fn allows_any_with_groups(
-        &self,
-        request: &AccessRequest<'_>,
-        groups: &UserGroups,
-        resource: ResourceType,
-    ) -> bool {
-        let of_type = || {
-            let acls = self.iter().filter(|acl| acl.resource == resource);
-            acls.filter(|acl| applies(acl, request, groups))
-        };
-        let denied: Vec<&Acl> = of_type()
-            .filter(|acl| acl.permission == Permission::Deny)
-            .collect();
-        let is_denied = |allowed: &Acl| {
-            denied.iter().any(|deny| match deny.pattern {
-                PatternType::Literal if deny.name == WILDCARD => true,
-                PatternType::Literal => {
-                    allowed.pattern == PatternType::Literal && allowed.name == deny.name
-                }
-                PatternType::Prefixed => {
-                    allowed.name.starts_with(&deny.name)
-                        && !(allowed.pattern == PatternType::Literal && allowed.name == WILDCARD)
-                }
-            })
-        };
-        let mut allowed = of_type().filter(|acl| acl.permission == Permission::Allow);
-        allowed.any(|acl| !is_denied(acl))
-    }
 }
 
 /// Whether the ACL matches the request's user or one of the user's groups, its operation and its host.

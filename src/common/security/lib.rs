@@ -1,6 +1,7 @@
 //! Authentication and authorization. This module only makes decisions; socket and file I/O are in `net`.
 
 pub mod acl;
+pub mod allowance;
 pub mod audit_topic;
 pub mod authorizer;
 pub mod certificate;

@@ -2,13 +2,14 @@
 //! that exceeds one.
 //!
 //! A rate is measured over the most recent complete windows plus the current one (`quota.window.*`): by default, between 10 and 11
-//! seconds.
+//! seconds. Consumers draw on an `Allowance` instead.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use imbl::OrdMap;
 use minicbor::{Decode, Encode};
 
+use crate::allowance::Allowance;
 use dohle_base::rate_windows::Windows;
 
 /// A specific name, or the default for clients that have no quota of their own.
@@ -206,24 +207,32 @@ impl Quotas {
 
 /// The recent usage of one client, or of all clients that share a limit.
 #[derive(Debug, Default)]
-pub struct Meter(VecDeque<(u64, f64)>);
+pub struct Meter {
+    windows: VecDeque<(u64, f64)>,
+    /// For `consumer_byte_rate`, instead of the windows.
+    allowance: Allowance,
+}
 
 impl Meter {
+    pub fn allowance(&mut self) -> &mut Allowance {
+        &mut self.allowance
+    }
+
     /// Records usage. Returns the throttle time in milliseconds that brings the rate down to the limit.
     pub fn record(&mut self, windows: Windows, now_ms: u64, used: f64, limit: f64) -> u64 {
         let window = now_ms / windows.size_ms;
         let oldest = window.saturating_sub(windows.count - 1);
-        while self.0.front().is_some_and(|(at, _)| *at < oldest) {
-            self.0.pop_front();
+        while self.windows.front().is_some_and(|(at, _)| *at < oldest) {
+            self.windows.pop_front();
         }
-        match self.0.back_mut() {
+        match self.windows.back_mut() {
             Some((at, sum)) if *at == window => *sum += used,
-            _ => self.0.push_back((window, used)),
+            _ => self.windows.push_back((window, used)),
         }
         // A new client is measured as if it had been idle before.
         let elapsed_ms = (windows.count - 1) * windows.size_ms + now_ms % windows.size_ms;
         let elapsed_ms = elapsed_ms.max(1) as f64;
-        let total: f64 = self.0.iter().map(|(_, sum)| sum).sum();
+        let total: f64 = self.windows.iter().map(|(_, sum)| sum).sum();
         let rate = total * 1000.0 / elapsed_ms;
         if rate <= limit || limit <= 0.0 {
             return 0;
@@ -234,8 +243,8 @@ impl Meter {
     /// Whether the meter has been unused long enough to be dropped.
     pub fn is_idle(&self, windows: Windows, now_ms: u64) -> bool {
         let window = now_ms / windows.size_ms;
-        let last = self.0.back().map_or(0, |(at, _)| *at);
-        last + windows.count < window
+        let last = self.windows.back().map_or(0, |(at, _)| *at);
+        last + windows.count < window && self.allowance.is_full(now_ms)
     }
 }
 

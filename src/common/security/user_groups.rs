@@ -52,6 +52,12 @@ impl UserGroups {
         self.0.as_ref().is_some_and(|all| all.contains(principal))
     }
 
+    /// The principals for which `match_acl` is true.
+    pub(crate) fn acl_principals(&self) -> impl Iterator<Item = &str> {
+        let all = self.0.iter();
+        all.flat_map(|all| all.iter().map(String::as_str).chain([ANY_GROUP]))
+    }
+
     /// Like `contains`, but `Group:*` matches every user who has a group.
     pub(crate) fn match_acl(&self, principal: &str) -> bool {
         !self.is_empty() && (principal == ANY_GROUP || self.contains(principal))

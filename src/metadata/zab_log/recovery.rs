@@ -17,7 +17,7 @@ use crate::{
     ACCEPTED_EPOCH, CURRENT_EPOCH, LOCK, LOG_PREFIX, OpenSegment, PREALLOCATED_BYTES, RIVAL,
     SegmentInfo, ZabLog, epoch_files, snapshot,
 };
-use dohle_base::disk::log_dir_storage::in_words;
+use dohle_base::disk::log_dir_storage::in_words_at;
 use dohle_base::disk::storage::{OpenMode, Storage};
 use dohle_base::types::Zxid;
 use dohle_zab::checksums::Digest;
@@ -25,7 +25,7 @@ use dohle_zab::{Proposal, Recovered, Rival, Voters, follows};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ZabLogError {
-    #[error("{}: {}", path.display(), in_words(source))]
+    #[error("{}: {}", path.display(), in_words_at(path, source))]
     Io { path: PathBuf, source: io::Error },
     #[error(
         "the metadata in {} is damaged: {why}. If the cluster has other voters, start this node with ensemble.voters set \

@@ -284,7 +284,10 @@ pub(super) async fn read_all(
                 cold.read_ahead_as(next, work_for(partition, params));
             }
             found_any = true;
-            files_left = files_left.saturating_sub(1);
+            files_left = match !slice.is_recent && slice.file.is_overdrawn() {
+                true => 0,
+                false => files_left.saturating_sub(1),
+            };
             left = match files_left {
                 0 => 0,
                 _ => left.saturating_sub(slice.len as usize),

@@ -65,11 +65,42 @@ impl Replicas {
             Command::CreatePartitions(command) => command.topics.len(),
             _ => return None,
         };
-        let error = self.partitions.log_dirs().refuse_creation()?;
+        let dirs = self.partitions.log_dirs();
+        let error = (dirs.refuse_creation())
+            .or_else(|| dirs.refuse_replicas(self.new_local_replicas(command)))?;
         Some(match command {
             Command::CreateTopics(_) => Reply::CreateTopics(vec![Err(error); count]),
             _ => Reply::CreatePartitions(vec![Err(error); count]),
         })
+    }
+
+    /// This broker's share of the replicas that a command creates, if they are spread evenly. Defaults count as 1.
+    fn new_local_replicas(&self, command: &Command) -> u64 {
+        let (image, mut replicas) = (self.cluster.metadata(), 0_u64);
+        let count = |count: i64| u64::try_from(count).unwrap_or(1);
+        match command {
+            Command::CreateTopics(command) => {
+                let topics = command.topics.iter();
+                for topic in topics.filter(|topic| image.topic(&topic.name).is_none()) {
+                    replicas +=
+                        count(topic.num_partitions.into()) * count(topic.replication_factor.into());
+                }
+            }
+            Command::CreatePartitions(command) => {
+                for topic in &command.topics {
+                    let existing = image
+                        .topic(&topic.name)
+                        .map(|known| known.partition_count());
+                    replicas += existing.map_or(0, |existing| {
+                        count(i64::from(topic.count) - existing as i64)
+                    });
+                }
+            }
+            _ => {}
+        }
+        // The controller rejects such a request for its size, with Kafka's error.
+        let is_plausible = replicas <= 100_000;
+        u64::from(is_plausible) * replicas / image.brokers().count().max(1) as u64
     }
 
     /// Sends a change of a head to the controller. When it succeeds, this node has applied the change.

@@ -253,6 +253,15 @@ impl IsrChanges {
         self.unavailable.lock().contains(&node)
     }
 
+    /// Whether the committed ISR is large enough for writes with `acks=all`.
+    pub(crate) fn has_min_isr(&self, topic: TopicId, index: PartitionId, min_insync: i32) -> bool {
+        self.image.load().as_deref().is_some_and(|image| {
+            let state = image.topic_by_id(topic).and_then(|t| t.partition(index));
+            let min_isr = usize::try_from(min_insync).unwrap_or(1).max(1);
+            state.is_some_and(|state| state.isr.len() >= min_isr)
+        })
+    }
+
     /// Whether the controller keeps a replica out of the ISR because its disk is slow, full or offline.
     pub(crate) fn is_sidelined(
         &self,

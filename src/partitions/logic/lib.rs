@@ -6,6 +6,7 @@ pub mod assignment;
 pub mod byte_counts;
 pub mod catch_up;
 pub mod clock_check;
+pub mod compaction_backoff;
 pub mod copied_producers;
 pub mod diverging;
 pub mod fetch_interrupt;

@@ -156,12 +156,46 @@ impl RequestContext {
             .record(&image, step_clock::recent_tick(), used)
     }
 
-    /// `fetch.max.bytes`, or less under a quota, so that one response cannot throttle the client for minutes.
+    /// `fetch.max.bytes`, or the remaining allowance of a quota if that is less.
     pub(crate) fn max_fetch_bytes(&self) -> i32 {
+        self.fetch_limits().0
+    }
+
+    pub(crate) fn max_share_fetch_bytes(&self) -> i32 {
+        self.fetch_limits().1
+    }
+
+    fn fetch_limits(&self) -> (i32, i32) {
         let (quotas, image) = (&self.node.quotas, self.node.peek_metadata());
-        let burst = quotas.fetch_burst_bytes(&image, &self.principal, self.client_id());
+        let client = (&self.principal, self.client_id());
+        let limits = quotas.fetch_limits(&image, step_clock::recent_tick(), client);
+        let (fetch, share_fetch) = limits.unwrap_or((f64::MAX, f64::MAX));
         let configured = self.node.config().fetch_max_bytes;
-        burst.map_or(configured, |bytes| bytes.min(configured))
+        (
+            configured.min(fetch as i32),
+            configured.min(share_fetch as i32),
+        )
+    }
+
+    /// Whether the consumer's quota allows a response with `bytes` of records now.
+    pub(crate) fn admits_fetch(&self, bytes: usize) -> bool {
+        let used = Used {
+            by: &self.principal,
+            client_id: self.client_id(),
+            key: QuotaKey::ConsumerByteRate,
+            amount: bytes as f64,
+        };
+        let (image, turn) = (self.node.peek_metadata(), &self.activity.quota_turn);
+        let now = step_clock::recent_tick();
+        self.node.quotas.admits_fetch(&image, now, used, turn)
+    }
+
+    /// Records the bytes of a fetch response, and returns its throttle time in milliseconds. The debt remains, so the time is capped: the
+    /// connection must keep its turn, and notice a higher quota.
+    pub(crate) fn fetched(&self, bytes: usize) -> u64 {
+        let rest_ms = self.used(QuotaKey::ConsumerByteRate, bytes as f64);
+        let windows = if bytes == 0 { 1 } else { 5 };
+        rest_ms.min(windows * self.node.quotas.window_ms())
     }
 
     fn requester(&self) -> Requester<'_> {

@@ -4,14 +4,16 @@ use std::fs::{self, File};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use rand::RngExt as _;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, prlimit};
 
 use super::{Applied, Operator};
 use crate::ensemble::Nodes as _;
-use crate::swarm::clock;
+use crate::swarm::model::Violation;
+use crate::swarm::workloads::extremes;
+use crate::swarm::{checks, clock};
 
 const HOUR_S: i64 = 3600;
 /// How often the space that the nodes have freed is taken too.
@@ -88,6 +90,60 @@ impl Operator<'_> {
         }
         fillers.iter().try_for_each(fs::remove_file)?;
         self.expect_recovery()
+    }
+
+    /// Leaves less space above a node's minimum than the copy of a segment needs. The workloads pause, so that only background work writes.
+    pub(super) fn squeeze_disk(&mut self) -> Result<Applied> {
+        const TOPIC: &str = "squeezed";
+        const ROOM_BYTES: u64 = 3 << 20;
+        /// For checkpoints, metadata and the last appends.
+        const TOLERANCE_BYTES: u64 = 1 << 20;
+        let shared = self.shared;
+        let _paused = shared.pause();
+        self.command(&format!(
+            "topics create {TOPIC} --partitions 1 --replication-factor 1 --config cleanup.policy=compact --config segment.bytes={} \
+             --config segment.ms=3600000 --config min.compaction.lag.ms=3600000 --config min.insync.replicas=1",
+            8 << 20
+        ))?;
+        let mut node = 0;
+        for number in 0..20_u8 {
+            node = checks::eventually(shared, "a topic is not writable", || {
+                let batch = extremes::incompressible(&[number], 512 << 10);
+                extremes::write(shared, &mut self.client, TOPIC, batch)
+                    .inspect_err(|_| self.client.refresh())
+            })?
+            .0;
+        }
+        let (disks, log) = self.cluster.with(node, |node| (node.disks(), node.log()));
+        let free = || rustix::fs::statvfs(&disks).map(|stat| stat.f_bavail * stat.f_frsize);
+        self.wait(Duration::from_secs(2))?;
+        let minimum = free()? - ROOM_BYTES;
+        self.command(&format!(
+            "configs set broker/{node} log.dirs.min.free.bytes={minimum}"
+        ))?;
+        // The node applies the minimum at its next measurement.
+        self.wait(Duration::from_millis(1500))?;
+        self.command(&format!(
+            "configs set topic/{TOPIC} min.compaction.lag.ms=0"
+        ))?;
+        let (end, mut lowest) = (Instant::now() + Duration::from_secs(3), u64::MAX);
+        while Instant::now() < end {
+            lowest = lowest.min(free()?);
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let is_refused = fs::read_to_string(log)?.contains("not enough free space to copy");
+        self.cluster.note(&format!(
+            "node {node} had {lowest} bytes free, with a minimum of {minimum}; compaction was postponed: {is_refused}"
+        ));
+        ensure!(
+            lowest + TOLERANCE_BYTES >= minimum,
+            Violation::new("background work fills the disk", format!("node {node}"))
+        );
+        self.command(&format!(
+            "configs reset broker/{node} log.dirs.min.free.bytes"
+        ))?;
+        self.command(&format!("topics delete {TOPIC}"))?;
+        Ok(true)
     }
 
     /// The safety check after the step finds any record that the topic `young` has lost, on any replica.

@@ -2,7 +2,7 @@
 //!
 //! Pure, except for the atomics that produce requests read. Below the floor, producers are rejected; below half of it, coordinators are
 //! too. The remainder is reserved for metadata, indexes and checkpoints. Writes resume one eighth above the floor, so that a disk near the
-//! floor does not flap.
+//! floor does not flap. The same rules apply to inodes, which have a floor of their own.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,11 +14,17 @@ use crate::types::AppendOrigin;
 const DEFAULT_BYTES: u64 = 1 << 30;
 const DEFAULT_PERCENT: f64 = 1.0;
 
+/// The floor for inodes is the smaller of this number and the default percentage. Each new segment needs about five.
+const MIN_FREE_INODES: u64 = 1000;
+
 /// The fill rate to assume, in bytes per second, unless a higher one is observed.
 const ASSUMED_RATE: u64 = 256 << 20;
+const ASSUMED_INODE_RATE: u64 = 4096;
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const MIN_IDLE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// Two seconds of the shortest interval.
+const PAUSED_CHECKS: u8 = 100;
 
 /// `log.dirs.min.free.bytes` and `log.dirs.min.free.percent`. Each is -1 if it is not set.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -50,6 +56,14 @@ pub enum Refused {
 }
 
 impl Refused {
+    fn load(state: &AtomicU8) -> Refused {
+        match state.load(Ordering::Relaxed) {
+            0 => Refused::Nobody,
+            1 => Refused::Producers,
+            _ => Refused::CoordinatorsToo,
+        }
+    }
+
     /// The next state, with `usable` bytes free.
     fn next(self, usable: u64, floor: u64) -> Refused {
         let half = floor / 2;
@@ -76,21 +90,40 @@ pub struct SpaceSeen {
 /// The free space of one log directory, as of the last check.
 #[derive(Debug, Default)]
 pub struct FreeSpace {
+    /// The more severe of the next two.
     refused: AtomicU8,
+    by_bytes: AtomicU8,
+    by_inodes: AtomicU8,
+    free_inodes: AtomicU64,
+    /// 0 if inodes are not limited.
+    inode_floor: AtomicU64,
+    /// Some network file systems always report 0 free inodes.
+    has_seen_free_inodes: AtomicBool,
     is_near_floor: AtomicBool,
     usable: AtomicU64,
     floor: AtomicU64,
     refusals: AtomicU64,
+    /// For how many more checks a copy counts as paused.
+    paused_checks: AtomicU8,
 }
 
 impl FreeSpace {
     /// Which writers are currently rejected. Every append calls this, so it is a single atomic load.
     pub fn refused(&self) -> Refused {
-        match self.refused.load(Ordering::Relaxed) {
-            0 => Refused::Nobody,
-            1 => Refused::Producers,
-            _ => Refused::CoordinatorsToo,
-        }
+        Refused::load(&self.refused)
+    }
+
+    /// The number of free inodes, if it is so low that writers are rejected.
+    pub fn low_inodes(&self) -> Option<u64> {
+        (Refused::load(&self.by_inodes) > Refused::Nobody)
+            .then(|| self.free_inodes.load(Ordering::Relaxed))
+    }
+
+    /// The free inodes above their floor, or `None` if they are not limited.
+    pub fn spare_inodes(&self) -> Option<u64> {
+        let floor = self.inode_floor.load(Ordering::Relaxed);
+        let free = self.free_inodes.load(Ordering::Relaxed);
+        (floor > 0).then(|| free.saturating_sub(floor))
     }
 
     /// Whether the disk could reach the floor within a second.
@@ -131,16 +164,59 @@ impl FreeSpace {
             .is_ok()
     }
 
+    /// Deducts part of a replica's copy until the next measurement. Fails if it would leave less than a small margin above the floor, so that the copy
+    /// pauses before producers are rejected.
+    pub fn claim_for_copy(&self, bytes: u64) -> bool {
+        let floor = self.floor();
+        let deduct = |usable: u64| {
+            let left = usable.checked_sub(bytes);
+            left.filter(|left| *left >= floor.saturating_add(floor / 64))
+        };
+        let usable = &self.usable;
+        self.refused() == Refused::Nobody
+            && (floor == 0
+                || usable
+                    .fetch_update(Ordering::Relaxed, Ordering::Relaxed, deduct)
+                    .is_ok())
+    }
+
+    /// Records that a copy waits because `claim_for_copy` has failed. It must retry within a few seconds.
+    pub fn on_copy_paused(&self) {
+        self.paused_checks.store(PAUSED_CHECKS, Ordering::Relaxed);
+    }
+
+    pub fn has_paused_copy(&self) -> bool {
+        self.paused_checks.load(Ordering::Relaxed) > 0
+    }
+
     /// The number of rejected appends.
     pub fn refusals(&self) -> u64 {
         self.refusals.load(Ordering::Relaxed)
+    }
+
+    /// Processes a new count of inodes, which takes effect with the next `look`. Without a floor for bytes, there is none for inodes.
+    pub fn look_at_inodes(&self, inodes: Space, min_free: MinFree) {
+        let is_known = inodes.usable > 0;
+        let was_known = self
+            .has_seen_free_inodes
+            .fetch_or(is_known, Ordering::Relaxed);
+        let floor = match (is_known || was_known) && min_free.floor(u64::MAX) > 0 {
+            true => MIN_FREE_INODES.min(inodes.total / 100),
+            false => 0,
+        };
+        let now = Refused::load(&self.by_inodes).next(inodes.usable, floor);
+        self.free_inodes.store(inodes.usable, Ordering::Relaxed);
+        self.inode_floor.store(floor, Ordering::Relaxed);
+        self.by_inodes.store(now as u8, Ordering::Relaxed);
     }
 
     /// Processes a new measurement, taken `since` after the previous one. Only one thread calls this.
     pub fn look(&self, space: Space, min_free: MinFree, since: Duration) -> SpaceSeen {
         let floor = min_free.floor(space.total);
         let before = self.refused();
-        let now = before.next(space.usable, floor);
+        let by_bytes = Refused::load(&self.by_bytes).next(space.usable, floor);
+        self.by_bytes.store(by_bytes as u8, Ordering::Relaxed);
+        let now = by_bytes.max(Refused::load(&self.by_inodes));
         let used = self.usable().saturating_sub(space.usable);
         self.usable.store(space.usable, Ordering::Relaxed);
         self.floor.store(floor, Ordering::Relaxed);
@@ -149,10 +225,18 @@ impl FreeSpace {
             Ordering::Relaxed,
         );
         self.refused.store(now as u8, Ordering::Relaxed);
+        let checks = match self.is_near_floor() {
+            true => self.paused_checks.load(Ordering::Relaxed).saturating_sub(1),
+            false => 0,
+        };
+        self.paused_checks.store(checks, Ordering::Relaxed);
+        let by_inodes = self.spare_inodes().unwrap_or(u64::MAX);
+        let distance = (space.usable.saturating_sub(floor))
+            .min(by_inodes.saturating_mul(ASSUMED_RATE / ASSUMED_INODE_RATE));
         SpaceSeen {
             before,
             now,
-            next: next_check(space.usable.saturating_sub(floor), used, since),
+            next: next_check(distance, used, since),
         }
     }
 }
@@ -236,6 +320,39 @@ mod tests {
         }
         assert_eq!(space.refusals(), 5 + 2 * 3);
         assert_eq!((space.usable(), space.floor()), (2000, 1000));
+    }
+
+    #[test]
+    fn a_shortage_of_inodes_rejects_writers_like_a_shortage_of_bytes() {
+        let space = FreeSpace::default();
+        let plenty = Space {
+            total: 10 * GIB,
+            usable: GIB,
+        };
+        for (usable, refused) in [
+            // The file system may not count inodes.
+            (0, Refused::Nobody),
+            (1000, Refused::Nobody),
+            (999, Refused::Producers),
+            (0, Refused::CoordinatorsToo),
+            (1125, Refused::Nobody),
+        ] {
+            let total = 1_000_000;
+            space.look_at_inodes(Space { total, usable }, UNSET);
+            assert_eq!(space.look(plenty, UNSET, Duration::ZERO).now, refused);
+            let is_low = refused > Refused::Nobody;
+            assert_eq!(space.low_inodes(), is_low.then_some(usable));
+        }
+    }
+
+    #[test]
+    fn a_copy_pauses_before_producers_are_rejected() {
+        let (space, total, usable) = (FreeSpace::default(), 100_000, 2000);
+        space.look(Space { total, usable }, UNSET, Duration::ZERO);
+        assert!(space.claim_for_copy(800));
+        assert!(!space.claim_for_copy(186));
+        assert!(space.claim_for_copy(185));
+        assert!(space.admits(AppendOrigin::Client));
     }
 
     #[test]

@@ -17,9 +17,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::log_dir::{LogDir, LogDirOffline, META_PROPERTIES};
-use super::open_files::OpenFiles;
+use super::open_files::{Descriptor, OpenFiles};
 use super::short_lock;
-use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, Space, Storage};
+use super::storage::{DirEntry, File, FileSystem, Lock, OpenMode, RealStorage, Space, Storage};
 use crate::types::TimestampMs;
 
 /// A directory sync waits about a minute for a descriptor, because its failure takes the log directory offline.
@@ -46,6 +46,22 @@ pub fn in_words(error: &io::Error) -> String {
         },
     };
     format!("{error}. {helps}")
+}
+
+/// Like `in_words`, but recognizes that the file system of `path` has run out of inodes.
+pub fn in_words_at(path: &Path, error: &io::Error) -> String {
+    let inodes = || {
+        path.ancestors()
+            .find_map(|dir| RealStorage.inodes(dir).ok())?
+    };
+    // A failed startup may have deleted a few temporary files.
+    match is_disk_full(error) && inodes().is_some_and(|inodes| inodes.usable < 16) {
+        true => format!(
+            "{error}. The file system has no free inodes (see df -i), so the node cannot start: enlarge the file system, delete files that do not \
+             belong to dohle, or copy the log directory to a file system with more inodes"
+        ),
+        false => in_words(error),
+    }
 }
 
 /// Advice for a directory that is inaccessible although its disk may be healthy.
@@ -207,6 +223,7 @@ impl LogDirStorage {
         match self.dir_of(path) {
             Some(dir) => Arc::new(LogDirFile {
                 inner,
+                descriptor: self.open_files.descriptor(),
                 dir: Arc::clone(dir),
                 is_of_replica: is_of_replica(dir, path),
                 syncing: Mutex::default(),
@@ -370,6 +387,16 @@ impl Storage for LogDirStorage {
             s.space(dir)
         })
     }
+
+    fn inodes(&self, dir: &Path) -> io::Result<Option<Space>> {
+        self.watch(dir, "cannot query free inodes", is_broken_disk, |s| {
+            s.inodes(dir)
+        })
+    }
+
+    fn min_free_bytes(&self, dir: &Path) -> u64 {
+        self.dir_of(dir).map_or(0, |dir| dir.space().floor())
+    }
 }
 
 /// Repeats its first error, so that one caller cannot consume an error that concerns another caller's files.
@@ -396,6 +423,7 @@ impl FileSystem for LogDirFileSystem {
 #[derive(Debug)]
 struct LogDirFile {
     inner: Arc<dyn File>,
+    descriptor: Descriptor,
     /// Of two concurrent syncs on one descriptor, only one would get the error.
     syncing: Mutex<()>,
     /// The bytes that background work has written and not synced.
@@ -505,7 +533,7 @@ impl File for LogDirFile {
     }
 
     fn reserve(&self, len: u64) -> io::Result<()> {
-        if !self.dir.space().claim(len) {
+        if !self.dir.space().claim(len.saturating_sub(self.len()?)) {
             return Ok(());
         }
         self.watch("cannot preallocate a file", is_broken_disk, |f| {
@@ -527,6 +555,10 @@ impl File for LogDirFile {
         if is_failed_read(error) {
             self.dir.fail("cannot send from a file", error);
         }
+    }
+
+    fn is_overdrawn(&self) -> bool {
+        self.descriptor.is_overdrawn()
     }
 
     fn fd(&self) -> Option<BorrowedFd<'_>> {

@@ -2,6 +2,7 @@
 //!
 //! `LogDirStorage` has one instance for all log directories. Files are opened on demand. Above the limit, the approximately least recently
 //! used file is closed (the clock algorithm). An active reader keeps its own handle, and the segment reopens the file when needed.
+//! Those handles are counted too, so that work that could hold many of them can hold fewer.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,7 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 
-use super::storage::File;
+use super::storage::{File, Storage};
 
 #[cfg(any(test, feature = "test-hooks"))]
 thread_local! {
@@ -63,6 +64,23 @@ impl OpenFile {
         Ok((file, true))
     }
 
+    /// Like `get`, and counts a newly opened file against the limit of `storage`.
+    pub fn get_in(
+        self: &Arc<Self>,
+        storage: &dyn Storage,
+        open: impl FnOnce() -> io::Result<Arc<dyn File>>,
+    ) -> io::Result<Arc<dyn File>> {
+        let (file, opened) = self.get(open)?;
+        if opened && let Some(files) = storage.open_files() {
+            files.add(self);
+        }
+        Ok(file)
+    }
+
+    pub fn if_open(&self) -> Option<Arc<dyn File>> {
+        self.file.lock().clone()
+    }
+
     /// Replaces the file, if it is open, with a view of it.
     pub fn wrap(&self, view: impl FnOnce(Arc<dyn File>) -> Arc<dyn File>) {
         let mut place = self.file.lock();
@@ -97,9 +115,25 @@ impl OpenFile {
     }
 }
 
+/// Counts as one open file of a log directory until it is dropped.
+#[derive(Debug)]
+pub(super) struct Descriptor(Arc<AtomicUsize>);
+
+impl Descriptor {
+    pub(super) fn is_overdrawn(&self) -> bool {
+        is_overdrawn(&self.0)
+    }
+}
+
+fn is_overdrawn(limit: &Arc<AtomicUsize>) -> bool {
+    let allowed = limit.load(Ordering::Relaxed);
+    Arc::strong_count(limit) > allowed.saturating_add(max_held_files() / 2)
+}
+
 #[derive(Debug)]
 pub struct OpenFiles {
-    limit: AtomicUsize,
+    /// Each `Descriptor` holds a reference, so the number of references counts the open files.
+    limit: Arc<AtomicUsize>,
     /// The clock hand is at the front.
     ring: Mutex<VecDeque<Arc<OpenFile>>>,
 }
@@ -108,9 +142,18 @@ impl OpenFiles {
     /// The limit is at least one file.
     pub fn new(limit: usize) -> Self {
         Self {
-            limit: AtomicUsize::new(limit.max(1)),
+            limit: Arc::new(AtomicUsize::new(limit.max(1))),
             ring: Mutex::default(),
         }
+    }
+
+    pub(super) fn descriptor(&self) -> Descriptor {
+        Descriptor(Arc::clone(&self.limit))
+    }
+
+    /// Whether files that are open outside this cache, for responses and flushes, have used half of the descriptors that are reserved beyond it.
+    pub fn is_overdrawn(&self) -> bool {
+        is_overdrawn(&self.limit)
     }
 
     pub fn set_limit(&self, limit: usize) {
@@ -243,6 +286,18 @@ mod tests {
         assert!(files.is_empty() && !all[1].is_open());
         touch(&files, &storage, &all[0]);
         assert_eq!(files.len(), 1);
+    }
+
+    #[test]
+    fn handles_outside_the_cache_overdraw_it() {
+        let files = OpenFiles::new(10);
+        let allowed = 10 + max_held_files() / 2;
+        let mut held: Vec<Descriptor> = (1..allowed).map(|_| files.descriptor()).collect();
+        assert!(!files.is_overdrawn());
+        held.push(files.descriptor());
+        assert!(files.is_overdrawn());
+        held.pop();
+        assert!(!files.is_overdrawn());
     }
 
     #[test]

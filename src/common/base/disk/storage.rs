@@ -98,6 +98,14 @@ pub trait Storage: Debug + Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Option<Lock>>;
     /// The space of the file system that contains a directory.
     fn space(&self, dir: &Path) -> io::Result<Space>;
+    /// Like `space`, but counts inodes. Returns `None` if the file system has no such limit.
+    fn inodes(&self, _dir: &Path) -> io::Result<Option<Space>> {
+        Ok(None)
+    }
+    /// The free space below which the log directory that contains `dir` rejects producers.
+    fn min_free_bytes(&self, _dir: &Path) -> u64 {
+        0
+    }
 }
 
 /// A guard that holds a file lock.
@@ -157,6 +165,10 @@ pub trait File: Debug + Send + Sync {
     }
     /// Reports a disk failure in a read that bypassed this trait (`sendfile`).
     fn read_failed(&self, _error: &io::Error) {}
+    /// See `OpenFiles::is_overdrawn`.
+    fn is_overdrawn(&self) -> bool {
+        false
+    }
     /// For `sendfile`. Returns `None` if there is no underlying OS file.
     fn fd(&self) -> Option<BorrowedFd<'_>>;
 }
@@ -396,6 +408,14 @@ impl Storage for RealStorage {
             usable: stat.f_frsize * stat.f_bavail,
         })
     }
+
+    fn inodes(&self, dir: &Path) -> io::Result<Option<Space>> {
+        let stat = rustix::io::retry_on_intr(|| rustix::fs::statvfs(dir))?;
+        Ok((stat.f_files > 0).then_some(Space {
+            total: stat.f_files,
+            usable: stat.f_favail,
+        }))
+    }
 }
 
 impl File for RealFile {
@@ -475,8 +495,8 @@ impl File for RealFile {
 
     fn reserve(&self, len: u64) -> io::Result<()> {
         match rustix::io::retry_on_intr(|| dohle_platform::preallocate(&self.0, len)) {
-            // ext4 keeps the blocks that it has allocated before the failure.
-            Err(Errno::NOSPC | Errno::DQUOT) => self.truncate(self.len()?),
+            // Preallocation is optional. Any blocks that it did allocate are released with the rest of the reserve.
+            Err(Errno::NOSPC | Errno::DQUOT) => Ok(()),
             allocated => fallback::after_preallocation(allocated.map_err(io::Error::from)),
         }
     }

@@ -1,5 +1,7 @@
 //! Table-driven tests of what ACLs allow.
 
+use std::collections::BTreeSet;
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 

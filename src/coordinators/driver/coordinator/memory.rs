@@ -251,19 +251,35 @@ impl ShardMemory {
 }
 
 /// A group's state outside its coordinator: the in-flight records of a share partition.
-pub(crate) struct GroupCharge(Lease, Holding);
+#[derive(Debug)]
+pub(crate) struct GroupCharge(Lease, Holding, Pool);
 
 impl GroupCharge {
     pub fn new(budget: &Budget, pool: &Pool, group: &str) -> Self {
         let (holder, purpose) = (Holder::new(None, &pattern(group)), Purpose::Coordinators);
         let holding = pool.charge(&holder, purpose, 1, Change::Loaded);
-        Self(budget.charge(purpose, 0), holding)
+        Self(budget.charge(purpose, 0), holding, pool.clone())
     }
 
-    /// The group's limit on record locks bounds this state, so it does not use the reserve.
+    /// Whether the state may grow by `bytes`. In a full pool, only groups that hold little may.
+    pub fn may_grow(&self, bytes: usize) -> bool {
+        let (level, is_new) = (self.2.level(), false);
+        bytes == 0
+            || level.used_bytes.saturating_add(bytes) <= level.limit_bytes()
+            || level.is_full() && self.2.admits(self.1.holder(), Demand { bytes, is_new })
+    }
+
+    /// For state that was loaded, or has shrunk. Growth does not use the pool's reserve.
     pub fn resize(&mut self, bytes: usize) {
+        match bytes < self.0.bytes() {
+            true => self.resize_as(bytes, Change::Requested),
+            false => self.resize_as(bytes, Change::Loaded),
+        }
+    }
+
+    pub fn resize_as(&mut self, bytes: usize, change: Change) {
         self.0.resize(bytes);
-        self.1.resize(bytes.max(1), Change::Loaded);
+        self.1.resize(bytes.max(1), change);
     }
 }
 
@@ -298,6 +314,23 @@ mod tests {
         assert_eq!(budget.snapshot().used_bytes, pool.level().used_bytes);
         drop(charge);
         assert_eq!((budget.snapshot().used_bytes, largest().len()), (0, 0));
+    }
+
+    #[test]
+    fn a_group_that_has_filled_the_pool_cannot_grow_but_another_can() {
+        let budget = Budget::new(64 << 20);
+        let pool = Pool::new(&budget);
+        let mut large = GroupCharge::new(&budget, &pool, "large");
+        assert!(!large.may_grow(64 << 20));
+        let mut bytes = 0;
+        while large.may_grow(90_000) {
+            bytes += 90_000;
+            large.resize_as(bytes, Change::Requested);
+        }
+        assert!((32 << 20..64 << 20).contains(&bytes), "{bytes}");
+        assert!(GroupCharge::new(&budget, &pool, "small").may_grow(9_000));
+        large.resize(0);
+        assert!(large.may_grow(90_000));
     }
 
     #[test]

@@ -12,10 +12,14 @@ use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{Fetched, each_record};
 use dohle_host::task::spawn_blocking;
 use dohle_partition_driver::partition::{Isolation, Partition, ReadRequest};
+use dohle_protocol::record::{MAX_COPIED_HEADERS, Record};
+use dohle_protocol::record_batch::Batches;
 
 const READ_BYTES: usize = 1 << 20;
 /// The maximum number of decompressed bytes kept per read. A later read decompresses the batch again for its remaining records.
 const UNPACKED_BYTES: usize = 8 << 20;
+/// The memory of a record or a header, apart from its contents.
+const ENTRY_BYTES: usize = 96;
 /// The prefix of dead letter headers.
 const OURS: &[u8] = b"__dlq.errors.";
 
@@ -75,19 +79,19 @@ pub(super) async fn read(
 }
 
 fn unpack(records: Bytes, first: i64, last: i64, topic: Arc<str>, max_bytes: usize) -> Copies {
-    let fetched = Fetched {
-        partition: TopicPartition::new(topic, 0),
-        from: first,
-        until: last + 1,
-        committed: false,
-        aborted: Vec::new(),
-        records,
-    };
     let (mut copies, mut bytes) = (HashMap::new(), 0);
-    let next = each_record(&fetched, |_, record| {
+    let mut copy_record = |record: &Record<'_>| {
         let headers = record
             .headers
             .filter(|header| !header.key.starts_with(OURS));
+        let len = |part: Option<&[u8]>| part.map_or(0, <[u8]>::len);
+        let header_bytes = headers
+            .clone()
+            .map(|header| header.key.len() + len(header.value));
+        let size = len(record.key) + len(record.value) + header_bytes.sum::<usize>();
+        if size > max_bytes || record.headers.len() > MAX_COPIED_HEADERS {
+            return ControlFlow::Continue(());
+        }
         let copy = Copy {
             key: record.key.map(<[u8]>::to_vec),
             value: record.value.map(<[u8]>::to_vec),
@@ -95,19 +99,35 @@ fn unpack(records: Bytes, first: i64, last: i64, topic: Arc<str>, max_bytes: usi
                 .map(|header| (header.key.to_vec(), header.value.map(<[u8]>::to_vec)))
                 .collect(),
         };
-        if copy.bytes() <= max_bytes {
-            bytes += copy.bytes();
-            copies.insert(record.offset.0, copy);
-        }
+        bytes += size + ENTRY_BYTES * (1 + copy.headers.len());
+        copies.insert(record.offset.0, copy);
         match bytes < UNPACKED_BYTES {
             true => ControlFlow::Continue(()),
             false => ControlFlow::Break(()),
         }
-    });
-    let until = next
-        .ok()
-        .filter(|next| *next > first)
-        .map(|next| next.min(last + 1));
+    };
+    let mut next = first;
+    // One batch at a time, so that an unreadable batch does not cost the later records their copies.
+    for (header, batch) in Batches::new(&records).map_while(Result::ok) {
+        let fetched = Fetched {
+            partition: TopicPartition::new(Arc::clone(&topic), 0),
+            from: next,
+            until: last + 1,
+            committed: false,
+            aborted: Vec::new(),
+            records: records.slice_ref(batch),
+        };
+        let mut flow = ControlFlow::Continue(());
+        let read = each_record(&fetched, |_, record| {
+            flow = copy_record(record);
+            flow
+        });
+        next = read.unwrap_or(header.next_offset().0).max(next);
+        if flow.is_break() || next > last {
+            break;
+        }
+    }
+    let until = (next > first).then(|| next.min(last + 1));
     Copies { copies, until }
 }
 

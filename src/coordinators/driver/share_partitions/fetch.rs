@@ -201,7 +201,7 @@ impl Reader<'_> {
         left: usize,
         record_bytes: &mut Option<usize>,
     ) -> Result<Option<AcquireOutcome>, ErrorCode> {
-        let limits = &self.limits;
+        let limits = &share.affordable(&self.limits, request.records);
         let span = share.with(|machine| {
             let (can, end) = (
                 machine.can_acquire(limits),
@@ -237,8 +237,7 @@ impl Reader<'_> {
         }
         let now = self.context.shares.now();
         let read: Vec<ReadBatch> = batches.iter().map(|(batch, _)| *batch).collect();
-        let acquired = share.with(|machine| machine.acquire(from, &read, request, limits, now));
-        let acquired = acquired?.unwrap_or_default();
+        let acquired = share.acquire((from, &read), request, limits, now)?;
         let (Some(first), Some(last)) = (acquired.first(), acquired.last()) else {
             return Ok(None);
         };
@@ -303,8 +302,9 @@ impl Reader<'_> {
             .filter_map(|target| target.share.as_ref().ok());
         let shares = shares.filter(|share| !share.partition.watch_if_detached(self.waiter));
         let sizes = shares.map(|share| {
+            let limits = share.affordable(&self.limits, self.fetch.wanted.records);
             let from = share.with(|machine| {
-                let can = machine.can_acquire(&self.limits);
+                let can = machine.can_acquire(&limits);
                 can.then(|| machine.next_fetch_offset())
             });
             let Ok(Some(Some(from))) = from else {

@@ -15,14 +15,16 @@ use super::dead_letters::Dead;
 use crate::ShareContext;
 use crate::coordinator::memory::GroupCharge;
 use dohle_base::error::ErrorCode;
-use dohle_base::fairness::pool;
+use dohle_base::fairness::{Change, pool};
 use dohle_base::memory::budget;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{LeaderEpoch, Offset, TimestampMs};
 use dohle_group::share::coordinator::{
     Answer, Refused, ShareKey, StateOperation, Write as StateWrite, merged,
 };
-use dohle_group::share::partition::{Acknowledgement, Limits, SharePartition, Write};
+use dohle_group::share::partition::{
+    Acknowledgement, AcquiredRecords, Limits, ReadBatch, SharePartition, Wanted, Write,
+};
 use dohle_host::task::spawn_blocking;
 use dohle_host::wall_clock;
 use dohle_partition_driver::fetch_waiter::FetchWaiter;
@@ -30,6 +32,9 @@ use dohle_partition_driver::partition::Partition;
 
 /// The backoff after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// The offsets that a share partition may have in flight when its group gets no more memory. The group slows down, but continues.
+const MIN_LOCKS: i64 = 8;
 
 /// The result of storing a member's acknowledgements.
 pub type Stored = Result<(), ErrorCode>;
@@ -54,6 +59,8 @@ struct State {
     /// Dead letters are being written.
     is_writing_dead_letters: bool,
     waiters: Vec<Arc<FetchWaiter>>,
+    /// See `SharePartition::claimed_bytes`.
+    memory: GroupCharge,
 }
 
 #[derive(Debug)]
@@ -70,6 +77,7 @@ pub struct LedShare {
 
 impl LedShare {
     pub(super) fn new(key: ShareKey, partition: Arc<Partition>, term_epoch: LeaderEpoch) -> Self {
+        let memory = GroupCharge::new(budget(), pool(), &key.group);
         Self {
             key,
             partition,
@@ -81,6 +89,7 @@ impl LedShare {
                 write_waiters: Vec::new(),
                 is_writing_dead_letters: false,
                 waiters: Vec::new(),
+                memory,
             }),
             changed: Notify::new(),
             turn: Turn::new(None),
@@ -95,6 +104,7 @@ impl LedShare {
     pub(super) fn fence(&self, code: ErrorCode) {
         let mut state = self.state.lock();
         state.phase = Phase::Over(code);
+        state.memory.resize(0);
         for waiter in state.write_waiters.drain(..) {
             // The member may have disconnected.
             let _ = waiter.send(Err(code));
@@ -136,6 +146,47 @@ impl LedShare {
             Phase::Active(machine) => Ok(Some(act(machine))),
             Phase::Over(code) => Err(*code),
         }
+    }
+
+    /// `limits`, with fewer record locks if the group cannot claim the memory for `records` more.
+    pub(super) fn affordable(&self, limits: &Limits, records: i64) -> Limits {
+        let state = self.state.lock();
+        let Phase::Active(machine) = &state.phase else {
+            return *limits;
+        };
+        let more = records.min(limits.locks - machine.in_flight());
+        match state.memory.may_grow(SharePartition::claim_for(more)) {
+            true => *limits,
+            false => Limits {
+                locks: limits.locks.min(MIN_LOCKS),
+                ..*limits
+            },
+        }
+    }
+
+    /// See `SharePartition::acquire`. The member gets the rest of a log batch only if the group can claim the memory for it.
+    pub(super) fn acquire(
+        &self,
+        (from, batches): (i64, &[ReadBatch]),
+        wanted: &Wanted,
+        limits: &Limits,
+        now: Tick,
+    ) -> Result<Vec<AcquiredRecords>, ErrorCode> {
+        let State { phase, memory, .. } = &mut *self.state.lock();
+        let machine = match phase {
+            Phase::Loading => return Ok(Vec::new()),
+            Phase::Active(machine) => machine,
+            Phase::Over(code) => return Err(*code),
+        };
+        let largest = batches.iter().map(|batch| batch.last - batch.first + 1);
+        let most = wanted.records.min(limits.locks) + largest.max().unwrap_or(0);
+        let wanted = Wanted {
+            is_exact: wanted.is_exact || !memory.may_grow(SharePartition::claim_for(most)),
+            ..wanted.clone()
+        };
+        let acquired = machine.acquire(from, batches, &wanted, limits, now);
+        memory.resize_as(machine.claimed_bytes(), Change::Requested);
+        Ok(acquired)
     }
 
     pub(super) fn in_flight(&self) -> i64 {
@@ -216,7 +267,6 @@ impl LedShare {
         shares: Arc<SharePartitions>,
         context: Arc<ShareContext>,
     ) {
-        let mut in_flight = GroupCharge::new(budget(), pool(), &self.key.group);
         // The steps that make requests are boxed, so that an idle task is small.
         match Box::pin(self.load(&context)).await {
             Ok((machine, state_epoch, stored)) => {
@@ -236,7 +286,7 @@ impl LedShare {
                 self.fence(code_for_members(refused.error));
             }
         }
-        while let Some(step) = self.next_step(&shares, &context, &mut in_flight) {
+        while let Some(step) = self.next_step(&shares, &context) {
             match step {
                 Step::Store(write, waiters) => {
                     // Check for stale state before a write that no local member requested. The group may have been deleted, and a new group with the same id
@@ -273,25 +323,21 @@ impl LedShare {
     }
 
     /// Returns `None` once the share partition is closed.
-    fn next_step(
-        &self,
-        shares: &SharePartitions,
-        context: &ShareContext,
-        in_flight: &mut GroupCharge,
-    ) -> Option<Step> {
+    fn next_step(&self, shares: &SharePartitions, context: &ShareContext) -> Option<Step> {
         let limits = context.share_options(&self.key.group).limits;
         let mut state = self.state.lock();
         let State {
             phase,
             write_waiters: waiters,
             is_writing_dead_letters,
+            memory,
             ..
         } = &mut *state;
         let Phase::Active(machine) = phase else {
             return None;
         };
         let is_free = machine.expire(&limits, shares.now());
-        in_flight.resize(machine.heap_bytes());
+        memory.resize(machine.claimed_bytes());
         shares.tally.lock().add(machine.take_tally());
         let step = match machine.take_write() {
             Some(write) => Step::Store(write, std::mem::take(waiters)),

@@ -155,6 +155,21 @@ impl SharePartition {
         self.runs.heap_bytes() + self.in_flight_batches.heap_bytes()
     }
 
+    /// The memory that the in-flight records can come to need, if acknowledgements treat each differently from its neighbors.
+    pub fn claimed_bytes(&self) -> usize {
+        let unfinished = self.in_flight() - i64::from(self.complete());
+        let runs = self.in_flight().min(unfinished.saturating_mul(2));
+        self.heap_bytes().max(Self::claim_for(runs))
+    }
+
+    /// The memory to claim before `offsets` more are delivered.
+    pub fn claim_for(offsets: i64) -> usize {
+        const RUN_BYTES: usize = 180;
+        usize::try_from(offsets)
+            .unwrap_or(0)
+            .saturating_mul(RUN_BYTES)
+    }
+
     /// The state of a group that has read nothing yet.
     pub fn begin(start: i64) -> Self {
         Self {

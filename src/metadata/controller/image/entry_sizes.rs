@@ -9,11 +9,11 @@ use dohle_security::quota::{EntityName, QuotaEntity};
 use dohle_security::scram::ScramCredential;
 
 /// The set that holds the ACLs of one resource pattern.
-pub(crate) const ACL_PATTERN_BYTES: usize = 900;
+pub(crate) const ACL_PATTERN_BYTES: usize = 160;
 
 pub(crate) fn acl(acl: &Acl) -> usize {
     // The name is also a key of the index.
-    240 + 2 * acl.name.len() + acl.principal.len() + acl.host.len()
+    216 + 2 * acl.name.len() + acl.principal.len() + acl.host.len()
 }
 
 pub(crate) fn credential(user: &str, credential: &ScramCredential) -> usize {

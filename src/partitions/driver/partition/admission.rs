@@ -4,17 +4,21 @@
 //! Owned by the partition and protected by its lock. On a leader, only producers are rejected, because a coordinator would interpret the error as the
 //! end of the leadership term.
 
-use std::time::Duration;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
+use super::following::FromLeader;
 use super::{CommitOutcome, Partition, State};
 use dohle_base::disk::Refused;
 use dohle_base::error::ErrorCode;
 use dohle_base::state_machine::Tick;
 use dohle_base::types::{AppendOrigin, LeaderEpoch, NodeId};
+use dohle_host::log_limit::LogLimit;
 use dohle_host::monotonic_clock;
 use dohle_partition_logic::admission::{HandoverId, Isolated, Standing};
+use dohle_protocol::record_batch::Batches;
 
 /// How long the isolation check waits for a partition's lock.
 const LOCK_WITHIN: Duration = Duration::from_millis(20);
@@ -106,13 +110,38 @@ impl Partition {
         Some(isolated)
     }
 
-    /// Whether this follower stops replicating in order to preserve its remaining disk space. It stops only after the controller has removed it from
-    /// the ISR.
-    pub(super) fn lacks_space_to_replicate(&self, state: &State) -> bool {
-        let min_insync = state.config.min_insync_replicas;
-        state.place.dir.space().refused() == Refused::CoordinatorsToo
-            && state.changes.as_ref().is_some_and(|changes| {
-                changes.is_sidelined(self.topic_id, self.index, state.assignment.me, min_insync)
-            })
+    /// Whether this follower stops replicating in order to preserve its remaining disk space. It stops only outside the ISR. A replica that is far
+    /// behind stops before producers are rejected, unless the partition needs it to reach `min.insync.replicas`.
+    pub(super) fn lacks_space_to_replicate(&self, state: &State, sent: FromLeader<'_>) -> bool {
+        static LINES: LazyLock<LogLimit> = LazyLock::new(LogLimit::seldom);
+        let (min_insync, dir) = (state.config.min_insync_replicas, &state.place.dir);
+        let Some(changes) = &state.changes else {
+            return false;
+        };
+        if dir.space().refused() == Refused::CoordinatorsToo
+            && changes.is_sidelined(self.topic_id, self.index, state.assignment.me, min_insync)
+        {
+            return true;
+        }
+        let pauses = state.is_catching_up()
+            && !dir.space().claim_for_copy(sent.records.len() as u64)
+            && !reaches_high_watermark(sent)
+            && changes.has_min_isr(self.topic_id, self.index, min_insync);
+        if pauses {
+            dir.space().on_copy_paused();
+        }
+        if pauses && let Some(unlogged) = LINES.admit(Instant::now()) {
+            dohle_base::warn!(
+                partition = %self, dir = %dir.path().display(), unlogged,
+                "replica cannot catch up because its log directory is nearly full; free space, or move the replica"
+            );
+        }
+        pauses
     }
+}
+
+/// A replica that has missed only one response is not worth keeping out of the ISR.
+fn reaches_high_watermark(sent: FromLeader<'_>) -> bool {
+    let mut batches = Batches::new(sent.records).map_while(Result::ok);
+    batches.any(|(header, _)| header.next_offset() >= sent.high_watermark)
 }

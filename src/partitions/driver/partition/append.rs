@@ -55,6 +55,10 @@ impl State {
         }
         let space = self.place.dir.space();
         if !space.admits(source.origin) {
+            if space.low_inodes().is_some() {
+                // The broker's log and `dohle explain` name the cause. The byte counts would mislead.
+                return Err(ProduceError::Unavailable(ErrorCode::KafkaStorageError));
+            }
             return Err(ProduceError::DiskFull {
                 free: space.usable(),
                 floor: space.floor(),
@@ -166,7 +170,7 @@ impl Partition {
         match within(validation_cost::max_expected_bytes(records.len())) {
             Err(AppendError::Batch(BatchError::Decompress(DecompressError::TooLarge {
                 ..
-            }))) => long_work::run_immediately(|| within(MAX_DECOMPRESSED_BYTES)),
+            }))) => long_work::run_unforeseen_codec(|| within(MAX_DECOMPRESSED_BYTES)),
             validated => validated,
         }
     }

@@ -287,11 +287,16 @@ pub fn low_space(replicas: &Replicas) -> Vec<LowSpace> {
         .places()
         .iter()
         .map(|place| &place.dir);
-    let low = dirs.filter(|dir| dir.is_online() && dir.space().refused() != Refused::Nobody);
+    let low = dirs.filter(|dir| {
+        dir.is_online()
+            && (dir.space().refused() != Refused::Nobody || dir.space().has_paused_copy())
+    });
     let low = low.map(|dir| LowSpace {
         path: dir.path().display().to_string(),
         free_bytes: dir.space().usable(),
         min_free_bytes: dir.space().floor(),
+        low_inodes: dir.space().low_inodes(),
+        pauses_only_copies: dir.space().refused() == Refused::Nobody,
     });
     low.collect()
 }

@@ -2,7 +2,7 @@
 //!
 //! One supervisor runs `log.cleaner.threads` workers, each with a share of the buffers. A partition's lock is held only to check whether it
 //! needs compaction, to claim it, and to swap segments; never while copying. A log that cannot be compacted is marked, logged and counted,
-//! and work continues on the others. Option changes apply from the next log, except for the throttle, which applies immediately.
+//! and work continues on the others, as it does when a copy does not fit on the disk. Option changes apply from the next log, except for the throttle, which applies immediately.
 //! `log::cleaner` implements the compaction itself.
 
 use std::collections::{BTreeMap, HashSet};
@@ -19,17 +19,18 @@ use crate::partition::Partition;
 use crate::partitions::Partitions;
 use dohle_base::config::BrokerConfig;
 use dohle_base::disk::background::{self, Work};
-use dohle_base::disk::is_shortage;
+use dohle_base::disk::{Refused, is_disk_full, is_shortage};
 use dohle_base::memory::Purpose;
 use dohle_base::metrics::{Collect, Samples, table};
 use dohle_base::types::{PartitionId, TimestampMs, TopicId};
-use dohle_host::wall_clock;
+use dohle_host::{monotonic_clock, wall_clock};
 use dohle_log::cleaner::{
     CleanError, Cleanable, CleanedSegment, Cleaner, CleanerStats, CleaningHost, CleaningPlan,
     Throttle, filthiest,
 };
 use dohle_log::{CheckpointKind, LogTask, NeedsRecovery};
 use dohle_partition_logic::clock_check::SETTLE_MS;
+use dohle_partition_logic::compaction_backoff::{Postponed, Room};
 
 /// 2 GiB, the most that one of Kafka's cleaner threads uses.
 const MOST_DEDUPE_BYTES: u64 = i32::MAX as u64;
@@ -68,6 +69,9 @@ struct Totals {
 /// The logs that had dirty segments at their last review, for the metric of the dirtiest log.
 type DirtyRatios = BTreeMap<(TopicId, PartitionId), (Weak<Partition>, f64)>;
 
+/// The logs whose last cleaning ran out of disk space.
+type PostponedLogs = BTreeMap<(TopicId, PartitionId), (Weak<Partition>, Postponed)>;
+
 #[derive(Debug)]
 pub struct LogCleaner {
     partitions: Arc<Partitions>,
@@ -78,6 +82,7 @@ pub struct LogCleaner {
     started: Instant,
     /// Held while a worker chooses a log.
     choosing: Mutex<DirtyRatios>,
+    postponed: Mutex<PostponedLogs>,
     totals: Mutex<Totals>,
 }
 
@@ -91,6 +96,7 @@ impl LogCleaner {
             throttle: Mutex::default(),
             started: Instant::now(),
             choosing: Mutex::default(),
+            postponed: Mutex::default(),
             totals: Mutex::default(),
         }
     }
@@ -230,7 +236,38 @@ impl LogCleaner {
             plan: &plan,
             now: now.deletion,
         };
-        self.complete(&run, id, delay_ms).is_ok()
+        let room = self.room(&partition);
+        let result = self.complete(&run, id, delay_ms);
+        let is_full = matches!(&result, Err(CleanError::Disk(error)) if is_disk_full(error));
+        self.set_postponed(&partition, is_full.then_some(room));
+        result.is_ok() || is_full
+    }
+
+    fn set_postponed(&self, partition: &Arc<Partition>, room: Option<Room>) {
+        let key = (partition.topic_id, partition.index);
+        let mut all = self.postponed.lock();
+        let previous = all.remove(&key).map(|(_, previous)| previous);
+        all.retain(|_, (partition, _)| partition.strong_count() > 0);
+        if let Some(room) = room {
+            let postponed = Postponed::after(previous, monotonic_clock(), room);
+            all.insert(key, (Arc::downgrade(partition), postponed));
+        }
+    }
+
+    fn is_postponed(&self, partition: &Partition) -> bool {
+        let key = (partition.topic_id, partition.index);
+        let last = self.postponed.lock().get(&key).map(|(_, last)| *last);
+        last.is_some_and(|last| !last.may_retry(monotonic_clock(), self.room(partition)))
+    }
+
+    fn room(&self, partition: &Partition) -> Room {
+        let dir = partition.dir();
+        // The directory reports an error itself.
+        let space = self.partitions.logs().space(dir.path());
+        Room {
+            free_bytes: space.map_or(0, |space| space.usable),
+            is_below_minimum: dir.space().refused() > Refused::Nobody,
+        }
     }
 
     /// Runs a cleaning that has begun, records it as that of worker `id`, and releases the log.
@@ -281,7 +318,10 @@ impl LogCleaner {
             match partition.review_compaction(now) {
                 Ok(Some(found)) => {
                     ratios.insert(key, (Arc::downgrade(&partition), found.ratio()));
-                    candidates.push((partition, found));
+                    match self.is_postponed(&partition) {
+                        true => partition.with_log(|log| log.reschedule(LogTask::Compaction)),
+                        false => candidates.push((partition, found)),
+                    }
                 }
                 Ok(None) => {}
                 Err(error) => set_aside(&partition, &error.into()),
@@ -523,6 +563,11 @@ impl CleaningHost for Run<'_> {
             self.cleaner.partitions.logs().doom(pending_deletions);
             Ok(())
         })
+    }
+
+    fn free_space(&self) {
+        let logs = self.cleaner.partitions.logs();
+        logs.remove_doomed_in(&self.partition.dir());
     }
 }
 

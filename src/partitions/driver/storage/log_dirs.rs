@@ -144,12 +144,32 @@ impl LogDirs {
     pub fn refuse_creation(&self) -> Option<ApiError> {
         let dir = &self.places.first()?.dir;
         (dir.space().refused() == Refused::CoordinatorsToo).then(|| {
+            let free = match dir.space().low_inodes() {
+                Some(inodes) => format!("{inodes} inodes"),
+                None => format!("{} bytes", dir.space().usable()),
+            };
             ApiError::new(
                 ErrorCode::KafkaStorageError,
                 format!(
-                    "The log directory {} is too full: {} bytes are free. Delete topics or records, or enlarge the disk.",
+                    "The log directory {} is too full: {free} are free. Delete topics or records, or enlarge the disk.",
                     dir.path().display(),
-                    dir.space().usable()
+                ),
+            )
+        })
+    }
+
+    /// Returns an error if the directories of this many new replicas would use the inodes that are reserved for essential writes.
+    pub(crate) fn refuse_replicas(&self, count: u64) -> Option<ApiError> {
+        /// The directory and its `partition.metadata`.
+        const INODES_PER_REPLICA: u64 = 2;
+        let dirs = self.places.iter().map(|place| &place.dir);
+        let spare = dirs.map(|dir| dir.space().spare_inodes());
+        let spare: u64 = spare.sum::<Option<u64>>()?;
+        (count.saturating_mul(INODES_PER_REPLICA) > spare).then(|| {
+            ApiError::new(
+                ErrorCode::KafkaStorageError,
+                format!(
+                    "The broker has too few free inodes for {count} more replicas: {spare} are free above the minimum (see df -i). Create fewer partitions, delete topics, or enlarge the file system."
                 ),
             )
         })

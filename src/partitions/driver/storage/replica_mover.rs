@@ -209,7 +209,11 @@ impl ReplicaMover {
         let previous = std::mem::replace(&mut next.future, Arc::downgrade(&future));
         next.assigned &= previous.ptr_eq(&next.future);
         let dir = &future.place.dir;
-        if dir.space().refused() > Refused::Nobody {
+        // A pending swap blocks acknowledgments, and has little left to copy.
+        if !partition.is_swap_pending() && !dir.space().claim_for_copy(PIECE_BYTES as u64)
+            || dir.space().refused() > Refused::Nobody
+        {
+            dir.space().on_copy_paused();
             return Ok(StepOutcome::RetryAfter(BACKOFF));
         }
         let _buffer = budget().charge(Purpose::Storage, PIECE_BYTES);

@@ -66,6 +66,9 @@ pub fn look(partitions: &Partitions, config: &BrokerConfig, since: Duration) -> 
     }
     for dir in partitions.logs().dirs() {
         // A directory failure is reported separately, by the directory.
+        if let Ok(Some(inodes)) = partitions.logs().inodes(dir.path()) {
+            dir.space().look_at_inodes(inodes, min_free);
+        }
         if let Ok(space) = partitions.logs().space(dir.path()) {
             let seen = dir.space().look(space, min_free, since);
             looked.look_again = looked.look_again.min(seen.next);
@@ -84,6 +87,14 @@ fn log_change(dir: &LogDir, before: Refused, now: Refused) {
         dir.space().usable(),
         dir.space().floor(),
     );
+    if let Some(free_inodes) = dir.space().low_inodes() {
+        dohle_base::error!(
+            dir = %path, free_inodes,
+            "log directory has too few free inodes (see df -i): produce requests fail with KAFKA_STORAGE_ERROR. Delete topics, shorten \
+             retention, raise segment.bytes, or enlarge the file system"
+        );
+        return;
+    }
     match (before, now) {
         (_, Refused::Nobody) => {
             dohle_base::info!(dir = %path, free, floor, "log directory has enough free space again; accepting produce requests");

@@ -2,6 +2,9 @@
 //!
 //! It runs without the log's lock, on files that are no longer written. The caller throttles it, cancels it and swaps the copies in. Each
 //! batch's CRC is verified before use, so a corrupt batch fails the compaction instead of getting a new CRC.
+//!
+//! A group whose copy does not fit on the disk stays as it is. The later groups are still cleaned, because they may free the disk, but nothing in
+//! them expires: the skipped group may have the records that their tombstones and markers apply to. The cleaning then fails, so the log stays dirty.
 
 use std::io::{self, IoSlice};
 use std::ops::ControlFlow;
@@ -19,6 +22,7 @@ use crate::integrity::DamagedRange;
 use crate::segment::log_segment::{LogSegment, file_name};
 use crate::segment::offset_index;
 use crate::segment::transaction_index::TransactionIndex;
+use dohle_base::disk::space_claim::SpaceClaim;
 use dohle_base::disk::storage::{File, OpenMode, read_exact_at};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_base::types::{Offset, TimestampMs};
@@ -77,6 +81,8 @@ pub trait CleaningHost {
     fn pace(&self, bytes: usize) -> Result<(), CleanError>;
     /// Swaps in a cleaned segment, with exclusive use of the log.
     fn swap(&self, cleaned: CleanedSegment) -> Result<(), CleanError>;
+    /// Deletes the files that await their delayed deletion, because the copy needs their space.
+    fn free_space(&self) {}
 }
 
 /// The buffers of one cleaner thread.
@@ -172,6 +178,8 @@ impl Cleaner {
         );
         let from = segments.first().map_or(Offset::ZERO, |s| s.base_offset);
         let mut transactions = CleanedTransactions::new(&plan.aborted, from);
+        let space = SpaceClaim::begin(&plan.storage, &plan.dir)?;
+        let mut lack_of_space = None;
         for group in groups {
             let members = plan.segments.get(group).unwrap_or_default();
             stats.segments_before += members.len();
@@ -179,18 +187,36 @@ impl Cleaner {
             let mut copy = Copying {
                 plan,
                 host,
+                space: &space,
+                suspends_expiry: plan.suspends_expiry || lack_of_space.is_some(),
                 now,
                 transactions: &mut transactions,
                 stats: &mut stats,
             };
             let copied = copy.copy(self, members);
-            let swapped = copied.and_then(|cleaned| host.swap(cleaned));
-            if let Err(error) = swapped {
-                self.discard_copy(plan, members, &error);
-                return Err(error);
+            let swapped = copied.and_then(|copy| match copy {
+                Ok(cleaned) => host.swap(cleaned).map(|()| None),
+                Err(too_large) => Ok(Some(CleanError::Disk(too_large))),
+            });
+            match swapped {
+                Ok(None) => {}
+                Ok(Some(too_large)) => {
+                    self.discard_copy(plan, members, &too_large);
+                    lack_of_space = Some(too_large);
+                }
+                Err(error) => {
+                    self.discard_copy(plan, members, &error);
+                    return Err(error);
+                }
             }
         }
-        Ok(stats)
+        match lack_of_space {
+            Some(error) => {
+                host.free_space();
+                Err(error)
+            }
+            None => Ok(stats),
+        }
     }
 
     /// Deletes a cleaned copy that will not be swapped in.
@@ -420,6 +446,8 @@ impl Source {
 struct Copying<'a> {
     plan: &'a CleaningPlan,
     host: &'a dyn CleaningHost,
+    space: &'a SpaceClaim,
+    suspends_expiry: bool,
     now: TimestampMs,
     transactions: &'a mut CleanedTransactions,
     stats: &'a mut CleanerStats,
@@ -429,6 +457,9 @@ struct Copying<'a> {
 struct Target {
     segment: LogSegment,
     file: Arc<dyn File>,
+    space: SpaceClaim,
+    /// The copy does not fit. The rest of its group is still read, so that the later groups know its transactions.
+    lack_of_space: Option<io::Error>,
     written: u64,
     interval: u32,
 }
@@ -447,24 +478,34 @@ impl Target {
 
     /// Writes out the buffer.
     fn drain(&mut self, buffer: &mut Vec<u8>, host: &dyn CleaningHost) -> Result<(), CleanError> {
-        if !buffer.is_empty() {
+        if buffer.is_empty() {
+            return Ok(());
+        }
+        if self.lack_of_space.is_none() && self.space.claim(buffer.len()).is_err() {
+            host.free_space();
+            if let Err(error) = self.space.claim(buffer.len()) {
+                self.file.truncate(0)?;
+                self.lack_of_space = Some(error);
+            }
+        }
+        if self.lack_of_space.is_none() {
             self.file
                 .write_at(&mut [IoSlice::new(buffer)], self.written)?;
             self.written += buffer.len() as u64;
             host.pace(buffer.len())?;
-            buffer.clear();
         }
+        buffer.clear();
         Ok(())
     }
 }
 
 impl Copying<'_> {
-    /// Merges several segments into one, which is durable on return.
+    /// Merges several segments into one, which is durable on return. The inner error says that the copy does not fit on the disk.
     fn copy(
         &mut self,
         cleaner: &mut Cleaner,
         members: &[PlannedSegment],
-    ) -> Result<CleanedSegment, CleanError> {
+    ) -> Result<io::Result<CleanedSegment>, CleanError> {
         let (Some(first), Some(last)) = (members.first(), members.last()) else {
             return Err(CleanError::Aborted);
         };
@@ -477,6 +518,8 @@ impl Copying<'_> {
         let mut target = Target {
             segment,
             file: storage.open(&path, OpenMode::Create)?,
+            space: self.space.clone(),
+            lack_of_space: None,
             written: 0,
             interval: self.plan.config.index_interval_bytes,
         };
@@ -486,6 +529,9 @@ impl Copying<'_> {
             self.copy_segment(cleaner, member, &mut target)?;
         }
         target.drain(&mut cleaner.write, self.host)?;
+        if let Some(error) = target.lack_of_space {
+            return Ok(Err(error));
+        }
         if let Some(written) = self.last_written(members)? {
             target.file.set_modified(written)?;
         }
@@ -498,10 +544,10 @@ impl Copying<'_> {
         for file in files {
             file.sync_data()?;
         }
-        Ok(CleanedSegment {
+        Ok(Ok(CleanedSegment {
             segment: target.segment,
             replaced: members.iter().map(|m| (m.base_offset, m.size)).collect(),
-        })
+        }))
     }
 
     /// The modification time of the last source file. Records without timestamps take their age from it.
@@ -549,7 +595,7 @@ impl Copying<'_> {
             max_decompressed_bytes: *max_decompressed_bytes,
             retains_tombstones: self.stats.oversized_batches > 0,
         };
-        if self.plan.suspends_expiry {
+        if self.suspends_expiry {
             rules.retriable = &self.plan.retriable;
             // No delete horizon has passed, and none is set.
             (rules.now, rules.delete_retention_ms) = (TimestampMs(i64::MIN), i64::MAX);

@@ -1,4 +1,5 @@
 //! Tests that span several modules.
 
 mod crash;
+mod full_disk;
 pub mod model;

@@ -17,7 +17,7 @@ use crate::partition::retention::FilesToDelete;
 use crate::startup::recovery_progress::RecoveryProgress;
 use dohle_base::cold::ColdSort;
 use dohle_base::disk::log_dir::{LogDir, LogDirFailureChannel};
-use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words, is_process_limit};
+use dohle_base::disk::log_dir_storage::{LogDirStorage, in_words_at, is_process_limit};
 use dohle_base::disk::storage::{Lock, Space, Storage};
 use dohle_base::types::{NodeId, TimestampMs, TopicId, TopicPartition};
 
@@ -84,7 +84,7 @@ pub enum OpenError {
         second: PathBuf,
         id: TopicId,
     },
-    #[error("log.dirs: {}: {}", .path.display(), in_words(.error))]
+    #[error("log.dirs: {}: {}", .path.display(), in_words_at(.path, .error))]
     Io { path: PathBuf, error: io::Error },
 }
 
@@ -222,6 +222,10 @@ impl LogManager {
     /// Total and usable bytes of the file system under a directory.
     pub fn space(&self, dir: &Path) -> io::Result<Space> {
         self.storage.space(dir)
+    }
+
+    pub fn inodes(&self, dir: &Path) -> io::Result<Option<Space>> {
+        self.storage.inodes(dir)
     }
 
     /// Sets the exceptions that let startup accept directories that it would otherwise reject.

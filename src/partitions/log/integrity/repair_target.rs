@@ -16,6 +16,7 @@ use crate::producers::producer_recovery::{invalid, record_producer};
 use crate::producers::producer_state_manager::ProducerStateManager;
 use crate::segment::log_segment::LogSegment;
 use crate::segment::transaction_index::{AbortedTxn, TransactionIndex};
+use dohle_base::disk::space_claim::SpaceClaim;
 use dohle_base::disk::storage::{File, OpenMode};
 use dohle_base::types::Offset;
 use dohle_protocol::record_batch::BatchHeader;
@@ -28,6 +29,7 @@ pub(super) struct Target<'a> {
     index_interval: u32,
     segment: LogSegment,
     file: Arc<dyn File>,
+    space: SpaceClaim,
     buffer: Vec<u8>,
     written: u64,
     /// The entries of the old transaction index or, if that is damaged, the entries derived from the batches so far.
@@ -58,6 +60,7 @@ impl<'a> Target<'a> {
             index_interval,
             file: storage.open(&segment.path(&format!(".log{CLEANED}")), OpenMode::Create)?,
             segment,
+            space: SpaceClaim::begin(storage, dir)?,
             buffer: Vec::new(),
             written: 0,
             aborted: original.aborted.clone().unwrap_or_default(),
@@ -131,6 +134,7 @@ impl<'a> Target<'a> {
     }
 
     fn drain(&mut self) -> io::Result<()> {
+        self.space.claim(self.buffer.len())?;
         self.file
             .write_at(&mut [IoSlice::new(&self.buffer)], self.written)?;
         self.written += self.buffer.len() as u64;

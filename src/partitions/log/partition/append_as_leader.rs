@@ -219,9 +219,9 @@ impl Appender<'_> {
             self.write_records(slices)?;
             Ok(entry)
         });
-        let active = self.active_mut()?;
+        let (active, storage) = self.active_with_storage()?;
         if let Some(entry) = written.inspect_err(|_| active.suspect_excess())? {
-            active.finish_abort_write(entry);
+            active.finish_abort_write(storage, entry);
         }
         Ok(())
     }
@@ -240,9 +240,11 @@ impl Appender<'_> {
         let reserve = self.config.preallocate.then_some(self.config.segment_bytes);
         let (active, storage) = self.active_with_storage()?;
         let position = u64::from(active.size());
-        if let Some(bytes) = reserve.filter(|_| position == 0) {
-            let reserve = active.begin_reserve(storage, bytes)?;
-            self.unlocked(reserve)?;
+        if let Some(segment_bytes) = reserve {
+            let bytes = slices.iter().map(|slice| slice.len()).sum();
+            if let Some(reserve) = active.begin_reserve(storage, bytes, segment_bytes)? {
+                self.unlocked(reserve)?;
+            }
         }
         let (active, storage) = self.active_with_storage()?;
         if let Some(offset) = buffered_from

@@ -15,6 +15,7 @@ use crate::producers::producer_recovery::{
 };
 use crate::producers::producer_snapshot::encode_parts;
 use crate::segment::log_segment::{IndexWrite, LogSegment};
+use dohle_base::disk::open_files::OpenFiles;
 use dohle_base::disk::storage::{File, OpenMode};
 use dohle_base::types::{Offset, TimestampMs};
 use dohle_protocol::record_batch::BatchHeader;
@@ -221,6 +222,7 @@ impl<'a> Appender<'a> {
             self.detached(|log| log.active()?.aborted_file(&*storage).map(drop))?;
         }
         files.extend(self.active()?.aborted_file(&*storage)?);
+        let files = self.sync_if_overdrawn(files)?;
         self.write_producer_snapshot()?;
         self.create_first_manifest()?;
         let mut segment = LogSegment::new(Arc::clone(&self.dir), base_offset, 0);
@@ -257,10 +259,26 @@ impl<'a> Appender<'a> {
                 encode_parts(&self.producers),
             );
             let files = self.unlocked(|| write_snapshot_parts(&*storage, &paths, parts))?;
+            let files = self.sync_if_overdrawn(files)?;
             self.unsynced.extend(files);
         }
         self.snapshot_offset = Some(end);
         Ok(())
+    }
+
+    /// Returns the files that the next flush must sync, and that stay open until then. When thousands of logs roll together, the descriptors would
+    /// not suffice, so the files are synced now.
+    fn sync_if_overdrawn(&mut self, files: Vec<Arc<dyn File>>) -> io::Result<Vec<Arc<dyn File>>> {
+        if !self
+            .storage
+            .open_files()
+            .is_some_and(OpenFiles::is_overdrawn)
+        {
+            return Ok(files);
+        }
+        self.unlocked(|| files.iter().try_for_each(|file| file.sync_data()))?;
+        self.has_synced_early = true;
+        Ok(Vec::new())
     }
 }
 

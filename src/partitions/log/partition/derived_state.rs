@@ -74,6 +74,7 @@ impl PartitionLog {
             retired_bytes: _,
             snapshot_offset: _,
             unsynced: _,
+            has_synced_early: _,
             flushes: _,
             manifest: _,
             producers_unknown_from: _,

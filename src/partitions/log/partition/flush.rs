@@ -322,6 +322,7 @@ impl PartitionLog {
         small_files.extend(std::mem::take(&mut self.unsynced).into_iter().chain(rest));
         let files = small_files.iter().cloned().chain(segments).collect();
         self.metadata_dirty = false;
+        self.has_synced_early = false;
         let mut dirs = Vec::new();
         if std::mem::take(&mut self.names_dirty) || self.flushes.syncs_names {
             dirs.push(self.dir.to_path_buf());
@@ -423,6 +424,8 @@ impl PartitionLog {
 
     /// Whether `flush.messages` requires a flush, or a rolled segment must be flushed so that recovery can skip it.
     pub fn flush_is_due(&self) -> bool {
-        self.log_end.0 - self.durable.0 >= self.config.flush_messages || !self.unsynced.is_empty()
+        self.log_end.0 - self.durable.0 >= self.config.flush_messages
+            || !self.unsynced.is_empty()
+            || self.has_synced_early
     }
 }

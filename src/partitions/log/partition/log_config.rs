@@ -37,7 +37,7 @@ pub struct LogConfig {
     pub max_decompressed_bytes: usize,
     pub file_delete_delay_ms: i64,
     pub flush_messages: i64,
-    /// Whether new segments reserve their full size on disk.
+    /// Whether the active segment reserves disk space ahead of its writes.
     pub preallocate: bool,
 }
 

@@ -152,6 +152,8 @@ pub struct PartitionLog {
     pub(crate) snapshot_offset: Option<Offset>,
     /// Auxiliary files that have been written but not synced. The next flush syncs them.
     pub(crate) unsynced: Vec<Arc<dyn File>>,
+    /// Files that belong in `unsynced` were synced immediately. Their names and the rolled segment still need the next flush.
+    pub(crate) has_synced_early: bool,
     pub(crate) flushes: FlushesInFlight,
     /// The journal may have entries for this log.
     pub(crate) is_journaled: bool,
@@ -203,6 +205,7 @@ impl PartitionLog {
             retired_bytes: all - u64::from(active),
             snapshot_offset: parts.snapshot_offset,
             unsynced: Vec::new(),
+            has_synced_early: false,
             flushes: FlushesInFlight::default(),
             is_journaled: false,
             incarnation: LogIncarnation::default(),

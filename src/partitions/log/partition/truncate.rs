@@ -124,6 +124,7 @@ impl PartitionLog {
         LogSegment::remove_all(&*storage, &self.dir, &removed)?;
         self.retired_bytes = 0;
         self.unsynced.clear();
+        self.has_synced_early = false;
         // The new segment must not be found together with any state of the old log.
         ProducerSnapshots::find(&*storage, &self.dir)?.remove_beyond(Offset(-1))?;
         if std::mem::take(&mut self.stored_expiry).offset > Offset::ZERO {

@@ -7,6 +7,7 @@ mod buffered;
 mod checked;
 mod excess;
 mod indexes;
+mod reserve;
 mod resume;
 mod summary;
 
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::checked::WalkStep;
 pub(crate) use self::indexes::IndexWrite;
+use self::reserve::Reserve;
 use super::batch_scan::{BatchScan, ScannedBatch};
 use super::offset_index::{OffsetEntry, OffsetIndex};
 use super::segment_reader::{Reads, SegmentReader};
@@ -60,15 +62,6 @@ fn open_existing(storage: &dyn Storage, path: &Path) -> io::Result<Option<Arc<dy
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         file => file.map(Some),
     }
-}
-
-/// Whether disk space is preallocated after the end of a segment.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reserve {
-    None,
-    /// Unknown, after a crash.
-    Suspected,
-    Held,
 }
 
 #[derive(Debug)]
@@ -246,17 +239,13 @@ impl LogSegment {
         storage: &dyn Storage,
         open: impl FnOnce() -> io::Result<Arc<dyn File>>,
     ) -> io::Result<Arc<dyn File>> {
-        let (file, opened) = self.file.get(|| {
+        self.file.get_in(storage, || {
             let file = open()?;
             Ok(match &self.tail {
                 Some(tail) => tail.over(file),
                 None => file,
             })
-        })?;
-        if opened && let Some(files) = storage.open_files() {
-            files.add(&self.file);
-        }
-        Ok(file)
+        })
     }
 
     /// Closes the files. The next use reopens them.
@@ -273,13 +262,8 @@ impl LogSegment {
     /// The offset index file, or `None` if it does not exist.
     pub(crate) fn index_file(&self, storage: &dyn Storage) -> io::Result<Option<Arc<dyn File>>> {
         let open = || storage.open(&self.path(".index"), OpenMode::Read);
-        match self.index.get(open) {
-            Ok((file, opened)) => {
-                if opened && let Some(files) = storage.open_files() {
-                    files.add(&self.index);
-                }
-                Ok(Some(file))
-            }
+        match self.index.get_in(storage, open) {
+            Ok(file) => Ok(Some(file)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -442,54 +426,6 @@ impl LogSegment {
         self.file(storage)?.modified()
     }
 
-    /// Returns the disk I/O that preallocates `bytes` for the segment.
-    pub(crate) fn begin_reserve(
-        &mut self,
-        storage: &dyn Storage,
-        bytes: u32,
-    ) -> io::Result<impl FnOnce() -> io::Result<()> + use<>> {
-        self.reserve = Reserve::Held;
-        let file = self.file(storage)?;
-        Ok(move || file.reserve(u64::from(bytes)))
-    }
-
-    pub(crate) fn suspect_reserve(&mut self) {
-        self.reserve = Reserve::Suspected;
-    }
-
-    pub(crate) fn holds_reserve(&self) -> bool {
-        self.reserve == Reserve::Held
-    }
-
-    /// Releases the preallocated space after the end, and preserves the file's modification time.
-    pub(crate) fn release_reserve(&mut self, storage: &dyn Storage) -> io::Result<()> {
-        if let Some(release) = self.begin_reserve_release(storage)? {
-            release()?;
-            self.finish_reserve_release();
-        }
-        Ok(())
-    }
-
-    /// The disk I/O of `release_reserve`, if any is needed.
-    pub(crate) fn begin_reserve_release(
-        &self,
-        storage: &dyn Storage,
-    ) -> io::Result<Option<impl FnOnce() -> io::Result<()> + use<>>> {
-        if self.reserve == Reserve::None {
-            return Ok(None);
-        }
-        let (file, size) = (self.file(storage)?, self.size);
-        Ok(Some(move || {
-            let modified = file.modified()?;
-            file.truncate(u64::from(size))?;
-            modified.map_or(Ok(()), |modified| file.set_modified(modified))
-        }))
-    }
-
-    pub(crate) fn finish_reserve_release(&mut self) {
-        self.reserve = Reserve::None;
-    }
-
     /// Writes batches at the end of the file. `record` adds them to the indexes.
     pub fn write(&mut self, storage: &dyn Storage, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
         let file = self.file(storage)?;
@@ -550,7 +486,7 @@ impl LogSegment {
         aborted: AbortedTxn,
     ) -> io::Result<()> {
         let written = self.begin_abort_write(aborted).run(storage)?;
-        self.finish_abort_write(written);
+        self.finish_abort_write(storage, written);
         Ok(())
     }
 
@@ -562,8 +498,8 @@ impl LogSegment {
         self.aborted.begin_append(self.path(".txnindex"), aborted)
     }
 
-    pub(crate) fn finish_abort_write(&mut self, written: AbortWrite) {
-        self.aborted.finish_append(written);
+    pub(crate) fn finish_abort_write(&mut self, storage: &dyn Storage, written: AbortWrite) {
+        self.aborted.finish_append(storage, written);
     }
 
     pub(super) fn transaction_index(&self) -> &TransactionIndex {

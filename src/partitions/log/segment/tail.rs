@@ -335,6 +335,10 @@ impl File for TailedFile {
         self.file.sync_data()
     }
 
+    fn is_overdrawn(&self) -> bool {
+        self.file.is_overdrawn()
+    }
+
     fn reserve(&self, len: u64) -> io::Result<()> {
         self.file.reserve(len)
     }

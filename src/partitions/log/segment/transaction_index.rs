@@ -8,10 +8,9 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use crate::integrity::blocks::FileChecksum;
 use crate::integrity::verify::file_checksum;
+use dohle_base::disk::open_files::OpenFile;
 use dohle_base::disk::storage::{File, OpenMode, Storage, read_exact_at};
 use dohle_base::types::{Offset, ProducerId};
 
@@ -112,15 +111,23 @@ pub(crate) struct TransactionIndex {
     entries: u64,
     /// `None` while the entries are unverified, or known to be wrong.
     checksum: Option<FileChecksum>,
-    file: Mutex<Option<Arc<dyn File>>>,
+    file: Arc<OpenFile>,
 }
 
 impl Default for TransactionIndex {
     fn default() -> Self {
         Self {
+            entries: 0,
             checksum: Some(FileChecksum::default()),
-            ..Self::of_len(0)
+            file: Arc::default(),
         }
+    }
+}
+
+/// Closes the file, so that a deleted file releases its space.
+impl Drop for TransactionIndex {
+    fn drop(&mut self) {
+        self.file.close();
     }
 }
 
@@ -130,7 +137,7 @@ impl TransactionIndex {
         Self {
             entries: bytes / ENTRY_BYTES,
             checksum: None,
-            file: Mutex::default(),
+            file: Arc::default(),
         }
     }
 
@@ -163,12 +170,12 @@ impl TransactionIndex {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.file.lock().is_some()
+        self.file.is_open()
     }
 
     /// Every later use reopens the file.
     pub(crate) fn close_file(&self) {
-        *self.file.lock() = None;
+        self.file.close();
     }
 
     /// Returns `None` if the file does not exist and is not needed.
@@ -184,15 +191,11 @@ impl TransactionIndex {
     }
 
     fn open(&self, storage: &dyn Storage, path: &Path) -> io::Result<Arc<dyn File>> {
-        let mut open = self.file.lock();
-        if let Some(file) = &*open {
-            return Ok(Arc::clone(file));
-        }
-        let file = storage.open(path, OpenMode::Create)?;
-        *open = Some(Arc::clone(&file));
-        Ok(file)
+        self.file
+            .get_in(storage, || storage.open(path, OpenMode::Create))
     }
 
+    /// For a copy whose file has a temporary name. The file stays open until `close_file`, because it cannot be reopened under its final name yet.
     /// The entry is counted only after the write succeeds.
     pub(crate) fn append(
         &mut self,
@@ -201,24 +204,34 @@ impl TransactionIndex {
         aborted: AbortedTxn,
     ) -> io::Result<()> {
         let written = self.begin_append(path.to_owned(), aborted).run(storage)?;
-        self.finish_append(written);
+        if let Some(file) = self.count_entry(written) {
+            self.file.get(|| Ok(file))?;
+        }
         Ok(())
     }
 
     /// Prepares the write of the next entry. The entry counts only after `finish_append`.
     pub(crate) fn begin_append(&self, path: PathBuf, aborted: AbortedTxn) -> AbortWrite {
         AbortWrite {
-            file: self.file.lock().clone(),
+            file: self.file.if_open(),
             path,
             position: self.entries * ENTRY_BYTES,
             entry: aborted.to_bytes(),
         }
     }
 
-    pub(crate) fn finish_append(&mut self, write: AbortWrite) {
-        *self.file.get_mut() = write.file;
+    pub(crate) fn finish_append(&mut self, storage: &dyn Storage, write: AbortWrite) {
+        if let Some(file) = self.count_entry(write) {
+            // Cannot fail, because the file is open.
+            let _ = self.file.get_in(storage, || Ok(file));
+        }
+    }
+
+    /// Returns the file that has the entry.
+    fn count_entry(&mut self, write: AbortWrite) -> Option<Arc<dyn File>> {
         self.entries += 1;
         self.checksum = self.checksum.map(|checksum| checksum.with(&write.entry));
+        write.file
     }
 
     /// Empties the index durably.

@@ -49,7 +49,6 @@ use dohle_protocol::fetch::{
 };
 use dohle_protocol::messages::StrBytes;
 use dohle_security::authorizer::CLUSTER;
-use dohle_security::quota::QuotaKey;
 use dohle_security::{Operation, ResourceType};
 
 const NAME: &str = "Fetch";
@@ -136,6 +135,7 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
     } else if params.isolation != Isolation::LogEnd {
         reader::refer_to_leader(&targets, &mut results);
     }
+    withhold_above_quota(ctx, &mut results);
     if is_paced {
         let sent = sent(&targets, &results);
         ctx.pace.lock().on_reply(monotonic_clock(), sent);
@@ -147,6 +147,19 @@ async fn serve(ctx: &RequestContext, body: Bytes) -> Result<Option<Response>, Re
         response.to_follower = from_follower;
     }
     Ok(response)
+}
+
+/// The quota is checked after the wait, because other consumers may have used it meanwhile.
+fn withhold_above_quota(ctx: &RequestContext, results: &mut [FetchResult]) {
+    let slices = results.iter().flatten().flat_map(|outcome| &outcome.slice);
+    let bytes: usize = slices.map(|slice| slice.len as usize).sum();
+    if bytes == 0 || ctx.admits_fetch(bytes) {
+        return;
+    }
+    for outcome in results.iter_mut().flatten() {
+        outcome.hold_back();
+        outcome.aborted.iter_mut().for_each(Vec::clear);
+    }
 }
 
 /// The partitions that an incremental fetch adds, changes or forgets.
@@ -562,7 +575,7 @@ fn encode(
         ctx.node.metrics.replied_error(KEY, partition.error);
         records += partition.records.as_ref().map_or(0, ResponsePart::len);
     }
-    let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, records as f64);
+    let rest_ms = ctx.fetched(records);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
     let parts = response
         .into_parts_with(ctx.correlation_id, ctx.version, pipeline)

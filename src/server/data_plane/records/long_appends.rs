@@ -14,10 +14,18 @@ const LONG: Duration = Duration::from_millis(1);
 /// No codec needs that long for a smaller request, except at levels that are meant for archives.
 const SMALL_REQUEST_BYTES: usize = 2048;
 
-pub(super) fn is_long(ctx: &RequestContext, request: &ProduceRequest, bytes: usize) -> bool {
+#[derive(Debug, Default)]
+pub(super) struct CodecWork {
+    pub(super) is_long: bool,
+    /// Batches are recompressed one at a time, so this is the largest need.
+    pub(super) compressor_bytes: usize,
+}
+
+pub(super) fn estimate(ctx: &RequestContext, request: &ProduceRequest, bytes: usize) -> CodecWork {
     if bytes < SMALL_REQUEST_BYTES {
-        return false;
+        return CodecWork::default();
     }
+    let mut compressor_bytes = 0;
     let (image, mut cost) = (ctx.node.peek_metadata(), Duration::ZERO);
     for topic in &request.topics {
         let by_id = image.topic_by_id(topic.topic_id);
@@ -29,10 +37,15 @@ pub(super) fn is_long(ctx: &RequestContext, request: &ProduceRequest, bytes: usi
         for batch in batches.filter_map(|batch| batch.records.as_deref()) {
             if let Ok(Ok(codec)) = BatchHeader::parse(batch).map(|header| header.compression()) {
                 cost += validation_cost::estimate(batch.len(), codec, stored);
+                compressor_bytes =
+                    compressor_bytes.max(validation_cost::compressor_bytes(codec, stored));
             }
         }
     }
-    cost >= LONG
+    CodecWork {
+        is_long: cost >= LONG,
+        compressor_bytes,
+    }
 }
 
 /// Waits for a processor. No later request of the connection starts meanwhile. The caller must append before it awaits anything else.

@@ -162,9 +162,11 @@ async fn reserve(
         window = Box::pin(write_admission::acquire(ctx, request)).await;
         *deadline += queued.elapsed();
     }
-    pending.decompression_bytes = decompression::needed_bytes(ctx, request, &mut pending.verdicts);
+    let work = long_appends::estimate(ctx, request, bytes);
+    pending.decompression_bytes =
+        decompression::needed_bytes(ctx, request, &mut pending.verdicts) + work.compressor_bytes;
     let memory = decompression::lease(ctx, pending.decompression_bytes).await;
-    pending.is_long = long_appends::is_long(ctx, request, bytes);
+    pending.is_long = work.is_long;
     let turn = take_turn(ctx, pending).await;
     Reserved {
         window,

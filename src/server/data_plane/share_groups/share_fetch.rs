@@ -27,7 +27,6 @@ use dohle_protocol::messages::share_fetch_response::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
 };
 use dohle_protocol::messages::{ShareFetchRequest, ShareFetchResponse};
-use dohle_security::quota::QuotaKey;
 
 const KEY: i16 = 78;
 /// `share.acquire.mode=record_limit`
@@ -54,7 +53,11 @@ pub async fn handle(ctx: RequestContext, body: Bytes) -> Result<Option<Response>
         .iter()
         .flat_map(|topic| &topic.partitions);
     let bytes: usize = partitions.map(|partition| partition.records.len()).sum();
-    let rest_ms = ctx.used(QuotaKey::ConsumerByteRate, bytes as f64);
+    if bytes > 0 {
+        let last = &ctx.activity.share_fetch_bytes;
+        last.store(bytes, Ordering::Relaxed);
+    }
+    let rest_ms = ctx.fetched(bytes);
     response.throttle_time_ms = i32::try_from(rest_ms).unwrap_or(i32::MAX);
     let mut answer = info.reply(&response)?;
     if let Some(answer) = &mut answer {
@@ -238,8 +241,12 @@ async fn fetch(
     if allowed.is_empty() || request.max_records <= 0 || request.max_bytes <= 0 {
         return answers;
     }
-    let max_bytes = request.max_bytes.min(ctx.max_fetch_bytes()).max(0);
+    let max_bytes = request.max_bytes.min(ctx.max_share_fetch_bytes()).max(0);
     let at_least_0 = |value: i32| usize::try_from(value).unwrap_or(0);
+    let last_bytes = ctx.activity.share_fetch_bytes.load(Ordering::Relaxed);
+    if !ctx.admits_fetch(last_bytes.max(at_least_0(max_bytes))) {
+        return answers;
+    }
     let fetch = ShareFetch {
         group: Arc::clone(&key.group),
         places: allowed,

@@ -115,6 +115,9 @@ pub struct Activity {
     pub positions: Positions,
     is_dismissed: AtomicBool,
     pub fetch_interrupt: FetchInterrupt,
+    pub quota_turn: Mutex<dohle_security::allowance::Turn>,
+    /// The bytes of records in the connection's last share fetch that had any.
+    pub share_fetch_bytes: std::sync::atomic::AtomicUsize,
     /// The timer of the connection's produce requests, while none of them waits.
     pub commit_timer: Mutex<Timer>,
     pub audited_topics: super::audit::SeenTopics,
@@ -131,6 +134,8 @@ impl Activity {
             positions: Positions::default(),
             is_dismissed: AtomicBool::new(false),
             fetch_interrupt: FetchInterrupt::default(),
+            quota_turn: Mutex::default(),
+            share_fetch_bytes: Default::default(),
             commit_timer: Mutex::default(),
             audited_topics: Default::default(),
             forwarding: Default::default(),

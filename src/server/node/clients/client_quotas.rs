@@ -14,6 +14,7 @@ use dohle_base::rate_windows::Windows;
 use dohle_base::state_machine::Tick;
 use dohle_controller::image::MetadataImage;
 use dohle_security::Principal;
+use dohle_security::allowance::{Allowance, Rate, Turn};
 use dohle_security::quota::{EntityName, Meter, QuotaEntity, QuotaKey};
 
 /// Above this many meters, idle ones are removed.
@@ -150,6 +151,10 @@ impl ClientQuotas {
         let throttle_ms = match used.key {
             // Capped at one window, as in Kafka.
             QuotaKey::RequestPercentage => self.measure(meter, now, used.amount, limit),
+            QuotaKey::ConsumerByteRate if limit > 0.0 => {
+                let rate = Rate::new(limit, self.windows);
+                meter.allowance().spend(rate, now.0, used.amount)
+            }
             _ => meter.record(self.windows, now.0, used.amount, limit),
         };
         drop(meters);
@@ -163,21 +168,56 @@ impl ClientQuotas {
         throttle_ms
     }
 
-    /// The bytes that an idle consumer can fetch without being throttled. `None` if it has no quota.
-    pub fn fetch_burst_bytes(
+    /// The size limits of a consumer's next fetch and of its next share fetch. `None` if it has no quota.
+    pub fn fetch_limits(
         &self,
         image: &MetadataImage,
-        by: &Principal,
-        client_id: &str,
-    ) -> Option<i32> {
-        let quotas = image.security().quotas();
+        now: Tick,
+        (by, client_id): (&Principal, &str),
+    ) -> Option<(f64, f64)> {
+        self.with_allowance(image, now, (by, client_id), |allowance, rate| {
+            (
+                allowance.max_bytes(rate, now.0),
+                allowance.max_share_bytes(rate, now.0),
+            )
+        })
+    }
+
+    /// Whether a fetch may return `used.amount` bytes of records now.
+    pub fn admits_fetch(
+        &self,
+        image: &MetadataImage,
+        now: Tick,
+        used: Used<'_>,
+        turn: &Mutex<Turn>,
+    ) -> bool {
+        let admitted =
+            self.with_allowance(image, now, (used.by, used.client_id), |allowance, rate| {
+                allowance.admits(rate, now.0, used.amount, &mut turn.lock())
+            });
+        admitted.unwrap_or(true)
+    }
+
+    pub fn window_ms(&self) -> u64 {
+        self.windows.size_ms
+    }
+
+    fn with_allowance<T>(
+        &self,
+        image: &MetadataImage,
+        now: Tick,
+        (by, client_id): (&Principal, &str),
+        act: impl FnOnce(&mut Allowance, Rate) -> T,
+    ) -> Option<T> {
+        let (quotas, key) = (image.security().quotas(), QuotaKey::ConsumerByteRate);
         if quotas.is_empty() || by.is_server() {
             return None;
         }
-        let (_, limit) = quotas.of_client(QuotaKey::ConsumerByteRate, by.name(), client_id)?;
-        let span_ms = (self.windows.count - 1).max(1) * self.windows.size_ms;
-        let bytes = (limit * span_ms as f64 / 1000.0) as i32;
-        (bytes > 0).then_some(bytes)
+        let found = quotas.of_client(key, by.name(), client_id);
+        let (shared, limit) = found.filter(|(_, limit)| *limit > 0.0)?;
+        let mut meters = self.meters(now);
+        let meter = meters.meter((shared, key), self.windows, now, max_bytes);
+        Some(act(meter.allowance(), Rate::new(limit, self.windows)))
     }
 
     fn meters(&self, now: Tick) -> MutexGuard<'_, Meters> {

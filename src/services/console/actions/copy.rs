@@ -224,6 +224,12 @@ impl Plan {
         record: &StoredRecord,
         progress: &mut Progress,
     ) -> Result<bool, PageError> {
+        if !record.is_whole() {
+            return Err(PageError::Conflict(format!(
+                "The record at offset {} of partition {} is too large for the console, or has more than 100,000 headers. Copy it with a client.",
+                record.offset, record.partition
+            )));
+        }
         let headers: Vec<Header<'_>> = record
             .headers()
             .map(|(key, value)| Header { key, value })

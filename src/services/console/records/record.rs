@@ -1,11 +1,17 @@
 //! A record as it is stored, and as the console displays it.
 
+use std::cell::Cell;
+
 use serde_json::Value;
 
+use dohle_base::memory::budget;
 use dohle_client::record_filter::ShownRecord;
 use dohle_client::record_format::{Format, Shown};
 use dohle_client::{Outcome, record_json};
-use dohle_protocol::record::Record;
+use dohle_protocol::record::{MAX_COPIED_HEADERS, Record};
+
+/// How much of each field of a huge record is kept.
+const HUGE_FIELD_BYTES: usize = 64 << 10;
 
 /// How a record's key and value are displayed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -23,23 +29,46 @@ pub(crate) struct StoredRecord {
     pub(crate) key: Option<Vec<u8>>,
     pub(crate) value: Option<Vec<u8>>,
     pub(crate) headers: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    /// The number of headers beyond `MAX_COPIED_HEADERS`, which are not in `headers`.
+    pub(crate) omitted_headers: usize,
+    /// The bytes that were cut from the key, the value and the headers of a huge record.
+    pub(crate) omitted_bytes: usize,
 }
 
 impl StoredRecord {
     pub(crate) fn new(partition: i32, record: &Record<'_>, outcome: Outcome) -> Self {
-        let owned = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
+        // Escaping can make a field six times as long, and a page holds several copies.
+        let max_bytes = (budget().limit_bytes() / 32).max(2 << 20);
+        let is_huge = record.size_in_bytes > max_bytes;
+        let (mut left, omitted) = (max_bytes, Cell::new(0));
+        let mut owned = |bytes: &[u8]| {
+            let len = match is_huge {
+                true => bytes.len().min(left).min(HUGE_FIELD_BYTES),
+                false => bytes.len(),
+            };
+            left = left.saturating_sub(len);
+            omitted.set(omitted.get() + bytes.len() - len);
+            bytes.get(..len).unwrap_or_default().to_vec()
+        };
         Self {
             partition,
             offset: record.offset.0,
             timestamp: record.timestamp.0,
             outcome,
-            key: owned(record.key),
-            value: owned(record.value),
+            key: record.key.map(&mut owned),
+            value: record.value.map(&mut owned),
             headers: record
                 .headers
-                .map(|header| (header.key.to_vec(), owned(header.value)))
+                .take(MAX_COPIED_HEADERS)
+                .map(|header| (owned(header.key), header.value.map(&mut owned)))
                 .collect(),
+            omitted_headers: record.headers.len().saturating_sub(MAX_COPIED_HEADERS),
+            omitted_bytes: omitted.get(),
         }
+    }
+
+    pub(crate) fn is_whole(&self) -> bool {
+        self.omitted_headers == 0 && self.omitted_bytes == 0
     }
 
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
@@ -49,7 +78,8 @@ impl StoredRecord {
 
     /// The approximate size in memory.
     pub(crate) fn size(&self) -> usize {
-        const HEADER_OVERHEAD: usize = 48;
+        // The stored entry, the displayed one, and their allocations.
+        const HEADER_OVERHEAD: usize = 128;
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
         let headers: usize = self
             .headers()
@@ -77,6 +107,8 @@ impl StoredRecord {
             key: None,
             value: None,
             headers: Vec::new(),
+            omitted_headers: 0,
+            omitted_bytes: 0,
         }
     }
 }
@@ -200,6 +232,12 @@ impl ListedRecord {
             if let Some(json) = field.as_ref().and_then(ShownField::decoded) {
                 line += &format!(",\"{name}_decoded\":{json}");
             }
+        }
+        if stored.omitted_headers > 0 {
+            line += &format!(",\"headers_omitted\":{}", stored.omitted_headers);
+        }
+        if stored.omitted_bytes > 0 {
+            line += &format!(",\"bytes_omitted\":{}", stored.omitted_bytes);
         }
         if let Some(mark) = stored.mark() {
             line += &format!(",\"transaction\":\"{mark}\"");

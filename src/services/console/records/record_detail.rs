@@ -60,9 +60,12 @@ pub(crate) fn page(
             @if stored.outcome == Outcome::Pending {
                 p.problem { "A transaction is open at or before this record. Consumers that use read_committed have not received it, and it may be aborted." }
             }
+            @if stored.omitted_bytes > 0 {
+                p.problem { "This record is too large for the broker's memory budget. " (stored.omitted_bytes) " bytes are not shown or searched. Read it with dohle consume." }
+            }
             (field("Key", stored.key.as_deref(), shown.key.as_ref()))
             (field("Value", stored.value.as_deref(), shown.value.as_ref()))
-            (headers(&shown.headers))
+            (headers(&shown.headers, stored.omitted_headers))
         }
     };
     of_topic(viewer, topic, Tab::Messages, body)
@@ -99,13 +102,13 @@ fn field(name: &str, stored: Option<&[u8]>, shown: Option<&ShownField>) -> Marku
     }
 }
 
-fn headers(headers: &[(String, Option<String>)]) -> Markup {
+fn headers(headers: &[(String, Option<String>)], omitted: usize) -> Markup {
     let text = |text: &str| {
         let (text, is_cut) = truncated(text, MAX_HEADER_BYTES);
         html! { code.cut[is_cut] { (one_line(text)) } }
     };
     html! {
-        h3 { "Headers " small { (headers.len()) } }
+        h3 { "Headers " small { (headers.len() + omitted) } }
         dl.headers { @for (name, value) in headers.iter().take(MAX_HEADERS) {
             dt { (text(name.as_str())) }
             dd { @if let Some(value) = value { (text(value.as_str())) } @else { small { "null" } } }

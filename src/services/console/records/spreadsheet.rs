@@ -151,8 +151,11 @@ fn rows(records: &[ListedRecord], columns: &[Column], has_marks: bool) -> String
                 .map_or(String::new(), |field| cell(&field.text))
         });
         let headers = shown.headers.iter();
+        let (omitted, cut) = (stored.omitted_headers, stored.omitted_bytes);
         let headers: Vec<String> = headers
             .map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or_default()))
+            .chain((omitted > 0).then(|| format!("({omitted} more headers are omitted)")))
+            .chain((cut > 0).then(|| format!("({cut} bytes of this record are omitted)")))
             .collect();
         let (time, headers) = (
             log_position::show(stored.timestamp),

@@ -187,7 +187,11 @@ fn parse_header(line: &str) -> Result<Header, String> {
 /// Fills in the form with a copy of a record.
 pub(crate) fn copy_of(record: &ListedRecord) -> Form {
     let ListedRecord { stored, shown } = record;
-    let headers: Vec<String> = stored.headers.iter().map(header_line).collect();
+    let mut headers: Vec<String> = stored.headers.iter().map(header_line).collect();
+    if !stored.is_whole() {
+        // Not a valid header, so that the incomplete copy is not written by accident.
+        headers = vec!["(this record is too large to copy)".to_owned()];
+    }
     let mut fields = vec![
         ("copy", format!("{}-{}", stored.partition, stored.offset)),
         ("partition", stored.partition.to_string()),

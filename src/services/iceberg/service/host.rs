@@ -69,8 +69,9 @@ impl Host for BrokerHost {
         let mut dirs = self.node.partitions.logs().dirs().to_vec();
         dirs.retain(|dir| dir.is_online());
         let dir = dirs.get(self.random() as usize % dirs.len().max(1));
-        Box::new(DiskIndex::new(
-            dir.map_or_else(std::env::temp_dir, |dir| dir.path().to_owned()),
-        ))
+        Box::new(match dir {
+            Some(dir) => DiskIndex::in_log_dir(Arc::clone(dir)),
+            None => DiskIndex::new(std::env::temp_dir()),
+        })
     }
 }

@@ -11,8 +11,10 @@ mod tests;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::Arc;
 
+use dohle_base::disk::LogDir;
 use dohle_base::memory::{self, Lease, Purpose};
 use dohle_iceberg_logic::{IndexValue, KeyHash, KeyIndex, Result, TableError};
 
@@ -45,8 +47,14 @@ fn row_of(entry: &Entry) -> Option<IndexValue> {
         .filter(|value: &IndexValue| *value != REMOVED)
 }
 
+#[derive(Debug)]
+struct Directory {
+    path: PathBuf,
+    log_dir: Option<Arc<LogDir>>,
+}
+
 pub struct DiskIndex {
-    directory: PathBuf,
+    directory: Directory,
     /// Oldest first.
     runs: Vec<Run>,
 }
@@ -55,15 +63,25 @@ impl DiskIndex {
     /// The directory is created with the first file.
     pub fn new(directory: PathBuf) -> Self {
         Self {
-            directory,
+            directory: Directory {
+                path: directory,
+                log_dir: None,
+            },
             runs: Vec::new(),
         }
+    }
+
+    /// The index then leaves the directory's minimum free space to producers.
+    pub fn in_log_dir(dir: Arc<LogDir>) -> Self {
+        let mut index = Self::new(dir.path().to_owned());
+        index.directory.log_dir = Some(dir);
+        index
     }
 
     fn error(&self, cause: &io::Error) -> TableError {
         TableError::unavailable(format!(
             "cannot use the key index in {}: {cause}; check the disk and its free space",
-            self.directory.display()
+            self.directory.path.display()
         ))
     }
 
@@ -178,7 +196,7 @@ impl Run {
             .resize(size_of::<Self>() + fence_bytes + checksum_bytes + entry_bytes);
     }
 
-    fn push(&mut self, entry: Entry, directory: &Path) -> io::Result<()> {
+    fn push(&mut self, entry: Entry, directory: &Directory) -> io::Result<()> {
         if self.unwritten.len() == BLOCK_ENTRIES {
             self.write_block(directory)?;
         }
@@ -190,12 +208,17 @@ impl Run {
         Ok(())
     }
 
-    fn write_block(&mut self, directory: &Path) -> io::Result<()> {
+    fn write_block(&mut self, directory: &Directory) -> io::Result<()> {
+        let mut log_dir = directory.log_dir.iter();
+        if log_dir.any(|dir| !dir.space().claim_for_copy(BLOCK_BYTES as u64)) {
+            let cause = "the log directory is too close to its minimum free space";
+            return Err(io::Error::new(io::ErrorKind::StorageFull, cause));
+        }
         let file = match &mut self.file {
             Some(file) => file,
             missing => {
-                std::fs::create_dir_all(directory)?;
-                missing.insert(tempfile::tempfile_in(directory)?)
+                std::fs::create_dir_all(&directory.path)?;
+                missing.insert(tempfile::tempfile_in(&directory.path)?)
             }
         };
         let bytes = self.unwritten.as_flattened();
@@ -205,7 +228,7 @@ impl Run {
         Ok(())
     }
 
-    fn finish(&mut self, directory: &Path) -> io::Result<()> {
+    fn finish(&mut self, directory: &Directory) -> io::Result<()> {
         if self.file.is_some() {
             self.write_block(directory)?;
         }

@@ -21,8 +21,8 @@ use super::{LinkState, Part, current, submit};
 use dohle_base::error::ErrorCode;
 use dohle_base::types::{Offset, TopicPartition};
 use dohle_client::{
-    Client, ClientError, Fetched, NewRecord, Placed, Position, Producer, ProducerOptions, Read,
-    Reader, When, each_record,
+    Client, ClientError, Fetched, Placed, Position, Producer, ProducerOptions, Read, Reader, When,
+    each_record,
 };
 use dohle_controller::links::{
     Link, LinkCommand, Note, PartitionTrouble, Report, Returns, Trouble,
@@ -32,7 +32,6 @@ use dohle_links_logic::reverse_batches::{Placement, Round, RoundSize};
 use dohle_links_logic::reverse_link::{self, Promotion, Written};
 use dohle_links_logic::reverse_resume::Recount;
 use dohle_node::Node;
-use dohle_protocol::record::Header;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a stopped partition is retried.
@@ -649,14 +648,7 @@ fn add(
         }
         count += 1;
         contents.extend(verifies.then(|| contents_of(record)));
-        let headers: Vec<Header<'_>> = record.headers.collect();
-        added = producer.add(&NewRecord {
-            key: record.key,
-            value: record.value,
-            headers: &headers,
-            timestamp: Some(record.timestamp.0),
-            partition: Some(partition),
-        });
+        added = producer.add_copy(partition, record);
         match added {
             Ok(_) => ControlFlow::Continue(()),
             Err(_) => ControlFlow::Break(()),

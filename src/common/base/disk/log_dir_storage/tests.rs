@@ -289,6 +289,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
         background_bytes: AtomicU64::new(0),
         syncing: Mutex::default(),
         inner: Arc::clone(&probe) as Arc<dyn File>,
+        descriptor: OpenFiles::new(1).descriptor(),
         dir: Arc::clone(&dir),
         is_of_replica: false,
     };
@@ -311,7 +312,7 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
         },
     );
     dir.space().look(space, no_floor, Duration::ZERO);
-    (0..2).for_each(|_| file.reserve(9).unwrap());
+    (0..2).for_each(|_| file.reserve(7 + 9).unwrap());
     assert_eq!(file.modified().unwrap(), Some(TimestampMs(8)));
     file.set_modified(TimestampMs(8)).unwrap();
     assert!(file.fd().is_none());
@@ -323,7 +324,9 @@ fn a_file_passes_on_what_the_traits_defaults_would_answer_themselves() {
         "write_at",
         "truncate",
         "sync_data",
+        "len",
         "reserve",
+        "len",
         "modified",
         "set_modified",
         "fd",

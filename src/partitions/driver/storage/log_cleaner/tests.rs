@@ -268,6 +268,26 @@ fn an_uncleanable_log_is_marked_and_the_others_are_cleaned() {
 }
 
 #[test]
+fn a_log_whose_copy_does_not_fit_gives_way_until_there_is_more_space() {
+    let mut node = new_node(&["/a"]);
+    let partitions = [node.create("t"), node.create("u")];
+    partitions.iter().for_each(|partition| fill(partition, 60));
+    let set_free = |usable| node.parts.disk.set_space(1 << 30, usable);
+    set_free(8);
+    let cleaner = &node.parts.cleaner;
+    let attempts = [(); 3].map(|()| cleaner.clean_filthiest(0));
+    assert_eq!(attempts, [true, true, false], "each log is tried once");
+    assert!(partitions.iter().all(|log| cleaner.is_postponed(log)));
+    set_free(1 << 20);
+    node.clean_all();
+    assert!(
+        partitions
+            .iter()
+            .all(|partition| records(partition).len() < 20)
+    );
+}
+
+#[test]
 fn a_full_disk_is_tried_again_and_a_broken_one_takes_its_directory() {
     let emfile = dohle_base::disk::fault::EMFILE;
     for (op, errno) in [(Op::Write, ENOSPC), (Op::Open, emfile), (Op::Write, EIO)] {

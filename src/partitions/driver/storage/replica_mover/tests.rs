@@ -531,15 +531,21 @@ fn a_full_target_is_waited_for() {
     disk.heal();
     let to = node.partition().future_dir().unwrap();
     let min_free = dohle_base::disk::MinFree {
-        bytes: 10,
+        bytes: 10 << 20,
         percent: -1.0,
     };
-    let space = |usable| dohle_base::disk::storage::Space { total: 100, usable };
-    to.space().look(space(5), min_free, Duration::ZERO);
-    for _ in 0..3 {
-        node.step();
+    let space = |mib: u64| dohle_base::disk::storage::Space {
+        total: 100 << 20,
+        usable: mib << 20,
+    };
+    // The move also waits while it could take the disk below its minimum.
+    for mib in [11, 5] {
+        to.space().look(space(mib), min_free, Duration::ZERO);
+        for _ in 0..3 {
+            node.step();
+        }
+        assert_eq!(node.dir(), Path::new("/a"));
     }
-    assert_eq!(node.dir(), Path::new("/a"));
     to.space().look(space(50), min_free, Duration::ZERO);
     node.finish();
     assert_eq!(node.dir(), Path::new("/b"));

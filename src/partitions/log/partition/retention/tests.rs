@@ -137,9 +137,22 @@ fn the_log_start_never_goes_back_or_beyond_the_end() {
     }
 }
 
+fn append_until_reserved(log: &mut PartitionLog) {
+    while !log.active().unwrap().holds_reserve() {
+        append(log, &batch(0, 1, 10_000));
+    }
+    log.flush_now().unwrap();
+}
+
+/// The disk space beyond the end of a file.
+fn reserved_bytes(path: &std::path::Path) -> u64 {
+    use std::os::unix::fs::MetadataExt as _;
+    let metadata = std::fs::metadata(path).unwrap();
+    (512 * metadata.blocks()).saturating_sub(metadata.len())
+}
+
 #[test]
 fn what_preallocate_has_reserved_is_given_back_once_it_is_off() {
-    use std::os::unix::fs::MetadataExt as _;
     type GiveBack = fn(&mut PartitionLog) -> io::Result<()>;
     let ways: [(&str, GiveBack); 3] = [
         ("by maintenance", PartitionLog::release_unwanted_reserve),
@@ -151,32 +164,30 @@ fn what_preallocate_has_reserved_is_given_back_once_it_is_off() {
         let storage: Arc<dyn Storage> = Arc::new(dohle_base::disk::storage::RealStorage);
         let reserving = LogConfig {
             preallocate: true,
-            segment_bytes: 1 << 20,
+            segment_bytes: 4 << 20,
             ..config()
         };
         let opened = crate::test_log::open_log(reserving, true, 0);
         let mut log = crate::open(storage, dir.path(), opened, &|_| {}).unwrap();
-        append(&mut log, &batch(0, 1, 100));
-        log.flush_now().unwrap();
+        append_until_reserved(&mut log);
         let path = log.active().unwrap().path(".log");
-        let on_disk = || 512 * std::fs::metadata(&path).unwrap().blocks();
+        let on_disk = || reserved_bytes(&path);
         log.release_unwanted_reserve().unwrap();
-        assert!(on_disk() >= 1 << 20, "{how}: it is wanted");
+        assert!(on_disk() >= 128 << 10, "{how}: it is wanted");
         log.set_config(config());
         give_back(&mut log).unwrap();
-        assert!(on_disk() < 1 << 20, "{how}: {}", on_disk());
+        assert!(on_disk() < 16 << 10, "{how}: {}", on_disk());
     }
 }
 
 /// After a crash, it is unknown whether space was preallocated.
 #[test]
 fn what_was_reserved_before_a_crash_is_given_back_by_the_next_roll() {
-    use std::os::unix::fs::MetadataExt as _;
     let dir = tempfile::tempdir().unwrap();
     let storage: Arc<dyn Storage> = Arc::new(dohle_base::disk::storage::RealStorage);
     let reserving = LogConfig {
         preallocate: true,
-        segment_bytes: 1 << 20,
+        segment_bytes: 4 << 20,
         ..config()
     };
     let open = |config, is_clean| {
@@ -184,14 +195,13 @@ fn what_was_reserved_before_a_crash_is_given_back_by_the_next_roll() {
         crate::open(Arc::clone(&storage), dir.path(), opened, &|_| {}).unwrap()
     };
     let mut log = open(reserving, true);
-    append(&mut log, &batch(0, 1, 100));
-    log.flush_now().unwrap();
+    append_until_reserved(&mut log);
     let path = log.active().unwrap().path(".log");
     drop(log);
-    let on_disk = || 512 * std::fs::metadata(&path).unwrap().blocks();
-    assert!(on_disk() >= 1 << 20);
+    let on_disk = || reserved_bytes(&path);
+    assert!(on_disk() >= 128 << 10);
     open(config(), false).roll().unwrap();
-    assert!(on_disk() < 1 << 20, "{}", on_disk());
+    assert!(on_disk() < 16 << 10, "{}", on_disk());
 }
 
 #[test]

@@ -115,6 +115,7 @@ impl LogSegment {
     ) -> io::Result<Vec<Arc<dyn File>>> {
         let mut files = self.write_indexes(storage, suffix)?;
         files.extend(self.aborted_file(storage)?);
+        self.aborted.close_file();
         self.drop_indexes();
         Ok(files)
     }

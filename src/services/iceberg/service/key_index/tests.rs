@@ -73,7 +73,7 @@ fn the_index_agrees_with_a_map() {
     }
     assert_eq!(most_runs, 3);
     assert_contains(&mut index, model.into_iter().collect());
-    assert_eq!(std::fs::read_dir(&index.directory).unwrap().count(), 0);
+    assert_eq!(std::fs::read_dir(&index.directory.path).unwrap().count(), 0);
 }
 
 #[test]

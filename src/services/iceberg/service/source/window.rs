@@ -15,8 +15,7 @@ use dohle_protocol::varint;
 
 /// The maximum size of a record's length, attributes, timestamp delta and offset delta.
 const HEAD_BYTES: usize = 5 + 1 + 10 + 5;
-/// A header can take two bytes in the log, but takes over a hundred in a row.
-pub(super) const MAX_HEADERS: usize = 100_000;
+pub(super) const MAX_HEADERS: usize = dohle_protocol::record::MAX_COPIED_HEADERS;
 const TOO_MANY_HEADERS: &str = "the record has more than 100,000 headers, which were not copied";
 const TOO_LARGE: &str = "the decompressed record is too large for memory.budget.bytes, and was not copied; read it from the topic";
 
