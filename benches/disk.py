@@ -49,7 +49,14 @@ def flush_latency(work: Callable[[], object]) -> Figures:
             times.append((time.monotonic() - began) * 1000)
         running.result()
     times.sort()
-    return {f"{name} ms": times[int(rank * (len(times) - 1))] for name, rank in (("p50", 0.5), ("p99.9", 0.999), ("longest", 1))}
+    return {f"{name} ms": times[int(rank * (len(times) - 1))] for name, rank in (("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999), ("longest", 1))}
+
+
+def own_tail(seconds: float) -> Figures:
+    """The tail latency of flushes without any load. A durable broker cannot be faster."""
+    settle()
+    figures = flush_latency(lambda: time.sleep(seconds))
+    return {"disk's p99 ms": figures["p99 ms"], "disk's longest ms": figures["longest ms"]}
 
 
 def write_sequentially(descriptor: int, seconds: float, limit_bytes: int) -> Figures:

@@ -122,7 +122,7 @@ class Contender:
                 "measure": f"{seconds:.3f}s", "measure-bytes": int(measured)}
 
     def command(self, topic: str, load: Load, flags: dict[str, object]) -> list[str]:
-        members = self.cluster.members
+        members = [member for member in self.cluster.members if member.process.poll() is None]
         flags = {"bootstrap": ",".join(member.secured if load.tls else member.bootstrap for member in members), "topic": topic,
                  "records": load.records, "batches": load.batches, "connections": load.connections, "pipelined": load.pipelined,
                  "every": f"{load.every_ms:.6f}ms", "consumers": load.consumers, "authority": AUTHORITY if load.tls else "",

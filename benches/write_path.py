@@ -96,6 +96,11 @@ def started(name: str, size: int, plan: Namespace) -> Iterator[Contender]:
 
 def measure(row: Row, name: str, results: Results, side: Contender) -> Figures:
     side.begin_row([FLUSH_EACH] if name == "flushing" else [])
+    tail = disk.own_tail(side.plan.row_seconds / 4) if row.kind == "delivery" else {}
+    return tail | measure_work(row, results, side)
+
+
+def measure_work(row: Row, results: Results, side: Contender) -> Figures:
     work, seconds = row.work, side.plan.row_seconds
     if not isinstance(work, Load):
         if row.kind == "rates":
@@ -142,6 +147,7 @@ def sessions(plan: Namespace, rows: dict[int, list[Row]], results: Results) -> I
 def benchmark(parser: ArgumentParser, plan: Namespace) -> Benchmark:
     check_arguments(parser, plan)
     names = select([row.name for row in ROWS], plan)
-    rows = {size: [row for row in ROWS if row.name in names and (not plan.headline or row in HEADLINE[size])] for size in plan.brokers}
+    rows = {size: [row for row in ROWS if row.name in names and size >= row.min_brokers and (not plan.headline or row in HEADLINE[size])]
+            for size in plan.brokers}
     return Benchmark("write path", partial(prepare, plan, {row.name for chosen in rows.values() for row in chosen}),
                      partial(sessions, plan, rows), lambda _, results: tables(results))

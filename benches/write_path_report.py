@@ -20,7 +20,7 @@ LATENCY = ["MB/s", "p50 ms", "p99.9 ms"]
 # By kind of row. The first figure of a throughput row is its rate, and the second its CPU time.
 SHOWN = {"bytes": ["MB/s", "CPU s/GB", "disk B/B"], "requests": ["requests/s", "CPU µs/request", "disk B/B"],
          "client": ["MB/s", "CPU s/GB"], "half": LATENCY, "paced": LATENCY,
-         "delivery": ["delivery p50 ms", "delivery p99 ms", "CPU µs/request"],
+         "delivery": ["delivery p50 ms", "delivery p99 ms", "CPU µs/request", "disk's longest ms"],
          "bystander": ["usual p99 ms", "p99 ms", "p99.9 ms", "longest ms"], "recovery": ["writable s", "in sync s"],
          "rates": ["highest sustained MB/s"]}
 SHARE_OF_LIMIT = {MANY: 0.9, MANY_WIDE: 0.8, FEW: 0.7, FEW_WIDE: 0.55}

@@ -7,8 +7,8 @@ import signal
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from pathlib import Path
 
+import bystanders
 from brokers import RUN
 from clusters import WARM_PERCENT, Cluster
 from disk import settle, written_bytes
@@ -17,10 +17,9 @@ from fetch import WORK, Failed, run
 from generator import SIZE, Contender, Load, named, until_warm
 from replication_work import SUSTAINED
 from results import Figures
-from work import forget, franz
+from work import franz
 
 SMALL = Load(96, 16, batches=8)
-BYSTANDER = Load(3, 1, connections=3, every_ms=5)
 CLIENT_MB = 1000
 # Time for a broker to write the records that it has only in its journal and in memory.
 WRITE_BACK_S = 0.6
@@ -130,91 +129,6 @@ def real_client(produce: Callable[[Cluster, str, int], float], side: Contender) 
     return {**figures, "CPU s/GB": cpu_s / figures["GB"]}
 
 
-def bystander_latency(side: Contender, work: Callable[[], Figures]) -> Figures:
-    """The latency of an unrelated producer during `work`, and for the rest of the row's time, which includes deferred work."""
-    def whole_row() -> Figures:
-        end = time.monotonic() + side.plan.row_seconds
-        figures = work()
-        time.sleep(max(end - time.monotonic(), 0))
-        return figures
-
-    topic = side.topic(BYSTANDER.partitions, "bystander")
-    settle()
-    return side.observe(topic, BYSTANDER, whole_row)
-
-
-def usual(figures: Figures) -> Figures:
-    return {f"usual {name}": value for name, value in figures.items() if name.endswith(" ms")}
-
-
-def undisturbed(side: Contender) -> Figures:
-    """Measured once per cluster, before a row prepares its disturbance."""
-    if not side.usual_latency:
-        side.usual_latency = usual(until_warm(lambda _: bystander_latency(side, dict), side.plan.warm_up_limit))
-    return side.usual_latency
-
-
-def backlog(side: Contender) -> str:
-    topic = side.topic(1, "backlog")
-    side.flood(topic, Load(1, 256), side.limits(side.plan.row_seconds / 5))
-    return topic
-
-
-def deletion(side: Contender) -> Figures:
-    baseline, topic = undisturbed(side), backlog(side)
-
-    def delete() -> Figures:
-        del side.topics["backlog", 1]
-        side.cluster.delete(topic)
-        return {"deleted GB": side.stored * side.cluster.size / 1e9}
-
-    return baseline | bystander_latency(side, delete)
-
-
-def catch_up_read(side: Contender) -> Figures:
-    members, baseline, topic = side.cluster.members, undisturbed(side), backlog(side)
-
-    def disk_reads() -> int:
-        return sum(int(Path(f"/proc/{member.process.pid}/io").read_text().split("read_bytes:")[1].split()[0]) for member in members)
-
-    def read() -> Figures:
-        began, before, fetched = time.monotonic(), disk_reads(), 0
-        while not fetched or time.monotonic() - began < side.plan.row_seconds:
-            for member in members:
-                forget(member, topic)
-            fetched += franz("catch-up", side.cluster, "-topic", topic)["bytes"]
-        share = (disk_reads() - before) / fetched
-        if share < 0.5:
-            raise Failed(f"only {share:.0%} of the catch-up read came from disk; raise --row-seconds")
-        return {"read MB/s": fetched / 1e6 / (time.monotonic() - began), "share from disk": share}
-
-    return baseline | bystander_latency(side, read)
-
-
-def segment_rolls(side: Contender) -> Figures:
-    load = Load(3, 64, connections=3, every_ms=10)
-    steady, rolling = side.topic(3, "steady"), side.topic(3, "rolling", f"segment.bytes={4 << 20}")
-    # Each partition fills a segment in 0.64 s.
-    flags: dict[str, object] = {"measure": f"{max(side.plan.row_seconds, 1)}s"}
-
-    def segments() -> int:
-        return sum(1 for member in side.cluster.members for _ in member.dir.glob(f"data/{rolling}-*/*.log"))
-
-    def write(topic: str) -> Figures:
-        return bystander_latency(side, lambda: {"MB/s": side.flood(topic, load, flags)["mb_per_s"]})
-
-    before = segments()
-    figures = usual(write(steady)) | write(rolling)
-    if segments() == before:
-        raise Failed("no segment was rolled; raise --row-seconds")
-    return figures | {"rolls": segments() - before}
-
-
-def first_writes(side: Contender) -> Figures:
-    baseline, topic = undisturbed(side), side.empty_topic(3_000, "first")
-    return baseline | bystander_latency(side, lambda: {"acknowledged s": side.write_once(topic, 3_000, side.cluster.size)["seconds"]})
-
-
 def recovery(side: Contender) -> Figures:
     """Kills all brokers, so that no failover hides the time of log recovery."""
     cluster, topic, own = side.cluster, side.topic(SMALL.partitions), side.limits(side.plan.row_seconds / 5)
@@ -250,6 +164,7 @@ class Row:
     name: str
     kind: str
     work: Load | Callable[[Contender], Figures]
+    min_brokers: int = 1
 
 
 REQUESTS = Row("1 KiB from 96 connections", "requests", Load(96, 1, connections=96, pipelined=1))
@@ -266,8 +181,8 @@ HALF_EVENTS = Row("events at half of Kafka's highest rate", "delivery", EVENTS["
 RISING = Row("events at rising rates", "rates", lambda side: rising_rates(events("lz4"), side))
 # For each row at half of the highest rate: the row and the contender that give that rate.
 HALVED = {HALF.name: (MANY, "dohle"), HALF_EVENTS.name: (EVENTS["lz4"], "kafka")}
-CATCH_UP = Row("bystander of a catch-up read", "bystander", catch_up_read)
-FIRST_WRITES = Row("bystander of first writes to 3,000 partitions", "bystander", first_writes)
+CATCH_UP = Row("bystander of a catch-up read", "bystander", bystanders.catch_up_read)
+FIRST_WRITES = Row("bystander of first writes to 3,000 partitions", "bystander", bystanders.first_writes)
 # Small requests come first, because they warm up a JVM for the other rows.
 ROWS = [
     REQUESTS, READ_REQUESTS, DELIVERY, *EVENTS.values(), MANY, FEW, MANY_WIDE, FEW_WIDE, LARGE,
@@ -280,8 +195,14 @@ ROWS = [
     Row("client: franz-go", "client", lambda side: real_client(franz_go, side)),
     Row("client: Java", "client", lambda side: real_client(java, side)),
     CATCH_UP,
-    Row("bystander of segment rolls", "bystander", segment_rolls),
-    Row("bystander of a deletion", "bystander", deletion),
+    Row("bystander of segment rolls", "bystander", bystanders.segment_rolls),
+    Row("bystander of a deletion", "bystander", bystanders.deletion),
+    Row("bystander of a replay from the page cache", "bystander", bystanders.replay),
+    Row("bystander of a compaction", "bystander", bystanders.compaction),
+    Row("bystander of recompression with gzip", "bystander", bystanders.recompression),
+    Row("bystander of another program's writes", "bystander", bystanders.other_program),
+    Row("bystander of a move", "bystander", bystanders.move, min_brokers=3),
+    Row("bystander of a returning broker", "bystander", bystanders.returning_broker, min_brokers=3),
     Row("kill -9 under load", "recovery", recovery),
     FIRST_WRITES,
 ]

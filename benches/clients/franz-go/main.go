@@ -49,11 +49,12 @@ var commands = map[string]func(context.Context, []string) (figures, error){
 	"zone":       zoneClients,
 	"configure":  configure,
 	"avro":       produceAvro,
+	"replicate":  replicate,
 }
 
 func main() {
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		fmt.Fprintln(os.Stderr, "usage: franz-go create|delete|sync|paced|fixed-rate|consume|spread|leaders|join|groups|keyed|compact|transact|bulk|handshakes|place|answered|in-sync|even|backlog|share|streams|flood|catch-up|prefer|zone|configure|avro -bootstrap HOST:PORT …")
+		fmt.Fprintln(os.Stderr, "usage: franz-go create|delete|sync|paced|fixed-rate|consume|spread|leaders|join|groups|keyed|compact|transact|bulk|handshakes|place|answered|in-sync|even|backlog|share|streams|flood|catch-up|prefer|zone|configure|avro|replicate -bootstrap HOST:PORT …")
 		os.Exit(2)
 	}
 	// Above anything a sane broker needs, so that a stuck one fails the run instead of hanging it.
