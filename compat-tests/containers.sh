@@ -211,6 +211,8 @@ part_volumes() {
     keeps_data 10001 "a new file system" --volume "$dir:/data" -- run
     keeps_data 10001 "Kafka's default directory" --volume "$dir:/tmp/kafka-logs"
     keeps_data 10001 "the directory of Apache's image" --volume "$dir:/tmp/kraft-combined-logs"
+    mkdir -p "$work/of-kafka/__cluster_metadata-0" && echo node.id=1 >"$work/of-kafka/meta.properties"
+    keeps_data 10001 "beside a volume with Kafka's files" --volume "$dir:/data" --volume "$work/of-kafka:/tmp/kafka-logs"
     keeps_data 10001 "KAFKA_CFG_LOG_DIRS" --volume "$dir:/disk" --env KAFKA_CFG_LOG_DIRS=/disk
     keeps_data 10001 "KAFKA_LOG_DIR" --volume "$dir:/disk" --env KAFKA_LOG_DIR=/disk
     keeps_data 10001 "the second of two directories" --volume "$dir:/disk" -- --set log.dirs=/first,/disk
