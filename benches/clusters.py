@@ -95,7 +95,8 @@ class Cluster(Ensemble):
         """The CPU seconds of each JIT compiler thread, by thread id."""
         threads = {}
         for member in self.members:
-            for thread in Path(f"/proc/{member.process.pid}/task").iterdir():
+            # A stopped broker has none.
+            for thread in Path("/proc").glob(f"{member.process.pid}/task/*"):
                 with suppress(FileNotFoundError, ProcessLookupError):
                     name, fields = (thread / "stat").read_text().rsplit(")", 1)
                     if " CompilerThre" in name:
