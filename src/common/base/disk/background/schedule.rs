@@ -1,8 +1,8 @@
 //! Decides when background work may use a disk. Pure: the time is an input, with any origin.
 //!
 //! A disk cannot interrupt a request, so a flush waits for whatever was submitted before it. While producers wait for flushes, background work
-//! therefore runs in small steps, one at a time, and starts them between the flushes. Most work then rests for as long as its step took. Work that
-//! somebody waits for (`Work::is_awaited`) rests only after it has stalled a flush.
+//! therefore runs in small steps, one at a time, and starts them between the flushes. Most work then rests for as long as its step took. Reads
+//! and copies (`Work::is_awaited`) rest only after they have stalled a flush.
 //!
 //! Invariants:
 //! * Without a recent flush, no step waits.
