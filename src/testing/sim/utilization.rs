@@ -28,8 +28,11 @@ impl Disk {
             let ms = self.chance.between(1, 12);
             self.now.0 += ms;
             if self.policy.must_write_once(self.now) {
-                self.policy
-                    .on_file_flushes(ms * rate.min(file_rate), self.now);
+                self.policy.on_file_flushes(
+                    ms * rate.min(file_rate),
+                    Duration::from_millis(ms),
+                    self.now,
+                );
                 once_ms += ms;
                 continue;
             }

@@ -263,10 +263,19 @@ pub(crate) struct KeyedRecord<'a> {
 pub(crate) fn retain_records(
     header: &BatchHeader,
     batch: &[u8],
+    keep: impl FnMut(KeyedRecord<'_>) -> bool,
+) -> Result<Option<Vec<u8>>, BatchError> {
+    retain_records_within(budget().max_item_bytes(), header, batch, keep)
+}
+
+fn retain_records_within(
+    memory_bytes: usize,
+    header: &BatchHeader,
+    batch: &[u8],
     mut keep: impl FnMut(KeyedRecord<'_>) -> bool,
 ) -> Result<Option<Vec<u8>>, BatchError> {
     let (mut filter, mut plain) = (BatchFilter::default(), Decompressed::default());
-    let limit_bytes = limit_within(budget().max_item_bytes());
+    let limit_bytes = limit_within(memory_bytes);
     let Some(records) = plain.records_of(header, batch, limit_bytes)? else {
         return match limit_bytes < limit_within(usize::MAX) {
             true => Err(BatchError::Invalid(format!(

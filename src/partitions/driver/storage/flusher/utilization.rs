@@ -94,7 +94,7 @@ impl Utilization {
     }
 
     pub fn on_group(&mut self, bytes: u64, elapsed: Duration, now: Tick) {
-        self.end_period(now);
+        self.end_period(elapsed, now);
         self.period.journaled_bytes += bytes;
         if let Some(class) = self.period.classes.get_mut((bytes / CLASS_BYTES) as usize) {
             let us = elapsed.as_micros() as u64;
@@ -105,12 +105,13 @@ impl Utilization {
         }
     }
 
-    pub fn on_file_flushes(&mut self, bytes: u64, now: Tick) {
-        self.end_period(now);
+    pub fn on_file_flushes(&mut self, bytes: u64, elapsed: Duration, now: Tick) {
+        self.end_period(elapsed, now);
         self.period.file_bytes += bytes;
     }
 
-    fn end_period(&mut self, now: Tick) {
+    /// The write that has just finished took `elapsed`.
+    fn end_period(&mut self, elapsed: Duration, now: Tick) {
         let ms = now
             .0
             .saturating_sub(self.period.started.get_or_insert(now).0);
@@ -136,6 +137,7 @@ impl Utilization {
             self.next_attempt = Some(now.plus_ms(self.wait_ms));
         }
         let is_full = full > 0 && journaled > direct / 2 && rate + journaled > full;
+        let idle_ms = ms.saturating_sub(elapsed.as_millis() as u64);
         let once = |journal_rate, since| Mode::Once {
             journal_rate,
             since,
@@ -152,7 +154,7 @@ impl Utilization {
                 ..
             } if 2 * rate > full && keeps_up(rate, journal_rate) => once(journal_rate, since),
             // Producers have paused, so the rate says nothing about the disk.
-            Mode::Once { .. } if ms + PERIOD_MS >= PATIENCE_MS as u64 => Mode::Journal,
+            Mode::Once { .. } if idle_ms + PERIOD_MS >= PATIENCE_MS as u64 => Mode::Journal,
             Mode::Once { until, .. } if now >= until => Mode::Returned { once_rate: rate },
             Mode::Once { .. } => self.mode,
             _ if is_full && self.next_attempt <= Some(now) => once(rate, now),
@@ -170,7 +172,7 @@ mod tests {
         let (mut pending, mut once_ms) = (0, 0);
         for now in ms.map(Tick) {
             if policy.must_write_once(now) {
-                policy.on_file_flushes(rate.min(file_rate), now);
+                policy.on_file_flushes(rate.min(file_rate), Duration::ZERO, now);
                 once_ms += 1;
                 continue;
             }
@@ -203,6 +205,21 @@ mod tests {
             let expected = if pause_ms < 500 { 3_000 } else { 2_400 };
             assert!(once_ms >= expected, "{once_ms} after a pause of {pause_ms}");
         }
+    }
+
+    #[test]
+    fn a_stalled_flush_is_a_failure() {
+        let (mut policy, mut now, mut stalls) = (Utilization::default(), 0, 0);
+        while now < 100_000 {
+            if policy.must_write_once(Tick(now)) {
+                (now, stalls) = (now + 1_500, stalls + 1);
+                policy.on_file_flushes(60_000, Duration::from_millis(1_500), Tick(now));
+            } else {
+                run(&mut policy, now..now + 10, 60_000, 0);
+                now += 10;
+            }
+        }
+        assert!((1..=4).contains(&stalls), "{stalls}");
     }
 
     #[test]

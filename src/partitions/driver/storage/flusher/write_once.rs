@@ -113,8 +113,15 @@ impl WriteOnce {
     }
 
     /// Reports flushes of logs' own files, and whether more of them are pending.
-    pub fn on_file_flushes(&mut self, flushes: u64, bytes: u64, is_backlogged: bool, now: Tick) {
-        self.utilization.on_file_flushes(bytes, now);
+    pub fn on_file_flushes(
+        &mut self,
+        flushes: u64,
+        bytes: u64,
+        elapsed: Duration,
+        is_backlogged: bool,
+        now: Tick,
+    ) {
+        self.utilization.on_file_flushes(bytes, elapsed, now);
         let sample = self.sample.take();
         if !is_backlogged {
             return;
@@ -161,7 +168,7 @@ mod tests {
         bytes_per_us: u64,
         flush_us: u64,
     ) -> Tick {
-        policy.on_file_flushes(1, 0, false, Tick(*now_us / 1000));
+        policy.on_file_flushes(1, 0, Duration::ZERO, false, Tick(*now_us / 1000));
         for _ in 0..200 {
             let elapsed_us = (4 << 20) / bytes_per_us + flush_us;
             *now_us += elapsed_us;
@@ -173,7 +180,7 @@ mod tests {
         }
         for _ in 0..30 * SAMPLE_FLUSHES {
             *now_us += 100_000 / bytes_per_us + flush_us;
-            policy.on_file_flushes(1, 100_000, true, Tick(*now_us / 1000));
+            policy.on_file_flushes(1, 100_000, Duration::ZERO, true, Tick(*now_us / 1000));
         }
         Tick(*now_us / 1000)
     }
@@ -215,7 +222,7 @@ mod tests {
         let mut policy = WriteOnce::default();
         for now in (0..2000).map(Tick) {
             policy.on_group(LARGE_GROUP_BYTES, Duration::from_millis(20), now);
-            policy.on_file_flushes(32, 32 * 50_000, now > Tick(100), now);
+            policy.on_file_flushes(32, 32 * 50_000, Duration::ZERO, now > Tick(100), now);
             assert_eq!(policy.journal_bytes(now), DEFAULT_BREAK_EVEN_BYTES);
         }
     }
@@ -225,7 +232,7 @@ mod tests {
         let mut policy = WriteOnce::default();
         let now = saturate(&mut policy, &mut 0, 125, 10).plus_ms(MEASUREMENT_LIFETIME_MS);
         policy.on_group(100_000, Duration::from_millis(1), now);
-        policy.on_file_flushes(1, 1 << 20, false, now);
+        policy.on_file_flushes(1, 1 << 20, Duration::ZERO, false, now);
         assert_eq!(policy.journal_bytes(now), JOURNAL_PART_BYTES);
         policy.on_group(LARGE_GROUP_BYTES, Duration::from_millis(8), now);
         assert_eq!(policy.journal_bytes(now), DEFAULT_BREAK_EVEN_BYTES);
