@@ -114,6 +114,31 @@ fn declared_topic_warnings(config: &BrokerConfig) -> Vec<String> {
     warnings
 }
 
+/// Warns about a retention such as `30`, whose author probably meant days.
+pub fn retention_warnings(config: &BrokerConfig) -> Vec<String> {
+    let of_topics = declared_topics::of(config).iter().map(|topic| {
+        let ms = topic
+            .configs
+            .get("retention.ms")
+            .and_then(|ms| ms.as_str().parse().ok());
+        (
+            format!("create.topics: the retention of {}", topic.name),
+            ms,
+        )
+    });
+    let of_broker = (
+        "log.retention.ms: the retention".to_owned(),
+        config.log_retention_ms,
+    );
+    let warnings = of_topics.chain([of_broker]).filter_map(|(subject, ms)| {
+        let ms = ms.filter(|ms| (1..1000).contains(ms))?;
+        Some(format!(
+            "{subject} is {ms} milliseconds, so the brokers may permanently delete records at once; for days, write {ms}d"
+        ))
+    });
+    warnings.collect()
+}
+
 /// Finds ports that are configured twice, and addresses that this machine does not have, without listening on them.
 fn addresses(config: &BrokerConfig, found: &mut Findings) {
     let clients = config.listeners.iter();
@@ -331,6 +356,22 @@ mod tests {
             }
             let warnings = declared_topic_warnings(&config);
             assert_eq!(warnings.len(), expected, "{options:?}");
+        }
+    }
+
+    #[test]
+    fn a_retention_below_a_second_is_reported() {
+        for (option, expected) in [
+            ("log.retention.ms=30", 1),
+            ("log.retention.ms=30d", 0),
+            ("log.retention.ms=-1", 0),
+            (
+                "create.topics=a:1:1:retention.ms=30,b:1:1:retention.ms=30s,c",
+                1,
+            ),
+        ] {
+            let config = load(None, &[option.to_owned()]).unwrap();
+            assert_eq!(retention_warnings(&config).len(), expected, "{option}");
         }
     }
 

@@ -21,7 +21,7 @@ use crate::access_errors::first_error;
 use changes::Action;
 pub use changes::preview_declared_access;
 use declaration::Declaration;
-pub use declaration::declares_users;
+pub use declaration::{declared_users, declares_acls, declares_users};
 use dohle_audit_events::Actor;
 use dohle_base::error::ErrorCode;
 use dohle_controller::MetadataImage;

@@ -56,7 +56,7 @@ mod voters;
 pub use absent_services::{Feature, check_option};
 pub use access_warnings::startup_warnings;
 pub use capacity::check_import;
-pub use check::{Findings, examine};
+pub use check::{Findings, examine, retention_warnings};
 pub use declared_access::{declares_users, preview_declared_access};
 use listeners::ClientListeners;
 pub use login_warnings::login_warning;

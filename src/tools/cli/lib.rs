@@ -323,7 +323,10 @@ fn check(file: &Path, set: &[String]) -> Result<(), String> {
             false => println_line(&format!("warning: {warning}")),
         }
     }
-    if let Some(warning) = broker::login_warning(&config) {
+    for warning in broker::retention_warnings(&config)
+        .into_iter()
+        .chain(broker::login_warning(&config))
+    {
         terminal::print_warning(&warning);
     }
     if let Some(warning) = dohle_net::http_credentials::super_user_warning(&config) {

@@ -96,9 +96,18 @@ impl Declaration {
     }
 }
 
-pub fn declares_users(config: &BrokerConfig) -> bool {
+pub fn declared_users(config: &BrokerConfig) -> Vec<String> {
     let users = Declaration::of(config).unwrap_or_default().users;
-    users.is_some_and(|users| !users.is_empty())
+    users.unwrap_or_default().into_keys().collect()
+}
+
+pub fn declares_users(config: &BrokerConfig) -> bool {
+    !declared_users(config).is_empty()
+}
+
+pub fn declares_acls(config: &BrokerConfig) -> bool {
+    let acls = Declaration::of(config).unwrap_or_default().acls;
+    acls.is_some_and(|acls| !acls.is_empty())
 }
 
 fn check(config: &BrokerConfig) -> Result<(), Violation> {

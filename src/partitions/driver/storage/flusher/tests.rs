@@ -277,13 +277,12 @@ fn a_journal_file_that_cannot_grow_has_spare_space_and_is_switched() {
 #[test]
 fn a_busy_disk_writes_medium_batches_once() {
     let mut world = World::new(2, 1 << 20, &[]);
-    world.manual.disk.write_once.lock().on_file_flushes(
-        1,
-        0,
-        std::time::Duration::ZERO,
-        true,
-        LATER,
-    );
+    world
+        .manual
+        .disk
+        .write_once
+        .lock()
+        .on_file_flushes(1, 0, Duration::ZERO, true, LATER);
     assert!(world.try_append(0, 1000, true) && world.try_append(1, 100_000, true));
     world.manual.round();
     assert_eq!(world.recovery_points(), [1, 2]);
