@@ -22,7 +22,8 @@ use crate::swarm::plan::Feature;
 const LASTING: Duration = Duration::from_secs(15);
 /// `log.max.open.files` with `small-limits`, and as many again for the work in progress.
 const MAX_SEGMENT_FILES: usize = 2 * 32;
-/// The memory of a process beside its heap's contents: relocated code, stacks, and the allocator's unused pages. An idle node has 12 MiB.
+/// The memory of a process beside its budget. A heap profile of a full debug node shows 4 MiB above the budget, 6 of relocated code, 6 of stacks, and
+/// 12 of the allocator's unused pages. The last two vary with the load.
 const PROCESS_BYTES: u64 = 48 << 20;
 /// A table's job gets this much even with the smallest budget.
 const TABLE_JOB_BYTES: u64 = 16 << 20;
