@@ -234,15 +234,20 @@ impl Fetcher {
         self.delayed.next()
     }
 
+    /// Ends the backoffs that are due. `behind` then includes those partitions, so a throttle can hold them back again.
+    pub fn end_backoffs(&mut self, now: Tick) {
+        while let Some(partition) = self.delayed.pop_due(now) {
+            self.changed.insert(partition);
+        }
+    }
+
     /// The next request, or `None` if there is no partition to fetch.
     pub fn next_fetch(&mut self, now: Tick) -> Option<NextFetch> {
         let is_sessionless = std::mem::take(&mut self.is_sessionless);
         if is_sessionless {
             self.begin_again();
         }
-        while let Some(partition) = self.delayed.pop_due(now) {
-            self.changed.insert(partition);
-        }
+        self.end_backoffs(now);
         let mut partitions = Vec::new();
         for partition in std::mem::take(&mut self.changed) {
             let Some(followed) = self.followed.get_mut(&partition) else {
@@ -506,6 +511,8 @@ mod tests {
         );
         fetcher.answered(5);
         assert_eq!(fetcher.next_deadline(), Some(Tick(700)));
+        fetcher.end_backoffs(Tick(700));
+        assert_eq!(behind(&fetcher), [2, 3]);
         assert_eq!(
             summary(fetcher.next_fetch(Tick(700))),
             Some((2, vec![2], vec![]))

@@ -11,6 +11,7 @@ pub mod copied_producers;
 pub mod diverging;
 pub mod fetch_interrupt;
 pub mod fetch_session;
+pub mod fetch_size;
 pub mod fetcher;
 pub mod flush_pipeline;
 pub mod flush_state;

@@ -29,6 +29,7 @@ use dohle_host::{long_work, monotonic_clock};
 use dohle_metadata_driver::peers::broker_connection::{BrokerConnection, Caller, ConnectionError};
 use dohle_partition_logic::catch_up::PROBE_MAX_BYTES;
 use dohle_partition_logic::fetch_interrupt::InterruptSupport;
+use dohle_partition_logic::fetch_size::{FetchSize, RESPONSE_TIMEOUT};
 use dohle_partition_logic::fetcher::{Fetcher, FollowedPartition, NextFetch, Position};
 use dohle_partition_logic::flush_pipeline::FlushPipeline;
 use dohle_partition_logic::partition_changes::Interest;
@@ -40,8 +41,6 @@ use dohle_protocol::messages::fetch_request::{
 use dohle_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 
 const RECONNECT_AFTER: Duration = Duration::from_millis(50);
-/// The fetch timeout. A leader responds slightly later than the fetch's maximum wait.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const PIPELINE_TAG: i32 = durable_offsets::TAG.cast_signed();
 
 type Connecting = BoxFuture<'static, Result<BrokerConnection, ConnectionError>>;
@@ -53,6 +52,7 @@ pub(super) struct Task {
     changes: mpsc::UnboundedReceiver<Change>,
     partitions: HashMap<FollowedPartition, Arc<Partition>>,
     fetcher: Fetcher,
+    size: FetchSize,
     pipeline: FlushPipeline,
     /// Notified when a partition in the pipeline has been flushed.
     flushed: Arc<Notify>,
@@ -82,6 +82,7 @@ impl Task {
             changes,
             partitions: HashMap::new(),
             fetcher: Fetcher::default(),
+            size: FetchSize::default(),
             pipeline: FlushPipeline::default(),
             flushed: Arc::default(),
             flush_timer: Timer::default(),
@@ -134,8 +135,10 @@ impl Task {
                 }
                 continue;
             };
+            let now = monotonic_clock();
+            self.fetcher.end_backoffs(now);
             self.hold_back();
-            let Some(next) = self.fetcher.next_fetch(monotonic_clock()) else {
+            let Some(next) = self.fetcher.next_fetch(now) else {
                 if !self.wait_for_change().await {
                     return;
                 }
@@ -388,6 +391,7 @@ impl Task {
         };
         // The unbounded channel cannot grow without limit, because each report needs a flush of records that were fetched before this request.
         let (reports, queued) = mpsc::unbounded_channel();
+        let started = tokio::time::Instant::now();
         let answered = {
             let answer = connection.call_with_notices(&request, queued);
             let mut answer = pin!(tokio::time::timeout(RESPONSE_TIMEOUT, answer));
@@ -425,7 +429,12 @@ impl Task {
                 }
             }
         };
-        let answer = answered.map_err(|_| std::io::Error::from(std::io::ErrorKind::TimedOut))??;
+        let Ok(answer) = answered else {
+            self.size.on_timeout();
+            return Err(std::io::Error::from(std::io::ErrorKind::TimedOut).into());
+        };
+        let answer = answer?;
+        self.size.on_response(started.elapsed());
         self.connection = Some(connection);
         let field = answer.unknown_tagged_fields.get(&PIPELINE_TAG);
         self.pipeline.on_response(field.is_some());
@@ -495,7 +504,7 @@ impl Task {
             .with_replica_state(replica)
             .with_max_wait_ms(self.interrupts.max_wait_ms(max_wait_ms))
             .with_min_bytes(config.replica_fetch_min_bytes)
-            .with_max_bytes(config.replica_fetch_response_max_bytes)
+            .with_max_bytes(self.size.max_bytes(config.replica_fetch_response_max_bytes))
             .with_session_id(next.session_id)
             .with_session_epoch(next.session_epoch)
             .with_topics(topics)

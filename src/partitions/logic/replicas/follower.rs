@@ -81,7 +81,10 @@ impl Follower {
         if fetch.broker_epoch != self.broker_epoch && self.acknowledged > Some(fetch.offset) {
             self.forget_catching_up();
         }
-        let ends = [Some((now, leader_end)), self.last_fetch].into_iter();
+        // A returning follower reaches the log end of its fetch before the outage, however far behind it is. The high watermark would wait for its copy.
+        let is_continued = self.has_fetched && fetch.broker_epoch == self.broker_epoch;
+        let previous = self.last_fetch.filter(|_| is_continued);
+        let ends = [Some((now, leader_end)), previous].into_iter();
         if let Some(newest) = ends.flatten().find(|(_, end)| fetch.offset >= *end) {
             let oldest = self.unacknowledged.map_or(newest, |[oldest, _]| oldest);
             self.unacknowledged = Some([oldest, newest]);

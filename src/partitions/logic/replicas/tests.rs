@@ -407,3 +407,22 @@ fn progress_of_a_followers_previous_process_counts_only_if_the_records_remain() 
         assert_eq!(wanted(&replicas, log(12, 10), 3), expected);
     }
 }
+
+#[test]
+fn the_high_watermark_does_not_wait_for_a_returning_follower_that_is_behind() {
+    for broker_epoch in [7, 8] {
+        let mut replicas = replicas(&[1, 2]);
+        replicas.on_fetch(fetch(2, 10), Offset(10), Tick(1));
+        replicas.committed(&state(&[1, 2, 3], &[1], 1), Tick(2));
+        let returned = |offset| FollowerFetch {
+            broker_epoch,
+            ..fetch(2, offset)
+        };
+        for (offset, now) in [(10, 3), (10, 4), (500, 5)] {
+            replicas.on_fetch(returned(offset), Offset(900), Tick(now));
+            assert_eq!(reached(&replicas, now), [0; 0], "{broker_epoch}, {offset}");
+        }
+        replicas.on_fetch(returned(900), Offset(910), Tick(6));
+        assert_eq!(reached(&replicas, 6), [900]);
+    }
+}
