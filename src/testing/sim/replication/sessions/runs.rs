@@ -175,6 +175,34 @@ fn a_returning_follower_copies_its_backlog_without_the_in_sync_fetcher() {
     }
 }
 
+#[test]
+fn no_write_waits_for_a_copy_however_short_the_outage_was() {
+    for outage_ms in [WRITE_MS, FETCH_WAIT_MS, LAG_MS / 2, SETTLE_MS] {
+        let (mut world, node) = (World::new(3), NodeId(3));
+        let keys = world.create("topic", 3);
+        let key = keys
+            .into_iter()
+            .find(|key| world.state(*key).leader != node)
+            .unwrap();
+        world.run(SETTLE_MS);
+        world.paused.insert(node);
+        world.set_fenced(node, true);
+        world.run(outage_ms);
+        (0..100).for_each(|_| world.produce(key));
+        while world.committed(key) < 100 {
+            world.run(STEP_MS);
+        }
+        world.paused.clear();
+        world.set_fenced(node, false);
+        for end in 101..120 {
+            world.produce(key);
+            world.run(WRITE_MS);
+            assert_eq!(world.committed(key), end, "after {outage_ms} ms");
+        }
+        assert_eq!(world.state(key).isr.len(), 3);
+    }
+}
+
 fn play(seed: u64) -> Result<(), String> {
     let (mut chance, mut world) = (Chance::new(seed), World::new(4));
     let keys = world.create("topic", 8);
