@@ -3,7 +3,7 @@
 import shutil
 import sys
 from argparse import ArgumentParser, Namespace
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -133,15 +133,21 @@ def takes_part(name: str, row: Row, plan: Namespace) -> bool:
 
 
 def sessions(plan: Namespace, rows: dict[int, list[Row]], results: Results) -> Iterator[Session]:
-    for size, chosen in rows.items():
+    """A warm-up takes longer than a round, so Kafka runs all its rounds in the same processes, after the others' first round."""
+    def session(size: int, names: tuple[str, ...], numbers: Sequence[int]) -> Session:
+        steps = [Step(key(size, row.name), name, number, partial(measure, row, name, results))
+                 for name in names for number in numbers for row in rows[size] if name in plan.contenders and takes_part(name, row, plan)]
+        # Only a JVM is worth keeping after a failure.
+        return Session(partial(started, names[0], size, plan), steps, lambda side: side.cluster.has_jit and side.cluster.is_running())
+
+    for size in rows:
         for number in range(plan.rounds):
             if "floor" in plan.contenders:
                 yield Session(nullcontext, [Step(key(size, DISK), "floor", number, partial(probe_disk, size, plan))])
-            for names in alternating([("dohle",), ("relaxed",), ("old",), KAFKAS], number):
-                steps = [Step(key(size, row.name), name, number, partial(measure, row, name, results))
-                         for name in names for row in chosen if name in plan.contenders and takes_part(name, row, plan)]
-                # Only a JVM is worth keeping after a failure.
-                yield Session(partial(started, names[0], size, plan), steps, lambda side: side.cluster.has_jit and side.cluster.is_running())
+            for name in alternating(["dohle", "relaxed", "old"], number):
+                yield session(size, (name,), [number])
+            if number == 0:
+                yield session(size, KAFKAS, range(plan.rounds))
 
 
 def benchmark(parser: ArgumentParser, plan: Namespace) -> Benchmark:

@@ -335,6 +335,18 @@ impl Replicas {
         })
     }
 
+    /// A follower that the high watermark has passed while its broker was away must catch up again before `in_sync` includes it.
+    pub fn on_high_watermark(&mut self, high_watermark: Offset, is_away: impl Fn(NodeId) -> bool) {
+        for follower in &mut self.followers {
+            if follower.acknowledged < Some(high_watermark)
+                && !self.isr.contains(&follower.node)
+                && is_away(follower.node)
+            {
+                follower.forget_catching_up();
+            }
+        }
+    }
+
     /// The in-sync follower or observer in a consumer's rack that is furthest ahead and has the offset on its disk (KIP-392). `None` if
     /// the leader is in that rack, or if no such replica exists.
     pub fn nearest(&self, offset: Offset, is_near: impl Fn(NodeId) -> bool) -> Option<NodeId> {

@@ -133,6 +133,7 @@ impl Partition {
         let appended_bytes = state.bytes.appended();
         let readable = match state.role.followers_mut() {
             Some(leading) => {
+                leading.on_high_watermark(self, reached, min_insync);
                 leading.notify_high_watermark();
                 leading.bytes_below(reached)
             }

@@ -65,6 +65,11 @@ pub struct WantedIsr {
     pub lacks: Option<Lack>,
 }
 
+fn is_away(changes: &IsrChanges, partition: &Partition, node: NodeId, min_insync: i32) -> bool {
+    changes.is_unavailable(node)
+        || changes.is_sidelined(partition.topic_id, partition.index, node, min_insync)
+}
+
 impl Leading {
     pub(super) fn new(me: NodeId, state: &PartitionState, changes: &Arc<IsrChanges>) -> Self {
         let lag_ms = changes.lag_ms();
@@ -112,9 +117,7 @@ impl Leading {
     }
 
     pub(super) fn is_away(&self, partition: &Partition, node: NodeId, min_insync: i32) -> bool {
-        let (topic, index) = (partition.topic_id, partition.index);
-        self.changes.is_unavailable(node)
-            || self.changes.is_sidelined(topic, index, node, min_insync)
+        is_away(&self.changes, partition, node, min_insync)
     }
 
     pub(super) fn high_watermark(
@@ -131,6 +134,16 @@ impl Leading {
         let is_away = |node| self.is_away(partition, node, min_insync);
         let others = self.replicas.in_sync(monotonic_clock(), is_away);
         high_watermark::advance(current, others.chain([own_progress]), durable)
+    }
+
+    pub(super) fn on_high_watermark(
+        &mut self,
+        partition: &Partition,
+        reached: Offset,
+        min_insync: i32,
+    ) {
+        let is_away = |node| is_away(&self.changes, partition, node, min_insync);
+        self.replicas.on_high_watermark(reached, is_away);
     }
 
     pub(super) fn appended(&mut self, end: Offset, all_bytes: u64, bytes: usize) {

@@ -33,6 +33,9 @@ pub(super) struct Follower {
     /// whose flushes always trail its fetches would never count as caught up.
     unacknowledged: Option<[LogEndAt; 2]>,
     pub(super) last_fetch: Option<LogEndAt>,
+    /// The log end that the next fetch must reach: that of `last_fetch`, unless the follower has been absent since then. A returning follower reaches
+    /// the log end from before its outage however far behind it is, and the high watermark would wait for its copy.
+    target: Option<LogEndAt>,
     /// An earlier leader log end that this follower has yet to acknowledge. If producers keep more in flight than one fetch returns, a
     /// follower never reaches the log end of its previous fetch, although it lags by only a moment.
     milestone: Option<LogEndAt>,
@@ -58,6 +61,7 @@ impl Follower {
             caught_up,
             unacknowledged: None,
             last_fetch: None,
+            target: None,
             milestone: None,
             passed_milestone: None,
             had_committed_at: Tick(0),
@@ -81,9 +85,8 @@ impl Follower {
         if fetch.broker_epoch != self.broker_epoch && self.acknowledged > Some(fetch.offset) {
             self.forget_catching_up();
         }
-        // A returning follower reaches the log end of its fetch before the outage, however far behind it is. The high watermark would wait for its copy.
-        let is_continued = self.has_fetched && fetch.broker_epoch == self.broker_epoch;
-        let previous = self.last_fetch.filter(|_| is_continued);
+        let previous = self.target.replace((now, leader_end));
+        let previous = previous.filter(|_| fetch.broker_epoch == self.broker_epoch);
         let ends = [Some((now, leader_end)), previous].into_iter();
         if let Some(newest) = ends.flatten().find(|(_, end)| fetch.offset >= *end) {
             let oldest = self.unacknowledged.map_or(newest, |[oldest, _]| oldest);
@@ -109,6 +112,7 @@ impl Follower {
     pub(super) fn on_heartbeat(&mut self, leader_end: Offset, at: Tick) {
         if self.has_fetched && self.acknowledged == Some(leader_end) {
             self.last_fetch = self.last_fetch.max(Some((at, leader_end)));
+            self.target = self.last_fetch;
             self.caught_up = self.caught_up.max(Some(at));
         }
     }
@@ -149,7 +153,7 @@ impl Follower {
     }
 
     pub(super) fn forget_catching_up(&mut self) {
-        (self.caught_up, self.unacknowledged) = (None, None);
+        (self.caught_up, self.unacknowledged, self.target) = (None, None, None);
         (self.milestone, self.passed_milestone) = (None, None);
     }
 

@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_stalled_flush_is_a_failure() {
-        let (mut policy, mut now, mut stalls) = (Utilization::default(), 0, 0);
+        let (mut policy, mut now, mut stalls) = (Utilization::default(), 1, 0);
         while now < 100_000 {
             if policy.must_write_once(Tick(now)) {
                 (now, stalls) = (now + 1_500, stalls + 1);
