@@ -13,7 +13,7 @@ from runner import Benchmark, Session
 from work import PAGE_CACHE
 
 # The options of `--write-path` for the headline rows.
-HEADLINE = {"headline": True, "contenders": ["dohle", "kafka"], "row_seconds": 30, "disk_gb": 40}
+HEADLINE = {"headline": True, "contenders": ["dohle", "kafka"], "disturbed": ["dohle", "kafka"], "row_seconds": 15, "disk_gb": 12}
 SCALE = 0.2
 ONE_BROKER = ("produce 1 KiB", "produce 100 B", "consume 1 KiB", "one at a time", "transactions, one producer", "transactions, 100 producers",
               "TLS produce and consume 1 KiB", "TLS handshakes")

@@ -93,7 +93,7 @@ class Benches(unittest.TestCase):
 
     def test_cold_short_and_saturated_rows_are_marked(self):
         self.assertEqual(marks({"compiler %": [2.9], "measured s": [20], "unsent": [0]}), "")
-        self.assertEqual(marks({"compiler %": [1, 3], "measured s": [None, 19], "unsent": [0, 1]}), "†‡§")
+        self.assertEqual(marks({"compiler %": [1, 3], "measured s": [None, 9], "unsent": [0, 1]}), "†‡§")
 
     def test_cold_kafka_is_not_compared(self):
         results = {key(1, MANY.name): {"dohle": {"MB/s": [300]}, "kafka": {"MB/s": [100], "compiler %": [20]}},

@@ -13,7 +13,7 @@ TITLES = {"floor": "disk limit", "dohle": "dohle, durable", "flushing": "Kafka, 
           "kafka": "Kafka, not durable", "old": "older dohle"}
 SIZES = {1: "one broker", 3: "three brokers"}
 DISK = "the disk"
-MINIMUM_S = 20
+MINIMUM_S = 10
 MARKS = {"†": f"Not warm: the JVM's compilers used {WARM_PERCENT}% of its CPU time or more.",
          "‡": f"Measured for less than {MINIMUM_S} s.", "§": "The rate was not sustained, so latencies are lower bounds."}
 LATENCY = ["MB/s", "p50 ms", "p99.9 ms"]

@@ -182,6 +182,7 @@ RISING = Row("events at rising rates", "rates", lambda side: rising_rates(events
 # For each row at half of the highest rate: the row and the contender that give that rate.
 HALVED = {HALF.name: (MANY, "dohle"), HALF_EVENTS.name: (EVENTS["lz4"], "kafka")}
 CATCH_UP = Row("bystander of a catch-up read", "bystander", bystanders.catch_up_read)
+OTHER_PROGRAM = Row("bystander of another program's writes", "bystander", bystanders.other_program)
 FIRST_WRITES = Row("bystander of first writes to 3,000 partitions", "bystander", bystanders.first_writes)
 # Small requests come first, because they warm up a JVM for the other rows.
 ROWS = [
@@ -200,11 +201,11 @@ ROWS = [
     Row("bystander of a replay from the page cache", "bystander", bystanders.replay),
     Row("bystander of a compaction", "bystander", bystanders.compaction),
     Row("bystander of recompression with gzip", "bystander", bystanders.recompression),
-    Row("bystander of another program's writes", "bystander", bystanders.other_program),
+    OTHER_PROGRAM,
     Row("bystander of a move", "bystander", bystanders.move, min_brokers=3),
     Row("bystander of a returning broker", "bystander", bystanders.returning_broker, min_brokers=3),
     Row("kill -9 under load", "recovery", recovery),
     FIRST_WRITES,
 ]
 # By number of brokers.
-HEADLINE = {1: [REQUESTS, DELIVERY, *EVENTS.values(), MANY, MANY_WIDE, LARGE], 3: [EVENTS["lz4"], RISING]}
+HEADLINE = {1: [REQUESTS, DELIVERY, *EVENTS.values(), MANY, MANY_WIDE, LARGE, OTHER_PROGRAM], 3: [EVENTS["lz4"], RISING]}
