@@ -91,3 +91,28 @@ fn check_warns_on_standard_error_about_a_variable_with_escapes() {
         "{output:?}"
     );
 }
+
+#[test]
+fn check_reports_only_the_cause_if_it_cannot_read_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    // The default log directory is unusable, but the file may name another one.
+    fs::write(dir.path().join("data"), "").unwrap();
+    fs::write(dir.path().join("empty.toml"), "").unwrap();
+    fs::write(dir.path().join("broken.toml"), "\"log.dirs\" = \"other").unwrap();
+    for (file, cause) in [
+        ("empty.toml", "is a file"),
+        ("broken.toml", "broken.toml: line 1"),
+        ("missing.toml", "missing.toml: No such file"),
+    ] {
+        let output = Command::new(DOHLE)
+            .args(["check", file])
+            .current_dir(dir.path())
+            .output()
+            .unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && stderr.contains(cause) && stderr.lines().count() == 1,
+            "{output:?}"
+        );
+    }
+}
