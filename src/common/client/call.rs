@@ -130,9 +130,10 @@ impl Call {
     ) -> BoxFuture<'static, Result<Self, ClientError>> {
         Box::pin(async move {
             let request = encoded.map_err(|error| self.link.failed(error))?;
+            let received = self.link.connection.received();
             let response = self.link.connection.exchange(request);
-            let response = tokio::time::timeout(self.timeout, response).await;
-            let response = response.map_err(|_| ClientError::Silent {
+            let response = received.unless_stalled(self.timeout, response).await;
+            let response = response.ok_or_else(|| ClientError::Silent {
                 address: shown(&self.link.address),
                 within: self.timeout,
             })?;

@@ -24,6 +24,7 @@ use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::progress::Progress;
 use crate::{name_lookup, tls_io};
 use dohle_base::memory::{Lease, Purpose, budget};
 use dohle_protocol::frame::{self, LENGTH_BYTES};
@@ -142,6 +143,7 @@ pub struct Connection {
     correlation_id: i32,
     largest_answer: usize,
     read: BytesMut,
+    received: Progress,
     /// Set if large responses are charged to the memory budget.
     read_lease: Option<Lease>,
     /// A time shortly before the SASL session expires. The broker closes the connection when the session expires (KIP-368).
@@ -194,6 +196,7 @@ impl Connection {
             correlation_id: 0,
             largest_answer,
             read: BytesMut::new(),
+            received: Progress::default(),
             read_lease: None,
             usable_until: None,
         }
@@ -271,6 +274,10 @@ impl Connection {
         let peeked = rustix::net::recv(socket, &mut [0_u8; 1], flags);
         let is_silent = peeked.err() == Some(rustix::io::Errno::AGAIN);
         is_silent && self.usable_until.is_none_or(|until| Instant::now() < until)
+    }
+
+    pub(crate) fn received(&self) -> Progress {
+        self.received.clone()
     }
 
     /// The TLS session, where there is one.
@@ -447,8 +454,9 @@ impl Connection {
                 }
                 pin!(self.stream.read(&mut self.read)).poll(cx)
             });
-            if read.await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+            match read.await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                bytes => self.received.add(bytes),
             }
         }
         Ok(())

@@ -38,6 +38,7 @@ mod options;
 mod own_transaction;
 mod partitioner;
 mod producer;
+mod progress;
 mod range;
 mod reader;
 pub mod reassignments;
