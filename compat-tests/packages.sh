@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Builds the packages around a BINARY, and installs, upgrades and removes the Debian one on a system of its own, with systemd.
+# Then runs move-to-service.sh.
 #
 #   compat-tests/packages.sh BINARY
 #
@@ -76,3 +77,5 @@ inside dpkg --purge dohle
 ! inside test -e /etc/dohle || die "its options are still there"
 inside test -e /var/lib/dohle/meta.properties || die "the records are gone"
 echo "removed"
+
+compat-tests/move-to-service.sh $image "$work/dohle_0.2.2_$(dpkg --print-architecture).deb"
