@@ -85,6 +85,7 @@ pub(crate) fn repair(
         runtime,
         partition,
         backup: backup::Backup::of(replicas, runtime, partition),
+        fetch_bytes: peers::FIRST_FETCH_BYTES.into(),
     };
     // A response from another replica, the read and write buffers, and the new segment's indexes.
     let indexes = partition.with_log(|log| log.config().index_build_bytes(log.size_bytes()));
