@@ -25,7 +25,7 @@ use client_command::ClientCommand;
 use command_line::Process;
 use completion::{name_completion, shell};
 use dohle_base::config::transport_options::BUCKET_URL;
-use dohle_base::config::{self, BrokerConfig, ConfigError, LogFormat, Origin, kafka_only};
+use dohle_base::config::{self, BrokerConfig, LogFormat, Origin, kafka_only};
 use dohle_base::logging::STARTED;
 use dohle_broker::{self as broker, Broker, BrokerError};
 use dohle_command::connect::run_on;
@@ -295,8 +295,8 @@ fn lines(faults: &[impl std::fmt::Display]) -> String {
 /// Reports all errors and warnings of a configuration file.
 fn check(file: &Path, set: &[String]) -> Result<(), String> {
     let (config, refused) = config::examine(Some(file), set, &variables());
-    // Without the file's options, the remaining checks would describe the defaults.
-    if let [ConfigError::Read { .. } | ConfigError::Syntax { .. }] = refused[..] {
+    // If no option could be read, the remaining checks would describe the defaults.
+    if !refused.is_empty() && config == BrokerConfig::default() {
         return Err(lines(&refused));
     }
     let mut found = dohle_assembly::examine(&config);

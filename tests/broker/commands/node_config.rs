@@ -99,7 +99,13 @@ fn check_reports_only_the_cause_if_it_cannot_read_the_file() {
     fs::write(dir.path().join("data"), "").unwrap();
     fs::write(dir.path().join("empty.toml"), "").unwrap();
     fs::write(dir.path().join("broken.toml"), "\"log.dirs\" = \"other").unwrap();
+    fs::write(
+        dir.path().join("nested.toml"),
+        "log.dirs = 'other'\nnum.partitions = [[1]]",
+    )
+    .unwrap();
     for (file, cause) in [
+        ("nested.toml", "num.partitions"),
         ("empty.toml", "is a file"),
         ("broken.toml", "broken.toml: line 1"),
         ("missing.toml", "missing.toml: No such file"),
