@@ -28,6 +28,8 @@ use dohle_protocol::messages::{
 const SESSION_MS: i32 = 45_000;
 const REBALANCE_MS: i32 = 300_000;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// Most fetches complete sooner, and are not accompanied by a heartbeat.
+const SLOW_FETCH: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// Fail with the last error if no coordinator responds for this long.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -227,6 +229,27 @@ impl<'a> Member<'a> {
                 Err(error) => Err(error),
             }
         })
+    }
+
+    /// Sends heartbeats until the fetch completes, which can take longer than the session timeout. Returns `None`, and cancels the fetch, if the
+    /// member must rejoin.
+    pub async fn during<T>(
+        &mut self,
+        fetch: BoxFuture<'_, Result<T, ClientError>>,
+    ) -> Result<Option<T>, ClientError> {
+        let heartbeats = async {
+            loop {
+                sleep(SLOW_FETCH).await;
+                if !self.is_current().await? {
+                    return Ok(None);
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            fetched = fetch => fetched.map(Some),
+            ended = heartbeats => ended,
+        }
     }
 
     /// Commits offsets. Returns false if the group has rebalanced or its coordinator is unavailable; the uncommitted records may then be read again.

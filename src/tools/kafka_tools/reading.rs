@@ -160,14 +160,18 @@ impl<'a> ReadSession<'a> {
             sleep(IDLE_FOR).await;
             return Ok(Vec::new());
         };
-        let records = reader
-            .next()
-            .await?
-            .into_iter()
-            .filter_map(|read| match read {
-                Read::Records(fetched) => Some(fetched),
-                Read::Gone { .. } => None,
-            });
+        let reads = match &mut self.member {
+            Some(member) => member.during(reader.next()).await?,
+            None => Some(reader.next().await?),
+        };
+        let Some(reads) = reads else {
+            self.commit().await?;
+            return self.take_share().await.map(|()| Vec::new());
+        };
+        let records = reads.into_iter().filter_map(|read| match read {
+            Read::Records(fetched) => Some(fetched),
+            Read::Gone { .. } => None,
+        });
         Ok(records.collect())
     }
 

@@ -106,7 +106,16 @@ impl<'a> Subscription<'a> {
                 sleep(PAUSE).await;
                 Vec::new()
             }
-            Some(reader) => reader.fetch().await?,
+            Some(reader) => {
+                let reads = match &mut self.member {
+                    Some(member) => member.during(reader.fetch()).await?,
+                    None => Some(reader.fetch().await?),
+                };
+                if reads.is_none() {
+                    self.reader = None;
+                }
+                reads.unwrap_or_default()
+            }
         };
         let mut records = Vec::new();
         for read in reads {
