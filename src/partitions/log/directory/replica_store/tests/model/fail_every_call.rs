@@ -2,6 +2,7 @@
 //! online, and otherwise restarts.
 
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use proptest::strategy::ValueTree;
@@ -9,6 +10,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 use super::*;
 use crate::directory::replica_store::ReplicaStore;
+use crate::integrity::{ReplicaAnswer, ReplicaSource};
 use crate::{Loss, OpenError};
 use dohle_base::disk::fault::{EIO, ENOSPC, FailurePoint, FaultStorage, Op, failure_seeds};
 use dohle_base::types::{NodeId, PartitionId, Zxid};
@@ -330,12 +332,39 @@ fn deletion_and_return(node: &mut Node, disk: &Disk) -> Option<()> {
     Some(())
 }
 
+struct NoOtherReplica;
+
+impl ReplicaSource for NoOtherReplica {
+    fn replicas(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    fn read(&self, _: NodeId, _: Offset) -> ReplicaAnswer {
+        ReplicaAnswer::Unreachable
+    }
+}
+
+/// A file that fails its verification with `EIO` counts as damaged. The driver then repairs the log, and a move waits for that.
+fn repair(log: &mut PartitionLog) -> io::Result<()> {
+    for segment in log.damage() {
+        log.prepare_repair(segment.base_offset)?;
+        log.flush_now()?;
+        let plan = log.begin_repair(segment.base_offset, log.log_end_offset(), None)?;
+        let repaired = (plan.unwrap()).run(&NoOtherReplica, &mut |new| log.swap_now(new));
+        log.end_repair();
+        repaired?;
+        log.restore_producers(false)?;
+    }
+    Ok(())
+}
+
 fn move_between_directories(node: &mut Node, disk: &Disk) -> Option<()> {
     let dir = node.dir_of(0);
     let (logs, log) = (&node.logs, node.replicas[0].as_mut().unwrap());
     let [from, to] = [dir, 1 - dir].map(|dir| &logs.stores()[dir]);
     disk.arm();
     let mut copy = disk.retry(logs, || {
+        repair(log)?;
         let mut copy = to.create_future(log)?;
         let end = log.log_end_offset();
         while let Some(slice) = log
@@ -410,8 +439,17 @@ impl Drop for Context {
 }
 
 fn fail_operation(name: &str, operation: Operation, min_points: usize) {
+    fail_with_seeds(name, operation, failure_seeds(1), min_points);
+}
+
+fn fail_with_seeds(
+    name: &str,
+    operation: Operation,
+    seeds: RangeInclusive<u64>,
+    min_points: usize,
+) {
     let mut points = 0;
-    for seed in failure_seeds(1) {
+    for seed in seeds {
         let (history, disk) = (history(seed), Disk::new(empty_disk(), None));
         let mut twin = node_after(&history, &disk);
         let before = twin.model.clone();
@@ -477,6 +515,12 @@ fn deleting_and_creating_a_replica() {
 #[test]
 fn moving_a_replica() {
     fail_operation("store, move", move_between_directories, 200);
+}
+
+/// This seed's history leaves the source's indexes unverified.
+#[test]
+fn moving_a_replica_with_unverified_indexes() {
+    fail_with_seeds("store, move", move_between_directories, 20..=20, 200);
 }
 
 #[test]
